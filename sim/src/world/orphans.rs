@@ -35,6 +35,16 @@ fn is_replaced(segment: &str, names: &BTreeSet<&str>) -> bool {
     SegmentName::parse(segment).is_some_and(|segment| cleaned.any(|other| segment.is_replaced_by(&other)))
 }
 
+/// Whether a disk error may have interrupted the write of `.norn-last-run` in this directory. The broker starts without that
+/// record, and its next startup writes and renames the same temporary file.
+fn is_failed_run_record(broker: &BrokerHost, dir: &str, name: &str) -> bool {
+    if name != ".norn-last-run.tmp" {
+        return false;
+    }
+    let interruptions = DiskCtl::current().inspect(broker.key, dir, |disk| disk.interruptions);
+    interruptions.is_some_and(|last| last.failed > last.died)
+}
+
 /// `replicas` has the topic id for the name of each log's directory.
 fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Result<(), String> {
     let files = DiskCtl::current().files(broker.key);
@@ -52,7 +62,7 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
         }
         let is_orphan = |name: &&&str| match name.rsplit_once('.') {
             Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
-            Some((_, "tmp")) => true,
+            Some((_, "tmp")) => !is_failed_run_record(broker, dir, name),
             Some((_, "log")) => is_replaced(name, names),
             Some((_, "snapshot")) => false,
             _ => is_log && !OTHER_FILES_OF_A_LOG.contains(name),

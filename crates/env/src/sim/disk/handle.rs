@@ -28,7 +28,7 @@ const PLENTY: u64 = 1 << 40;
 
 #[derive(Clone)]
 pub(crate) struct Disk {
-    process: Process,
+    pub(super) process: Process,
     root: Arc<Path>,
     /// The root as a string, without a slash at its end.
     key: Arc<str>,
@@ -147,7 +147,7 @@ impl Disk {
         .await
     }
 
-    pub(crate) async fn remove_dir(&self, path: &str) -> io::Result<()> {
+    pub(super) async fn remove_tree(&self, path: &str) -> io::Result<()> {
         let dir = path.to_owned();
         let found =
             self.run(DiskOp::Meta, path, move |node, root| node.volume(root).tree.below(&dir)).await?;
@@ -173,17 +173,6 @@ impl Disk {
             Ok(())
         })
         .await
-    }
-
-    /// Performs the steps one by one, so that a crash can happen between any two.
-    pub(crate) async fn replace_file(&self, path: &str, temporary: &str, bufs: Vec<Bytes>) -> io::Result<()> {
-        let file = self.open_file(temporary, Open::Create).await?;
-        file.truncate(0).await?;
-        file.write_at(0, bufs).await?;
-        file.sync_data().await?;
-        drop(file);
-        self.rename(temporary, path).await?;
-        self.sync_dir(path.rsplit_once('/').map_or("", |(dir, _)| dir)).await
     }
 
     pub(crate) async fn remove(&self, path: &str) -> io::Result<()> {

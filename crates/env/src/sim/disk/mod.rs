@@ -12,6 +12,7 @@ mod faults;
 mod handle;
 mod image;
 mod inspection;
+mod job;
 mod node;
 mod submit;
 mod throttle;

@@ -101,6 +101,22 @@ impl Process {
         result
     }
 
+    /// Returns whether the process is alive and runs the current task, so that it can finish the work of a cancelled caller.
+    pub(super) fn is_running_here(&self) -> bool {
+        let is_here =
+            Handle::try_current().is_ok() && node::current() == self.node && self.with(|_| Ok(())).is_ok();
+        // madsim's main node, which runs the simulator, never exits, and cannot be asked whether it has.
+        is_here && (self.node == 0 || !Handle::current().is_exit(madsim::plugin::node()))
+    }
+
+    /// Records that a change of the disk has no caller at this instant.
+    pub(super) fn note_abandoned(&self) {
+        let _dead = self.with(|node| {
+            node.interruptions.abandoned = Some(node.world.time().now_instant());
+            Ok(())
+        });
+    }
+
     fn trace(&self) -> &Trace {
         self.sim.world.get().expect("disk handles are created through DiskSim::current").trace()
     }
@@ -181,19 +197,11 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
             self.record(DiskEnd::Abandoned);
         }
         if self.has_caller && self.op != DiskOp::Read {
-            let _dead = self.process.with(|node| {
-                node.interruptions.abandoned = Some(node.world.time().now_instant());
-                Ok(())
-            });
+            self.process.note_abandoned();
         }
 
         let Some(effect) = self.effect.take() else { return };
-        let here = !self.detached
-            && Handle::try_current().is_ok()
-            && node::current() == self.process.node
-            && self.process.with(|_| Ok(())).is_ok();
-        // madsim's main node, which runs the simulator, never exits, and cannot be asked whether it has.
-        if !here || (node::current() != 0 && Handle::current().is_exit(madsim::plugin::node())) {
+        if self.detached || !self.process.is_running_here() {
             return;
         }
 

@@ -165,6 +165,25 @@ fn a_dropped_write_completes_unless_the_process_dies() {
 }
 
 #[test]
+fn a_dropped_replacement_and_a_dropped_removal_complete() {
+    async fn begin(disk: Disk) {
+        disk.create_dir_all("d").await.unwrap();
+        put(&disk, "d/f", "old").await;
+        let mut replacement = Box::pin(disk.replace_file("f", vec![Bytes::from_static(b"landed")]));
+        assert!(futures::poll!(&mut replacement).is_pending());
+        let mut removal = Box::pin(disk.remove_dir("d"));
+        assert!(futures::poll!(&mut removal).is_pending());
+    }
+    simulate(20, || async {
+        let host = Host::new();
+        host.run(begin).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(host.content("f").await.unwrap(), "landed");
+        assert_eq!(DiskCtl::current().files(host.key).len(), 1);
+    });
+}
+
+#[test]
 fn a_lock_is_freed_by_a_kill_and_not_by_the_dead_holder() {
     simulate(10, || async {
         let host = Host::new();
