@@ -156,6 +156,9 @@ impl LogOpener {
 
         let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
         let mut log = self.assemble(&segments, start, snapshots).await?;
+        // The disk may have been full at the first roll, which creates this checkpoint.
+        log.files.has_unsaved_start =
+            !exists(START_FILE) && log.start == Offset::ZERO && log.segments.len() > 1;
         self.recover_epochs(&mut log, epochs).await?;
         if let Some(start) = restart_at {
             log.restart(start).await?;
