@@ -111,7 +111,7 @@ fn explain_certificate(error: &CertificateError) -> String {
             let names = if presented.is_empty() { "none".to_owned() } else { presented.join(", ") };
             return format!(
                 "is not valid for the host {}: its subject alternative names (SAN) are {names}, and the CN does not count. Reissue it \
-                 with that host as a SAN, or set ssl.endpoint.identification.algorithm to an empty value",
+                 with that host as a SAN (DNS:NAME or IP:ADDRESS), or set ssl.endpoint.identification.algorithm to an empty value",
                 expected.to_str()
             );
         }
