@@ -536,3 +536,17 @@ def test_leaders_are_spread_over_as_many_disks_as_a_topic_has_replicas(tmp_path)
         for node in cluster.nodes:
             led = [f"t-{partition.id}" for partition in partitions if partition.replicas[0] == node.id]
             assert [sum((disk / name).exists() for name in led) for disk in disks[node.id]] == [2, 2]
+
+
+def test_a_directory_that_is_deleted_under_a_running_broker_goes_offline(tmp_path):
+    first, second = tmp_path / "first", tmp_path / "second"
+    with with_dirs(tmp_path, first, second) as broker:
+        create(broker, "t", 2)
+        for partition in range(2):
+            produce(broker, "t", 1, partition)
+        kept = 0 if (first / "t-0").exists() else 1
+
+        shutil.rmtree(second)
+        broker.wait_for_log("deleted or renamed while the broker was running")
+        wait_for(lambda: partitions_of(admin_of(broker.bootstrap), "t")[1 - kept].leader == -1)
+        produce(broker, "t", 1, kept)

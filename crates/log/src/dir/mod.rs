@@ -315,6 +315,12 @@ impl LogDir {
             .unwrap_or_else(|_| Err(SyncError::ended()))
     }
 
+    /// Takes the directory offline until the next startup, for a failure that its own writes do not reveal.
+    #[doc(hidden)]
+    pub fn take_offline(&self, reason: &str) {
+        self.queue.fail(SyncError::new(reason));
+    }
+
     /// Makes all submitted writes durable, writes the clean-shutdown marker and frees the lock. The caller has closed all logs
     /// before. If one is still open, or a sync of one failed, the directory gets no marker, and the next startup recovers all its
     /// logs.

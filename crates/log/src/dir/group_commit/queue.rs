@@ -16,7 +16,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, Notify};
 
 /// A submission of a log, in its order.
@@ -126,6 +126,7 @@ pub(in crate::dir) struct Queue {
     /// flag.
     should_save_epochs: AtomicBool,
     submitted_bytes: AtomicU64,
+    failure: OnceLock<SyncError>,
     /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
 }
@@ -328,6 +329,17 @@ impl Queue {
     /// Returns whether no submission is pending.
     pub fn is_empty(&self) -> bool {
         self.state().waiting.is_empty()
+    }
+
+    /// Tells the group commit task to end with this error.
+    pub fn fail(&self, error: SyncError) {
+        let _ = self.failure.set(error);
+        self.added.notify_one();
+    }
+
+    /// The error that was passed to [`Queue::fail`].
+    pub fn failure(&self) -> Option<&SyncError> {
+        self.failure.get()
     }
 
     /// Closes the queue. Pending submissions are dropped, which fails their tickets.

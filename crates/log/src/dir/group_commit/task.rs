@@ -58,6 +58,9 @@ impl GroupCommitTask {
         let mut closed = false;
         let shown = norn_env::pending::PendingWork::of("group commits");
         let ended = loop {
+            if let Some(error) = self.queue.failure() {
+                break Err(error.clone());
+            }
             if let Err(error) = self.feed(closed) {
                 break Err(error);
             }
