@@ -27,6 +27,14 @@ pub(in crate::partition) fn update_log(
         state.assign(partition);
     }
 
+    if state.availability.is_offline() {
+        // A truncation or a restart may have failed after it had removed records, to which the updates still refer.
+        if state.log.updates().flushed > Some(log.end()) {
+            norn_env::sometimes!("rare: failed truncation removed records that were just flushed");
+        }
+        state.log.truncated(log.end());
+    }
+
     let LogUpdates { epoch, high_watermark, flushed, config } = state.log.take_updates();
     if let Some(config) = config {
         log.set_config(*config);

@@ -73,6 +73,10 @@ async fn close(actor: &mut Actor, is_late: bool) -> Result<(), CloseError> {
     }
     // A write that hung was dropped with the log.
     let mut log = log.take().ok_or_else(unresponsive)?;
+    if state.availability.is_stop_overdue() && state.replica.is_writing() {
+        // A truncation was dropped or never began, so the log may have records that the replica has already removed.
+        return Err(unresponsive());
+    }
     let failed = |cause: &dyn std::fmt::Display| CloseError::Failed(cause.to_string());
     while state.log.sync_count() > 0 {
         let synced = std::future::poll_fn(|cx| state.log.poll_synced(cx)).await;

@@ -4,7 +4,7 @@ use norn_core::replica::{Event, Handover};
 use tokio::sync::oneshot::error::TryRecvError;
 
 use super::*;
-use crate::partition::leadership::status::Drain;
+use crate::partition::{leadership::status::Drain, operations::orders::update_log};
 
 #[test]
 fn settings_that_change_while_a_log_is_opened_apply_to_the_log() {
@@ -37,6 +37,23 @@ fn an_unclean_election_that_waits_for_a_truncation_makes_open_transactions_suspe
 
         state.step(Event::Truncated);
         assert!(state.appender.suspects().is_any(&state.producers));
+    });
+}
+
+#[test]
+fn an_fsync_that_completes_during_a_failed_truncation_does_not_count_for_the_removed_records() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (mut setup, _senders) = set_up(root.path(), 2).await;
+        let mut state = PartitionState::new(setup.state, &setup.log);
+        state.log.flushed(setup.log.end());
+        state.log.advance_high_watermark(setup.log.end());
+
+        setup.log.truncate_to(Offset::ZERO).await.unwrap();
+        state.log_failed(&norn_log::LogError::Offline { reason: "a read failed".into() });
+        assert!(update_log(&mut setup.log, &mut state).is_none());
+        assert_eq!(setup.log.flushed_offset(), Offset::ZERO);
+        assert_eq!(setup.log.high_watermark(), Offset::ZERO);
     });
 }
 
