@@ -100,7 +100,9 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
                 errors.push(format!("topic {name} ({id}) still has objects to delete: {advice}"));
             }
         }
-        meter.show(|| format!("waiting for {}", count(targets.len(), "topic")));
+        if !targets.is_empty() {
+            meter.show(|| format!("waiting for {}", count(targets.len(), "topic")));
+        }
     }
     outcome(asked.format.table(&columns), errors)
 }
