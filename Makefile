@@ -266,7 +266,7 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 	$(VENV)/bin/python cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
-.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-volumes fuzz fuzz-all
+.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-all bench-volumes fuzz fuzz-all
 sweep: build-sim ## run the seeds SEEDS=10001..12001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
@@ -309,6 +309,9 @@ fuzz-all: ## run each fuzz target for SECONDS_EACH=60; ARGS go to `cargo fuzz ru
 
 bench: build tools ## measure throughput and latency
 	$(VENV)/bin/python bench/bench.py
+
+bench-all: build tools kafka-libs ## run the main benchmarks beside Kafka: target/bench/report.md (half an hour; needs what bench-volumes needs)
+	$(VENV)/bin/python bench/all.py $(ARGS)
 
 bench-volumes: build tools kafka-libs ## compare with Kafka on emulated cloud volumes (needs root or sudo, xfsprogs and libfuse3-dev)
 	$$([ "$$(id -u)" = 0 ] || echo sudo) $(VENV)/bin/python -B bench/volumes.py $(ARGS)

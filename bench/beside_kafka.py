@@ -39,15 +39,16 @@ Figures = Iterator[tuple[str, float]]
 def main() -> None:
     options = arguments()
     print_machine(options.data)
-    if not BINARY.exists():
-        raise SystemExit(f"{BINARY} is missing: make build")
+    if not options.norn.exists():
+        raise SystemExit(f"{options.norn} is missing: make build")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options.data.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=options.data) as name, contextlib.ExitStack() as stack:
         directory = Path(name)
         inputs = {size: write_records(directory / f"{size}.txt", size, mb) for size, mb in VOLUMES.items()}
         clusters = [stack.enter_context(contenders.kafka(options.kafka, options.nodes, directory / "kafka"))]
-        clusters += [stack.enter_context(contenders.norn(mode, options.nodes, directory / mode)) for mode in ("async", "sync")]
+        for mode in ("async", "sync"):
+            clusters.append(stack.enter_context(contenders.norn(mode, options.nodes, directory / mode, binary=options.norn)))
         for _ in range(WARM_UP_ROUNDS):
             list(one_round(clusters[0], inputs, WARM_UP_PACE, options.seconds))
         rows: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
@@ -68,6 +69,7 @@ def print_table(clusters: list[Contender], rows: dict[str, dict[str, list[float]
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kafka", type=Path, required=True, metavar="LIBS", help="the directory with Apache Kafka's jars")
+    parser.add_argument("--norn", type=Path, default=BINARY, metavar="PROGRAM")
     parser.add_argument("--nodes", type=int, choices=[1, 3], default=1, help="also the replication factor")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=int, default=5, help="length of each run of single records")

@@ -111,6 +111,7 @@ def client(cluster: Contender, options: argparse.Namespace) -> Iterator[Callable
             line = next((line for line in java.stdout if line.startswith("{")), None)
             if line is None:
                 raise SystemExit(f"the client of {cluster.name} has failed")
+            print(cluster.name, kind, line, end="", file=sys.stderr)
             return dict(json.loads(line))
 
         try:
