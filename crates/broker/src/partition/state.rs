@@ -268,7 +268,14 @@ impl PartitionState {
                 self.replication.send(&self.context, &self.replica, self.log.snapshot(), to, message);
             }
             Action::AlterPartition { request, leader_epoch, partition_epoch, isr } => {
-                self.replication.alter_partition(&self.context, request, leader_epoch, partition_epoch, isr);
+                self.replication.alter_partition(
+                    &self.context,
+                    &self.replica,
+                    request,
+                    leader_epoch,
+                    partition_epoch,
+                    isr,
+                );
             }
             // The caller of `accepts_append` writes the records.
             Action::AppendReceived => {}

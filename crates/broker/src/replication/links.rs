@@ -18,6 +18,7 @@ use tokio::sync::mpsc;
 use super::{
     lane::{lane_of, Lane},
     pace::{Buckets, Pace},
+    read_timer::ReadTimer,
     tail::{Chunk, TailMemory},
     transit::Transit,
 };
@@ -154,6 +155,19 @@ impl Routes {
         };
         self.0.iter().filter_map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
     }
+
+    /// Returns the brokers for which the messages of this partition's leader wait behind a disk read that has taken `time`.
+    pub fn blocked_by_read(&self, links: &Links, partition: PartitionId, time: Duration) -> Vec<NodeId> {
+        let mut blocked = vec![];
+        for link in &self.0 {
+            let queues = link.queues();
+            let timer = queues.for_follower(partition).and_then(|lane| lane.read_timers.get(links.dir));
+            if timer.is_some_and(|timer| timer.has_reached(time)) {
+                blocked.push(link.node);
+            }
+        }
+        blocked
+    }
 }
 
 /// The connections to and from one broker. Neither lock is held across an await.
@@ -181,14 +195,22 @@ struct Queues {
 struct ToFollowers {
     /// One for each data directory.
     queues: Vec<mpsc::Sender<Queued>>,
+    /// One for each data directory.
+    read_timers: Vec<Arc<ReadTimer>>,
     transit: Arc<Transit>,
 }
 
 /// The other ends of [`ToFollowers`], for the task of its lane.
 pub(super) struct LaneQueues {
-    pub queues: Vec<mpsc::Receiver<Queued>>,
+    pub queues: Vec<DirQueue>,
     /// The messages in flight on the connection.
     pub transit: Arc<Transit>,
+}
+
+/// The messages of one data directory on one lane, and the timer for the reads of their records.
+pub(super) struct DirQueue {
+    pub messages: mpsc::Receiver<Queued>,
+    pub read_timer: Arc<ReadTimer>,
 }
 
 #[derive(Debug, Default)]
@@ -257,9 +279,20 @@ impl Link {
     /// Records that the lanes to the broker with this epoch are open. Returns each lane's queues, one for each data directory.
     pub fn connected(&self, epoch: BrokerEpoch, lanes: usize, dirs: usize) -> Vec<LaneQueues> {
         let lane = |_| {
-            let (senders, queues) = (0..dirs).map(|_| mpsc::channel(QUEUE_LEN_MAX)).unzip();
+            let mut senders = vec![];
+            let mut read_timers = vec![];
+            let mut queues = vec![];
+            for _ in 0..dirs {
+                let (sender, messages) = mpsc::channel(QUEUE_LEN_MAX);
+                let read_timer = Arc::new(ReadTimer::default());
+                senders.push(sender);
+                read_timers.push(read_timer.clone());
+                queues.push(DirQueue { messages, read_timer });
+            }
+
             let transit = Arc::new(Transit::default());
-            (ToFollowers { queues: senders, transit: transit.clone() }, LaneQueues { queues, transit })
+            let to_followers = ToFollowers { queues: senders, read_timers, transit: transit.clone() };
+            (to_followers, LaneQueues { queues, transit })
         };
         let (to_followers, lanes) = (0..lanes).map(lane).unzip();
         self.queues_mut().to_followers = to_followers;
@@ -347,7 +380,7 @@ mod tests {
 
             let mut count = 0;
             for (index, mut lane) in lanes.into_iter().enumerate() {
-                while let Ok((open, _)) = lane.queues[0].try_recv() {
+                while let Ok((open, _)) = lane.queues[0].messages.try_recv() {
                     assert_eq!(lane_of(open.partition, 2), index);
                     count += 1;
                 }
@@ -373,7 +406,28 @@ mod tests {
                 links.send(PEER, message(0, Body::Open { partition_epoch: PartitionEpoch(0) }));
                 links.send(PEER, message(0, Body::NotYet));
             }
-            assert_eq!((lanes[0].queues[0].len(), answers.len()), (len, len));
+            assert_eq!((lanes[0].queues[0].messages.len(), answers.len()), (len, len));
+        });
+    }
+
+    #[test]
+    fn a_read_blocks_the_partitions_of_its_data_directory_until_it_ends() {
+        run(|| async {
+            let links = Links::default();
+            let control = Arc::new(ControlMailbox::default());
+            let partition = (TopicId::NONE, PartitionIndex(0));
+            let mut routes = Routes::default();
+            routes.watch(&links, PEER, partition, &control);
+            let lanes = links.to(PEER).connected(BrokerEpoch(1), 1, 2);
+            let blocked = |dir, time| routes.blocked_by_read(&links.in_dir(dir), partition, time);
+
+            let read = async {
+                assert_eq!(blocked(1, Duration::ZERO), [PEER]);
+                assert!(blocked(1, Duration::from_secs(60)).is_empty());
+                assert!(blocked(0, Duration::ZERO).is_empty());
+            };
+            lanes[0].queues[1].read_timer.time(read).await;
+            assert!(blocked(1, Duration::ZERO).is_empty());
         });
     }
 

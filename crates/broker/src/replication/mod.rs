@@ -12,6 +12,7 @@
 //! - `throttle` holds back the records for followers outside the ISR, where a rate is set. `pace` has the state that it shares
 //!   with partitions.
 //! - `transit` measures the delay of a slow link, which leaders add to their retry timeouts.
+//! - `read_timer` tells leaders when their followers wait for a read of the leader's disk.
 
 mod backlogs;
 mod delivery;
@@ -20,6 +21,7 @@ mod lane;
 mod links;
 mod messages;
 mod pace;
+mod read_timer;
 mod receiver;
 mod records;
 mod sender;

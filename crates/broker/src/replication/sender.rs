@@ -21,8 +21,9 @@ use super::{
     backlogs::{Acknowledgements, Backlogs},
     delivery::pass_all,
     lane::Lane,
-    links::{LaneQueues, Queued, Records, ToReplica},
+    links::{DirQueue, LaneQueues, Queued, Records, ToReplica},
     messages::{encode, Received},
+    read_timer::ReadTimer,
     records::{first_batch, from_tail, read_up_to},
     throttle::{Throttler, REVIEW_INTERVAL},
     transit::{as_receipt, Transit},
@@ -131,12 +132,13 @@ async fn write_all(
 async fn send_all(
     node: NodeId,
     lane: Lane,
-    mut queue: mpsc::Receiver<Queued>,
+    dir_queue: DirQueue,
     writer: mpsc::Sender<Frames>,
     acknowledgements: &Acknowledgements,
     transit: &Transit,
     context: &Connections,
 ) {
+    let DirQueue { messages: mut queue, read_timer } = dir_queue;
     let mut backlogs = Backlogs::new(context.dirs, lane.count);
     let mut throttler = Throttler::new(node, lane.count, context);
     let mut checked_at = clock::now();
@@ -167,7 +169,7 @@ async fn send_all(
         let mut frames = Frames { frames: vec![], bytes: 0, queued_at };
         while let Some((outgoing, _)) = next.take() {
             if let Some(outgoing) = backlogs.add(outgoing) {
-                push(outgoing, None, &mut frames, &mut backlogs, &mut throttler).await;
+                push(outgoing, None, &mut frames, &mut backlogs, &mut throttler, &read_timer).await;
             }
             if frames.bytes < BYTES_PER_WRITE {
                 next = queue.try_recv().ok();
@@ -189,14 +191,14 @@ async fn send_all(
             backlogs.end_abandoned(checked_at, transit.delay(checked_at));
         }
         if let Some(append) = backlogs.next() {
-            push(append, None, &mut frames, &mut backlogs, &mut throttler).await;
+            push(append, None, &mut frames, &mut backlogs, &mut throttler, &read_timer).await;
         }
 
         let released = throttler.release(&mut backlogs);
         has_released = released.is_some();
         if let Some((append, limits)) = released {
             norn_env::sometimes!("throttled records sent");
-            push(append, Some(limits), &mut frames, &mut backlogs, &mut throttler).await;
+            push(append, Some(limits), &mut frames, &mut backlogs, &mut throttler, &read_timer).await;
         }
 
         let send = async {
@@ -254,6 +256,7 @@ async fn push(
     frames: &mut Frames,
     backlogs: &mut Backlogs,
     throttler: &mut Throttler<'_>,
+    read_timer: &ReadTimer,
 ) {
     let context = throttler.context;
     let partition = outgoing.partition;
@@ -279,7 +282,7 @@ async fn push(
         let before = frames.bytes;
         let is_move = outgoing.pace.as_ref().is_some_and(|pace| pace.is_move());
         let bytes_max = throttler.message_bytes(limits);
-        let pushed = push_part(outgoing, frames, backlogs.is_full(), bytes_max, context).await;
+        let pushed = push_part(outgoing, frames, backlogs.is_full(), bytes_max, read_timer, context).await;
         let bytes = frames.bytes - before;
         throttler.sent(limits, bytes);
         context.metrics.copied_out(bytes, is_move, !limits.is_empty());
@@ -310,6 +313,7 @@ async fn push_part(
     frames: &mut Frames,
     is_full: bool,
     bytes_max: u64,
+    read_timer: &ReadTimer,
     context: &Connections,
 ) -> Option<(Offset, Option<ToReplica>)> {
     let ToReplica { partition: id, message, records, pace } = outgoing;
@@ -317,7 +321,7 @@ async fn push_part(
         frames.push(encode(id, &message), vec![]);
         return None;
     };
-    let (pieces, last) = match next_records(&records, append, is_full, bytes_max, context).await {
+    let (pieces, last) = match next_records(&records, append, is_full, bytes_max, read_timer, context).await {
         Ok(Some(next)) => next,
         Ok(None) => return None,
         Err(cause) => {
@@ -345,6 +349,7 @@ async fn next_records(
     append: &Append,
     is_full: bool,
     bytes_max: u64,
+    read_timer: &ReadTimer,
     context: &Connections,
 ) -> Result<Option<(Vec<Piece>, EpochEnd)>, ReadError> {
     if let Some((mut pieces, mut last)) = from_tail(records, append.prev, bytes_max) {
@@ -364,7 +369,8 @@ async fn next_records(
         return Ok(Some((pieces, last)));
     }
 
-    let Some((mut bytes, mut last)) = read_up_to(records, append.prev, bytes_max).await? else {
+    let read = read_up_to(records, append.prev, bytes_max);
+    let Some((mut bytes, mut last)) = read_timer.time(read).await? else {
         return Ok(None);
     };
     if is_full && last.end < append.end {
@@ -456,7 +462,8 @@ mod tests {
                 cleaned: LeaderCleaned { sparse_end: Offset::ZERO, everywhere: Offset::ZERO },
                 others_disk_time: None,
             };
-            let (leader, queue) = mpsc::channel::<Queued>(1);
+            let (leader, messages) = mpsc::channel::<Queued>(1);
+            let queue = DirQueue { messages, read_timer: Arc::default() };
             let (writer, mut written) = mpsc::channel::<Frames>(1);
             let context = context().await;
             let acks = Acknowledgements::default();

@@ -292,6 +292,17 @@ impl Leader {
         }
     }
 
+    /// Resigns if `node` is in the ISR and lacks records. Returns whether this call has resigned.
+    pub fn resign_if_awaiting(&mut self, node: NodeId, shared: &Shared, actions: &mut Vec<Action>) -> bool {
+        let is_member = shared.isr().any(|member| *member == node);
+        let is_behind = self.followers.get(&node).is_some_and(|peer| peer.flushed < Some(shared.log.end));
+        let resigns = is_member && is_behind && !self.has_resigned;
+        if resigns {
+            self.resign(actions);
+        }
+        resigns
+    }
+
     /// Asks the controller for another leader, since this replica's disk hangs, is slow or is full.
     fn resign(&mut self, actions: &mut Vec<Action>) {
         self.has_resigned = true;

@@ -5,8 +5,10 @@
 
 use std::time::Instant;
 
+use norn_protocol::types::NodeId;
+
 use super::message::Action;
-use super::state::Replica;
+use super::state::{Replica, Role};
 
 impl Replica {
     /// Records that an operation has started on the log. Only one runs at a time.
@@ -21,6 +23,16 @@ impl Replica {
         let settings = &self.shared.settings;
         self.shared.disk.check_stall(settings.write_time_max, settings, now);
         self.advance(now, actions);
+    }
+
+    /// A read that hangs on this node's disk blocks the messages to `follower`. A leader that waits for this follower cannot commit,
+    /// so it resigns as it does for a write that hangs.
+    #[doc(hidden)]
+    pub fn replication_stalled(&mut self, follower: NodeId, now: Instant, actions: &mut Vec<Action>) {
+        let Role::Leader(leader) = &mut self.role else { return };
+        if leader.resign_if_awaiting(follower, &self.shared, actions) {
+            self.read_failed(now, actions);
+        }
     }
 
     /// The operation has ended. If it had stalled, a follower tells its leader that the disk responds again.

@@ -141,6 +141,7 @@ pub(in crate::partition) fn tick(state: &mut PartitionState) {
     }
     rescue::inspect(|| report_silent_followers(state, now));
     state.step(Event::Tick);
+    state.resign_if_replication_stalled();
     state.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
     state.check_stall();
 }

@@ -45,6 +45,17 @@ impl PartitionState {
         }
     }
 
+    /// Resigns if an in-sync follower waits for a read that hangs. The read may be of another log in the same data directory.
+    pub fn resign_if_replication_stalled(&mut self) {
+        for follower in self.replication.blocked_by_read(&self.context, self.context.limits.stall) {
+            self.replica.replication_stalled(follower, clock::now(), &mut self.actions);
+            if !self.actions.is_empty() {
+                norn_env::sometimes!("rare: leader resigns because a read for its follower hangs");
+                self.execute_actions();
+            }
+        }
+    }
+
     /// Resigns from a leader epoch that cannot start, because the operation that it waits for hangs.
     pub fn decline_election_if_stalled(&mut self) {
         if self.availability.is_stalled() && self.leadership.decline_election(&self.context, &self.replica) {

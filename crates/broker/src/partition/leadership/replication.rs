@@ -111,6 +111,7 @@ impl Replication {
     pub fn alter_partition(
         &mut self,
         context: &PartitionContext,
+        replica: &Replica,
         number: u64,
         leader_epoch: LeaderEpoch,
         partition_epoch: PartitionEpoch,
@@ -120,10 +121,12 @@ impl Replication {
             norn_env::sometimes!("rare: inactive broker is not proposed for an ISR");
             // Reject the request locally. A broker that is shutting down is caught up on thousands of partitions, and each
             // of them would wait for that broker until the controller had rejected all their requests.
-            return self
-                .altering
-                .get_or_insert_default()
-                .push(std::future::ready((number, AlterOutcome::Rejected)).boxed());
+            return self.reject(number);
+        }
+        if self.removes_blocked_follower(context, replica, &isr) {
+            norn_env::sometimes!("rare: follower that waits for a read of its leader stays in the ISR");
+            // The leader asks again after a pause. It resigns if the read reaches the stall timeout.
+            return self.reject(number);
         }
         context.observe(|| ReplicaObservation::IsrRequested {
             request: number,
@@ -142,6 +145,31 @@ impl Replication {
             (number, controller.alter_isr(change).await)
         };
         self.altering.get_or_insert_default().push(altered.boxed());
+    }
+
+    /// Rejects the AlterPartition request with this number, without asking the controller.
+    fn reject(&mut self, number: u64) {
+        let answer = std::future::ready((number, AlterOutcome::Rejected));
+        self.altering.get_or_insert_default().push(answer.boxed());
+    }
+
+    /// Whether `isr` lacks a member that has spent most of `replica.lag.time.max.ms` waiting for one read of this broker's disk.
+    /// Shorter reads do not count, since a busy sender is nearly always reading.
+    fn removes_blocked_follower(
+        &self,
+        context: &PartitionContext,
+        replica: &Replica,
+        isr: &[(NodeId, BrokerEpoch)],
+    ) -> bool {
+        let Some(partition) = replica.partition() else { return false };
+        let stays = |node: &NodeId| isr.iter().any(|(member, _)| member == node);
+        let blocked = self.blocked_by_read(context, context.limits.lag / 2);
+        blocked.iter().any(|node| partition.isr.contains(node) && !stays(node))
+    }
+
+    /// The replicas whose messages wait behind a read of this broker's disk that has taken `time`.
+    pub fn blocked_by_read(&self, context: &PartitionContext, time: Duration) -> Vec<NodeId> {
+        self.routes.blocked_by_read(&context.links, context.id.partition_id(), time)
     }
 
     /// The AlterPartition requests without an answer.

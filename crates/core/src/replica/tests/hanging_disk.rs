@@ -39,3 +39,20 @@ fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
         assert_eq!(all.leader, leader, "with min.insync.replicas={min_insync_replicas}");
     }
 }
+
+#[test]
+fn a_leader_resigns_once_if_a_hanging_read_keeps_records_from_a_member_of_the_isr() {
+    let resigns = |node: &mut Node, follower: i32| {
+        let mut actions = vec![];
+        node.replica.replication_stalled(NodeId(follower), node.now, &mut actions);
+        actions.contains(&Action::Resign { epoch: LeaderEpoch(5), is_offline: false })
+    };
+    let mut node = Node::leading(sync(), &[1, 2], &[1, 2, 3]);
+    node.acked(2, 5, 0);
+    assert!(!resigns(&mut node, 2), "the follower has all records");
+
+    node.append(2);
+    assert!(!resigns(&mut node, 3), "the follower is not in the ISR");
+    assert!(resigns(&mut node, 2));
+    assert!(!resigns(&mut node, 2), "the leader has resigned already");
+}
