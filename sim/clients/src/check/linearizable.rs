@@ -10,8 +10,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{CheckContext, Event, Log};
+use super::{CheckContext, Event, Log, Violation};
 use crate::broker_name;
+
+/// The name of the check.
+pub const NAME: &str = "metadata-linearizable";
 
 /// An operation on a topic with one setting, which is a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,9 +75,19 @@ struct Call<'a> {
 }
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
+    check_events(log.events)
+}
+
+/// Runs only this check, for operations that are not in the history of the run. Returns the first violation.
+pub fn linearizability_violation(events: &[Event]) -> Option<Violation> {
+    let detail = check_events(events).into_iter().next()?;
+    Some(Violation { checker: NAME, detail })
+}
+
+fn check_events(events: &[Event]) -> Vec<String> {
     let mut answers = BTreeMap::new();
     let mut topics: BTreeMap<&str, Vec<Call<'_>>> = BTreeMap::new();
-    for event in log.events.iter().rev() {
+    for event in events.iter().rev() {
         match event {
             Event::TopicOpDone { call, answer, at } => {
                 answers.insert(call, (answer, *at));

@@ -61,6 +61,7 @@ pub use event::{
 pub use group_event::GroupEvent;
 pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};
+pub(crate) use linearizable::linearizability_violation;
 pub use linearizable::{TopicAnswer, TopicOp};
 use log::{Log, FINAL_READER};
 pub use metadata::DELETED_FILES_LINGER;
@@ -98,7 +99,7 @@ const CHECKERS: &[Checker] = &[
     ("offset-for-time", offset_lookup::check),
     ("settings", settings::check),
     ("metadata", metadata::check),
-    ("metadata-linearizable", linearizable::check),
+    (linearizable::NAME, linearizable::check),
     ("group-exclusive", group_owners::check),
     ("group-progress", group_progress::check),
     ("offset-commit-durable", offset_commits::check),

@@ -76,7 +76,7 @@ fn draw(actor: &Actor) -> TopicOp {
 }
 
 /// Sends the operation. Returns the answer if it shows for certain whether the operation took effect.
-async fn send(
+pub(super) async fn send(
     cluster: &mut Cluster,
     connection: &Connection,
     topic: &str,

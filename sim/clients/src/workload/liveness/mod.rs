@@ -14,6 +14,7 @@
 
 mod coordinated;
 mod session;
+pub mod stale_answers;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
