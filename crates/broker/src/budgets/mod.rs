@@ -125,7 +125,8 @@ impl Budgets {
     }
 
     /// Returns the budget for batches copied from compacted segments, held until they are written to the socket. They count as
-    /// [responses](Self::responses) too, and may take half of that memory.
+    /// [responses](Self::responses) too, and may take half of that memory. Each response may copy less than 128 KiB beyond
+    /// this budget, so that slow consumers do not starve the others.
     pub fn copies(&self) -> &Budget {
         &self.0.copies
     }
