@@ -21,6 +21,9 @@ pub struct EpochRun {
     pub first: Offset,
     /// Number of offsets in these batches.
     pub offsets: i64,
+    /// The run is known to be one batch, so one flipped bit can explain its epoch.
+    #[doc(hidden)]
+    pub is_one_batch: bool,
 }
 
 /// Epochs with their start offsets, both strictly rising.
@@ -230,8 +233,12 @@ mod tests {
     }
 
     fn runs(runs: &[(i32, i64, i64)]) -> Vec<EpochRun> {
-        let run =
-            |&(epoch, first, offsets)| EpochRun { epoch: LeaderEpoch(epoch), first: Offset(first), offsets };
+        let run = |&(epoch, first, offsets)| EpochRun {
+            epoch: LeaderEpoch(epoch),
+            first: Offset(first),
+            offsets,
+            is_one_batch: false,
+        };
         runs.iter().map(run).collect()
     }
 

@@ -54,6 +54,9 @@ impl LogDir {
         } else {
             self.current_state(key).await?
         };
+        if !first && self.report.new {
+            norn_env::sometimes!("rare: log is reopened by the process that created its data directory");
+        }
         let recorded = self.recorded(&name, &known, first);
         let written = match self.written.get(&name) {
             Some(written) if first => *written,

@@ -174,9 +174,12 @@ impl LogDir {
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
 
+        // A new directory has no journal yet, and has lost nothing. Its logs keep their recorded epochs if they are reopened.
+        let is_journal_corrupt = is_journal_corrupt && !report.new;
+
         // The new checkpoint below hides that the journal was corrupt. So that fact is made durable first, for the logs
         // that this process may never open.
-        let has_lost_epochs = epochs_lost::note(&files, is_journal_corrupt && !report.new).await?;
+        let has_lost_epochs = epochs_lost::note(&files, is_journal_corrupt).await?;
         let is_journal_corrupt = is_journal_corrupt || has_lost_epochs;
 
         // The ring begins with a durable checkpoint of all logs. Until then the newest journal file, or the marker, is

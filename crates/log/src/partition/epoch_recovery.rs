@@ -65,7 +65,11 @@ impl EpochRecovery<'_> {
             suspect => suspect,
         };
 
-        let (read, mut runs) = self.read_epochs().await?;
+        let mut runs = self.read_runs().await?;
+        if let Some((cache, _)) = &suspect {
+            runs = self.without_flipped(cache, &runs);
+        }
+        let read = self.derive_epochs(&runs);
         // A batch whose epoch contradicts those around it is corrupt itself, and proves nothing.
         runs.retain(|run| self.has_run(&read, run));
         if let Some(verified) = suspect.filter(|(cache, _)| runs.iter().all(|run| self.has_run(cache, run))) {
@@ -84,8 +88,29 @@ impl EpochRecovery<'_> {
         first > last || [first, last].iter().all(|offset| cache.epoch_at(*offset) == Some(run.epoch))
     }
 
-    /// Reads the epochs from the batches, with the runs that they come from. Only segments in which the epoch changes are scanned completely.
-    async fn read_epochs(&self) -> Result<(EpochCache, Vec<EpochRun>), LogError> {
+    /// Leaves out each single batch whose epoch differs from the `recorded` one, and is out of order with a neighbor that has its
+    /// recorded epoch. A lost change cannot explain that. Such a batch may have more records than its intact neighbors, and
+    /// would then outweigh them in [`EpochCache::from_runs`].
+    fn without_flipped(&self, recorded: &EpochCache, runs: &[EpochRun]) -> Vec<EpochRun> {
+        let is_recorded =
+            |run: &EpochRun| recorded.epoch_at(run.first.plus(run.offsets - 1)) == Some(run.epoch);
+        let mut kept = Vec::with_capacity(runs.len());
+        for (at, run) in runs.iter().enumerate() {
+            let is_below_previous =
+                runs[..at].last().is_some_and(|previous| run.epoch < previous.epoch && is_recorded(previous));
+            let is_above_next =
+                runs.get(at + 1).is_some_and(|next| run.epoch > next.epoch && is_recorded(next));
+            let is_out_of_order = is_below_previous || is_above_next;
+            if run.is_one_batch && is_out_of_order && !self.has_run(recorded, run) {
+                continue;
+            }
+            kept.push(*run);
+        }
+        kept
+    }
+
+    /// Reads the epochs of the batches. Only segments in which the epoch changes are scanned completely.
+    async fn read_runs(&self) -> Result<Vec<EpochRun>, LogError> {
         let mut runs = Vec::new();
         let filled: Vec<_> = self.segments.iter().filter(|s| s.size() > 0).collect();
         for (at, segment) in filled.iter().enumerate() {
@@ -99,12 +124,20 @@ impl EpochRecovery<'_> {
             };
             match first {
                 Some(epoch) if first == last => {
-                    add_run(&mut runs, epoch, segment.base(), segment.next_offset());
+                    let offsets = segment.next_offset().0 - segment.base().0;
+                    add_run(
+                        &mut runs,
+                        EpochRun { epoch, first: segment.base(), offsets, is_one_batch: false },
+                    );
                 }
                 _ => scan_epochs(segment, &mut runs).await.map_err(io())?,
             }
         }
+        Ok(runs)
+    }
 
+    /// The epochs that most of the records agree on.
+    fn derive_epochs(&self, runs: &[EpochRun]) -> EpochCache {
         let mut cache = EpochCache::from_runs(&runs[..runs.len().min(RUNS_MAX)]);
         // The first epoch starts with the log, even if the first batches have wrong epochs in their headers.
         let first = cache.entries().first().copied();
@@ -116,15 +149,17 @@ impl EpochRecovery<'_> {
             }
             cache = extended;
         }
-        Ok((cache, runs))
+        cache
     }
 }
 
-fn add_run(runs: &mut Vec<EpochRun>, epoch: LeaderEpoch, first: Offset, next: Offset) {
-    let offsets = next.0 - first.0;
+fn add_run(runs: &mut Vec<EpochRun>, run: EpochRun) {
     match runs.last_mut() {
-        Some(last) if last.epoch == epoch => last.offsets += offsets,
-        _ => runs.push(EpochRun { epoch, first, offsets }),
+        Some(last) if last.epoch == run.epoch => {
+            last.offsets += run.offsets;
+            last.is_one_batch = false;
+        }
+        _ => runs.push(run),
     }
 }
 
@@ -158,7 +193,9 @@ async fn scan_epochs(segment: &Segment, runs: &mut Vec<EpochRun>) -> io::Result<
     loop {
         match scanner.next(Check::Header).await? {
             Next::Batch { header, .. } => {
-                add_run(runs, header.leader_epoch, header.base_offset, header.next_offset());
+                let first = header.base_offset;
+                let offsets = header.next_offset().0 - first.0;
+                add_run(runs, EpochRun { epoch: header.leader_epoch, first, offsets, is_one_batch: true });
             }
             Next::Corrupt if scanner.resync(segment.next_offset()).await? => {}
             Next::Corrupt | Next::End => return Ok(()),

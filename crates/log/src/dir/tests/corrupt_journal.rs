@@ -22,6 +22,15 @@ async fn corrupt_frames(root: &Path, chosen: impl Fn(u64, u64) -> bool) {
 }
 
 #[test]
+fn a_new_directory_has_no_corrupt_journal() {
+    run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let (dir, _task) = open(root.path()).await;
+        assert!(!dir.is_journal_corrupt);
+    });
+}
+
+#[test]
 fn only_corrupt_frames_that_the_replay_needs_are_reported() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();

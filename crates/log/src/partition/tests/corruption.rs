@@ -104,6 +104,25 @@ fn a_flipped_epoch_corrupts_only_its_batch_and_starts_no_epoch() {
 }
 
 #[test]
+fn a_large_batch_with_a_flipped_epoch_does_not_replace_the_recorded_epochs() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &small(), None).await;
+        append_synced(&mut log, 3, 60, 2).await;
+        append_synced(&mut log, 1, 60, 2).await;
+        log.epochs.save(&log.files).await.unwrap();
+        log.close().await.unwrap();
+        let mut bytes = read_raw(&root, &segment_name(0)).await;
+        bytes[12] ^= 0x10;
+        write_raw(&root, &segment_name(0), bytes).await;
+
+        let options = OpenLog { is_journal_corrupt: true, ..options(&root, &small(), None) };
+        let (log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+        assert!(!recovered.epochs_from_records);
+        assert_eq!(log.epochs.cache().latest(), Some(LeaderEpoch(2)));
+    });
+}
+
+#[test]
 fn an_offset_beyond_the_limit_of_a_segment_is_corruption() {
     run(|root| async move {
         // A single segment, which is scanned from its start: no later one bounds its offsets.
