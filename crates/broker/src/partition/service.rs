@@ -138,7 +138,13 @@ async fn read(
 
     let sparse_end = view.compaction.cleaned.sparse_end.0;
     let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
-    let answer = |batches| ReadRecordsResponse { batches, is_cleaning: false, sparse_end, is_less_cleaned };
+    let answer = |batches| ReadRecordsResponse {
+        batches,
+        is_cleaning: false,
+        sparse_end,
+        is_less_cleaned,
+        is_deleted: false,
+    };
 
     // A log is not cleaned during its own repair, which may wait for the caller. No replica has removed a tombstone or a marker in the
     // part that is still dirty here, so the caller can clean those records itself.
@@ -173,14 +179,19 @@ async fn read(
     };
     let records = Records { log: view.log.clone(), limit, chunks: vec![] };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
+    // The current view decides, since the records may be deleted during the read.
+    let without_batches = || {
+        let is_deleted = is_leader && offset < partition.view().log.start;
+        ReadRecordsResponse { is_deleted, ..answer(Bytes::new()) }
+    };
     match read_batches(&records, prev).await {
         Ok(Some((batches, _))) => Some(answer(batches)),
         // The log had the records, and was truncated meanwhile.
         Ok(None) if offset >= view.log.start => None,
-        Ok(None) => Some(answer(Bytes::new())),
+        Ok(None) => Some(without_batches()),
         Err(cause) => {
             partition.log_read_error(&cause);
-            Some(answer(Bytes::new()))
+            Some(without_batches())
         }
     }
 }
@@ -220,6 +231,7 @@ async fn read_uncommitted(
         is_cleaning: false,
         sparse_end: sparse_end.0,
         is_less_cleaned: false,
+        is_deleted: false,
     })
 }
 

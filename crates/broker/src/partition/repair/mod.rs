@@ -263,7 +263,12 @@ impl Repairs {
                 self.records.search_again(offset);
                 return needs_roll.then_some(Consequence::Roll);
             }
-            SearchEnd::Missing(offset) => {
+            // The search used an earlier view of the log, and asked for records that have been deleted since.
+            SearchEnd::Missing { offset, from } if from < replica.bounds().start => {
+                norn_env::sometimes!("rare: records deleted during their repair");
+                self.records.search_again(offset);
+            }
+            SearchEnd::Missing { offset, .. } => {
                 if self.records.mark_missing(offset) {
                     error!(
                         code = "repair-impossible",

@@ -31,13 +31,18 @@ pub(in crate::partition) enum SearchEnd {
     Valid(Offset),
     Found(Box<Repair>),
     Rewritten(Box<Rewrite>),
-    /// Another replica has the records, and their segment can be rewritten once it is closed and committed.
+    /// Another replica has the records, and their segment can be rewritten once it is closed and committed. Or the leader has
+    /// deleted them, and this replica is about to do the same.
     Later {
         offset: Offset,
         needs_roll: bool,
     },
     /// No other replica has the records, or can be asked.
-    Missing(Offset),
+    Missing {
+        offset: Offset,
+        /// The offset from which the replicas were asked to read.
+        from: Offset,
+    },
     /// The leader has not provided the records, and may have them. Their range begins at `first`.
     NotProvided {
         offset: Offset,
@@ -100,6 +105,8 @@ enum Answer {
     Cleaning,
     /// The replica lacks the records too.
     Nothing,
+    /// The leader has deleted the records, or keeps them only in the object store.
+    Deleted,
     /// The replica's batches do not fit into the corrupt range.
     Others,
     /// The batches fit only into a new generation of the segment, which cannot be written yet.
@@ -119,12 +126,13 @@ impl Searcher {
             Ok(None) => return SearchEnd::Valid(offset),
             Err(error) => {
                 debug!(%offset, "cannot search for corrupt records: {error}");
-                return SearchEnd::Missing(offset);
+                return SearchEnd::Missing { offset, from: offset.max(self.log.start) };
             }
         };
         let mut unanswered = replicas;
         let mut leader_has_others = false;
         let mut is_too_early = false;
+        let mut is_deleted = false;
         loop {
             let mut deadline = deadline;
             let mut is_cleaning = false;
@@ -136,6 +144,7 @@ impl Searcher {
                         unanswered.push(node);
                     }
                     Answer::Nothing => {}
+                    Answer::Deleted => is_deleted = true,
                     answer @ (Answer::Others | Answer::TooEarly) => {
                         is_too_early |= matches!(answer, Answer::TooEarly);
                         leader_has_others |= Some(node) == leader;
@@ -155,13 +164,18 @@ impl Searcher {
                     has_answered: leader_has_others,
                 };
             }
-            if is_overdue || (unanswered.is_empty() && !is_too_early) {
-                return SearchEnd::Missing(offset);
+            if is_overdue || (unanswered.is_empty() && !is_too_early && !is_deleted) {
+                return SearchEnd::Missing { offset, from: range.first.max(self.log.start) };
             }
             task::wait(|| "the replicas of corrupt records to answer".into(), clock::sleep(ASK_PAUSE)).await;
             if is_too_early {
                 let needs_roll = self.log.segments.last().is_some_and(|active| active.base() <= range.first);
                 return SearchEnd::Later { offset, needs_roll };
+            }
+            if is_deleted {
+                // Only a new search sees the log start offset that this replica takes from its leader.
+                norn_env::sometimes!("rare: leader has deleted the records of a repair");
+                return SearchEnd::Later { offset, needs_roll: false };
             }
         }
     }
@@ -175,6 +189,9 @@ impl Searcher {
         let Some((read, permit)) = self.read(node, from, epoch, range).await else {
             return Answer::Silence;
         };
+        if read.is_deleted {
+            return Answer::Deleted;
+        }
         if read.batches.is_empty() {
             return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
         }

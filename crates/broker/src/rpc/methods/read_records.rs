@@ -47,4 +47,7 @@ pub(crate) struct ReadRecordsResponse {
     /// the replica cannot wait for its cleaner.
     #[prost(bool, tag = "4")]
     pub is_less_cleaned: bool,
+    /// Whether the response has no batches because the replica leads, and its local log starts after the request's `offset`.
+    #[prost(bool, tag = "5")]
+    pub is_deleted: bool,
 }
