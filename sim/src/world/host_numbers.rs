@@ -32,6 +32,7 @@ pub const MIRROR_CLIENTS: u8 = 112;
 pub const LIVENESS_SETUP: u8 = 120;
 pub const LIVENESS_CLIENTS: u8 = 121;
 pub const LIVENESS_ADMIN: u8 = 122;
+pub const LIVENESS_PRODUCER: u8 = 123;
 /// The producer of the first clone in `faults::copies`. All higher numbers are reserved for those of later clones.
 pub const FIRST_CLONE_PRODUCER: u8 = 140;
 

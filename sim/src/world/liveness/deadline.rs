@@ -31,7 +31,7 @@ pub struct Timeouts {
     pub request: Duration,
     pub silence: Duration,
     pub latency: Duration,
-    session: Duration,
+    pub session: Duration,
     election: Duration,
     stall: Duration,
     metadata_stall: Duration,

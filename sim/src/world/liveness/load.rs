@@ -76,6 +76,11 @@ impl Load {
     }
 }
 
+/// A partition that the first faulty broker led before the fault.
+pub fn first_partition() -> TopicPartition {
+    partition(TRIMMED, 0)
+}
+
 fn partition(topic: &str, index: i32) -> TopicPartition {
     TopicPartition::new(&topic.into(), index)
 }

@@ -7,6 +7,7 @@
 //! 2. `onset` begins the fault, at a time, a disk operation or a probe. The metadata of that moment say which clients are checked.
 //! 3. Each of these clients must complete a round by the `deadline`, and then another. Some tapes begin that round only at the deadline.
 //! 4. Some tapes then check that a faulty broker gives no stale answers. That finding belongs to `metadata-linearizable`.
+//!    An isolated broker also gets a record with `acks=1`, for `isolated-leader`.
 //!
 //! The invariants stay on. The rules on delays do not, since the faulty nodes never recover.
 
@@ -17,7 +18,7 @@ mod victims;
 
 use std::time::Duration;
 
-use norn_clients::workload::liveness::{self, stale_answers, Client, Work};
+use norn_clients::workload::liveness::{self, stale_answers, stale_leader, Client, Work};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{world, Stream};
 use norn_env::task::{self, Tasks};
@@ -29,16 +30,19 @@ use self::victims::Victims;
 use super::failover::LASTS_MAX;
 use super::{addresses, brokers, host_numbers, members, on_host, recovery, BrokerHost, Presence};
 use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::Direction;
 use crate::report::Finding;
 use crate::run::logs::PHASES;
 use crate::run::waits;
-use crate::tape::{Liveness, Tape};
+use crate::tape::{LastingFault, Liveness, Tape};
 
 /// The name of the check.
 pub const CHECK: &str = "lasting-fault";
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The least time from the onset to the last round. A node measures its free space once a second.
 const NOTICED_WITHIN: Duration = Duration::from_millis(1_200);
+/// The time beyond its session after which `isolated-leader` forbids any acknowledgement, however short the session is.
+const ISOLATION_MARGIN: Duration = Duration::from_secs(7);
 
 /// What all steps of the phase share.
 struct Phase<'a> {
@@ -149,6 +153,7 @@ impl Phase<'_> {
         }
 
         let deadline = self.timeouts.deadline(self.spec.fault, fault.has_metadata_log);
+        let injected_at = clock::now();
         let stuck = self.check_progress(&clients, deadline).await;
         let mut finding = None;
         if let Some(stuck) = stuck {
@@ -163,6 +168,7 @@ impl Phase<'_> {
             finding = Some(Finding::new(CHECK, detail));
         } else if self.spec.checks_stale_answers {
             finding = self.check_stale_answers().await;
+            self.produce_to_isolated(injected_at).await;
         }
         fault.end(self, injector);
         finding
@@ -186,6 +192,21 @@ impl Phase<'_> {
             began.as_secs_f64(),
         );
         Some(Finding::new(violation.checker, detail))
+    }
+
+    /// Sends a record to the first faulty broker, once that has been isolated for longer than it may acknowledge one.
+    async fn produce_to_isolated(&self, injected_at: Instant) {
+        if !matches!(self.spec.fault, LastingFault::Isolation { cut: Direction::Both }) {
+            return;
+        }
+        let Some(faulty) = brokers(&self.victims.faulty).first().map(BrokerHost::address) else { return };
+        clock::sleep_until(injected_at + self.timeouts.session + ISOLATION_MARGIN).await;
+
+        let healthy = addresses(&brokers(&self.victims.healthy));
+        let rng = Stream::detached(self.tape.seed, "liveness/stale-leader");
+        let produce =
+            stale_leader::produce(healthy, faulty, load::first_partition(), self.timeouts.request, rng);
+        on_host("liveness-producer", host_numbers::LIVENESS_PRODUCER, produce).await;
     }
 
     /// Requires a round of each busy client from the onset on, and then one of all. Returns a client that is late.

@@ -15,6 +15,7 @@
 mod coordinated;
 mod session;
 pub mod stale_answers;
+pub mod stale_leader;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -213,13 +213,34 @@ impl Session {
     /// Produces a batch with `acks=all`, and returns its base offset.
     pub async fn produce(&mut self, tp: &TopicPartition) -> Result<i64, Failure> {
         let (leader, topic_id) = self.leader(tp).await?;
+        self.produce_to(&leader, tp, topic_id, ACKS_ALL).await
+    }
+
+    /// Produces a batch with `acks=1` to this broker, whichever leads the partition.
+    pub async fn produce_with_acks_one(
+        &mut self,
+        broker: SocketAddr,
+        tp: &TopicPartition,
+    ) -> Result<i64, Failure> {
+        let (_, topic_id) = self.leader(tp).await?;
+        let connection = self.connect(broker).await?;
+        self.produce_to(&connection, tp, topic_id, 1).await
+    }
+
+    async fn produce_to(
+        &mut self,
+        broker: &Connection,
+        tp: &TopicPartition,
+        topic_id: Uuid,
+        acks: i16,
+    ) -> Result<i64, Failure> {
         let content = Content { client: 0, stream: 0, counter: self.next_number() };
         // Compacted topics need a key.
         let batch = encode_keyed(&BatchSpec { count: RECORDS, ..BatchSpec::single(content) });
         let batches = vec![(tp.partition, batch)];
         let request =
-            |version| produce_request(version, ACKS_ALL, BROKER_TIMEOUT_MS, (&tp.topic, topic_id), batches);
-        let response = self.call(&leader, request, |response| ProduceAnswer::all(response)[0].error).await?;
+            |version| produce_request(version, acks, BROKER_TIMEOUT_MS, (&tp.topic, topic_id), batches);
+        let response = self.call(broker, request, |response| ProduceAnswer::all(response)[0].error).await?;
         let base_offset = ProduceAnswer::all(&response)[0].base_offset;
         self.last_offset = Some(base_offset + i64::from(RECORDS) - 1);
         Ok(base_offset)

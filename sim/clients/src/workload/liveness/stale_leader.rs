@@ -1,0 +1,25 @@
+//! Sends a record with `acks=1` to a former leader that is still isolated.
+//!
+//! The other clients of the phase use `acks=all` and follow the metadata, so they never tempt it to acknowledge. The invariant
+//! `isolated-leader` judges the broker's answer.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use norn_env::seeded::Stream;
+
+use super::session::Session;
+use crate::check::TopicPartition;
+
+/// Asks the `healthy` brokers for the topic's id, and sends one batch to `former_leader`.
+pub async fn produce(
+    healthy: Vec<SocketAddr>,
+    former_leader: SocketAddr,
+    tp: TopicPartition,
+    request_timeout: Duration,
+    rng: Stream,
+) {
+    let mut session = Session::new(healthy, request_timeout, rng);
+    let answer = session.produce_with_acks_one(former_leader, &tp).await;
+    tracing::debug!(target: "norn_sim::liveness", "the former leader at {former_leader} returned {answer:?}");
+}
