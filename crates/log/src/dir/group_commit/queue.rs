@@ -95,12 +95,17 @@ impl State {
     fn overtake_high_watermark(&mut self, log: LogKey, item: &Submission) {
         let end = match item {
             Submission::FileChange(FileChange::Truncating { end, .. }, _) => *end,
+            // A log that restarts at a lower offset may have no records to truncate.
+            Submission::FileChange(FileChange::Created { segment }, _) => *segment,
             Submission::Opened(point) => point.end,
             Submission::Delete(_) => Offset::ZERO,
             _ => return,
         };
         let Some(Registered { name, .. }) = self.logs.get(&log) else { return };
         for pending in self.high_watermarks.iter_mut().filter(|pending| pending.name == *name) {
+            if pending.to > end && matches!(item, Submission::FileChange(FileChange::Created { .. }, _)) {
+                norn_env::sometimes!("rare: log restarts below its pending high watermark");
+            }
             pending.to = pending.to.min(end);
         }
     }
@@ -431,6 +436,18 @@ mod tests {
         let taken: Vec<_> =
             queue.take_high_watermarks().iter().map(|taken| (taken.log, taken.to.0)).collect();
         assert_eq!(taken, [(one, 0), (other, 4)]);
+    }
+
+    #[test]
+    fn a_new_segment_lowers_the_pending_high_watermark_to_its_base_offset() {
+        let queue = Queue::default();
+        let (log, _) = queue.register("a-0".into());
+        for (base, expected) in [(45, 45), (60, 49)] {
+            queue.set_high_watermark(log, Offset(49));
+            let created = FileChange::Created { segment: Offset(base) };
+            queue.push(log, Submission::FileChange(created, oneshot::channel().0));
+            assert_eq!(queue.take_high_watermarks()[0].to, Offset(expected));
+        }
     }
 
     #[test]
