@@ -22,8 +22,9 @@ pub struct Tiers {
     standing: Option<(FeatureLevel, TierOwner)>,
     /// Until this time, the cluster may be waiting for a former owner to stay inactive.
     owns_from: Duration,
-    /// The deletions of each partition, by the generation of its tier.
-    deletions: BTreeMap<(PartitionId, u32), Deletions>,
+    /// The deletions of each partition, by the generation of its tier and the key of its leader's host. An object that is due
+    /// by the clock of one leader may not be due yet by that of the next.
+    deletions: BTreeMap<(PartitionId, u32, u64), Deletions>,
 }
 
 /// Follows one due object of a partition at a time, which is enough to see that deletions go on.
@@ -86,7 +87,7 @@ impl Tiers {
             }
         }
 
-        let deletions = self.deletions.entry((leader.id, tier.generation)).or_default();
+        let deletions = self.deletions.entry((leader.id, tier.generation, leader.host.key)).or_default();
         if deletions.is_any_due(survey, leader, &tier, self.times.delete_delay) {
             lags.push(leader.work("store deletions").must_leave(deletions.serial));
         }
