@@ -154,7 +154,10 @@ async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32)
         }
         restart.as_mut().poll(cx).map(|restarted| restarted.is_ok())
     });
-    has_ended.await
+    let has_ended = has_ended.await;
+    // The disk completes a file replacement that has begun, which must not overlap with the next opening.
+    norn_env::clock::sleep(norn_env::clock::Duration::from_millis(50)).await;
+    has_ended
 }
 
 #[test]
