@@ -153,7 +153,6 @@ impl Phase<'_> {
         }
 
         let deadline = self.timeouts.deadline(self.spec.fault, fault.has_metadata_log);
-        let injected_at = clock::now();
         let stuck = self.check_progress(&clients, deadline).await;
         let mut finding = None;
         if let Some(stuck) = stuck {
@@ -168,7 +167,7 @@ impl Phase<'_> {
             finding = Some(Finding::new(CHECK, detail));
         } else if self.spec.checks_stale_answers {
             finding = self.check_stale_answers().await;
-            self.produce_to_isolated(injected_at).await;
+            self.produce_to_isolated().await;
         }
         fault.end(self, injector);
         finding
@@ -194,18 +193,32 @@ impl Phase<'_> {
         Some(Finding::new(violation.checker, detail))
     }
 
-    /// Sends a record to the first faulty broker, once that has been isolated for longer than it may acknowledge one.
-    async fn produce_to_isolated(&self, injected_at: Instant) {
+    /// Sends two records to the first faulty broker, further apart than it may acknowledge records in isolation. `isolated-leader`
+    /// counts that time from a partition's first acknowledgement.
+    async fn produce_to_isolated(&self) {
         if !matches!(self.spec.fault, LastingFault::Isolation { cut: Direction::Both }) {
             return;
         }
         let Some(faulty) = brokers(&self.victims.faulty).first().map(BrokerHost::address) else { return };
-        clock::sleep_until(injected_at + self.timeouts.session + ISOLATION_MARGIN).await;
 
         let healthy = addresses(&brokers(&self.victims.healthy));
         let rng = Stream::detached(self.tape.seed, "liveness/stale-leader");
-        let produce =
-            stale_leader::produce(healthy, faulty, load::first_partition(), self.timeouts.request, rng);
+        let request_timeout = self.timeouts.request;
+        let pause = self.timeouts.session + ISOLATION_MARGIN;
+        let produce = async move {
+            let send = || {
+                stale_leader::produce(
+                    healthy.clone(),
+                    faulty,
+                    load::first_partition(),
+                    request_timeout,
+                    rng.clone(),
+                )
+            };
+            send().await;
+            clock::sleep(pause).await;
+            send().await;
+        };
         on_host("liveness-producer", host_numbers::LIVENESS_PRODUCER, produce).await;
     }
 
