@@ -21,9 +21,6 @@ pub struct EpochRun {
     pub first: Offset,
     /// Number of offsets in these batches.
     pub offsets: i64,
-    /// The run is known to be one batch, so one flipped bit can explain its epoch.
-    #[doc(hidden)]
-    pub is_one_batch: bool,
 }
 
 /// Epochs with their start offsets, both strictly rising.
@@ -233,12 +230,8 @@ mod tests {
     }
 
     fn runs(runs: &[(i32, i64, i64)]) -> Vec<EpochRun> {
-        let run = |&(epoch, first, offsets)| EpochRun {
-            epoch: LeaderEpoch(epoch),
-            first: Offset(first),
-            offsets,
-            is_one_batch: false,
-        };
+        let run =
+            |&(epoch, first, offsets)| EpochRun { epoch: LeaderEpoch(epoch), first: Offset(first), offsets };
         runs.iter().map(run).collect()
     }
 

@@ -32,6 +32,13 @@ pub(super) enum EpochSource {
     Records,
 }
 
+/// A run of one epoch, as read from the segments.
+struct FoundRun {
+    run: EpochRun,
+    /// The run is known to be one batch, so one flipped bit can explain its epoch.
+    is_one_batch: bool,
+}
+
 /// The records of a log whose epochs are being recovered.
 pub(super) struct EpochRecovery<'a> {
     pub id: &'a LogId,
@@ -65,10 +72,11 @@ impl EpochRecovery<'_> {
             suspect => suspect,
         };
 
-        let mut runs = self.read_runs().await?;
-        if let Some((cache, _)) = &suspect {
-            runs = self.without_flipped(cache, &runs);
-        }
+        let found = self.read_runs().await?;
+        let mut runs = match &suspect {
+            Some((cache, _)) => self.without_flipped(cache, &found),
+            None => found.iter().map(|found| found.run).collect(),
+        };
         let read = self.derive_epochs(&runs);
         // A batch whose epoch contradicts those around it is corrupt itself, and proves nothing.
         runs.retain(|run| self.has_run(&read, run));
@@ -91,17 +99,18 @@ impl EpochRecovery<'_> {
     /// Leaves out each single batch whose epoch differs from the `recorded` one, and is out of order with a neighbor that has its
     /// recorded epoch. A lost change cannot explain that. Such a batch may have more records than its intact neighbors, and
     /// would then outweigh them in [`EpochCache::from_runs`].
-    fn without_flipped(&self, recorded: &EpochCache, runs: &[EpochRun]) -> Vec<EpochRun> {
+    fn without_flipped(&self, recorded: &EpochCache, runs: &[FoundRun]) -> Vec<EpochRun> {
         let is_recorded =
             |run: &EpochRun| recorded.epoch_at(run.first.plus(run.offsets - 1)) == Some(run.epoch);
         let mut kept = Vec::with_capacity(runs.len());
-        for (at, run) in runs.iter().enumerate() {
-            let is_below_previous =
-                runs[..at].last().is_some_and(|previous| run.epoch < previous.epoch && is_recorded(previous));
+        for (at, FoundRun { run, is_one_batch }) in runs.iter().enumerate() {
+            let is_below_previous = runs[..at]
+                .last()
+                .is_some_and(|previous| run.epoch < previous.run.epoch && is_recorded(&previous.run));
             let is_above_next =
-                runs.get(at + 1).is_some_and(|next| run.epoch > next.epoch && is_recorded(next));
+                runs.get(at + 1).is_some_and(|next| run.epoch > next.run.epoch && is_recorded(&next.run));
             let is_out_of_order = is_below_previous || is_above_next;
-            if run.is_one_batch && is_out_of_order && !self.has_run(recorded, run) {
+            if *is_one_batch && is_out_of_order && !self.has_run(recorded, run) {
                 continue;
             }
             kept.push(*run);
@@ -110,7 +119,7 @@ impl EpochRecovery<'_> {
     }
 
     /// Reads the epochs of the batches. Only segments in which the epoch changes are scanned completely.
-    async fn read_runs(&self) -> Result<Vec<EpochRun>, LogError> {
+    async fn read_runs(&self) -> Result<Vec<FoundRun>, LogError> {
         let mut runs = Vec::new();
         let filled: Vec<_> = self.segments.iter().filter(|s| s.size() > 0).collect();
         for (at, segment) in filled.iter().enumerate() {
@@ -125,10 +134,7 @@ impl EpochRecovery<'_> {
             match first {
                 Some(epoch) if first == last => {
                     let offsets = segment.next_offset().0 - segment.base().0;
-                    add_run(
-                        &mut runs,
-                        EpochRun { epoch, first: segment.base(), offsets, is_one_batch: false },
-                    );
+                    add_run(&mut runs, EpochRun { epoch, first: segment.base(), offsets }, false);
                 }
                 _ => scan_epochs(segment, &mut runs).await.map_err(io())?,
             }
@@ -153,13 +159,13 @@ impl EpochRecovery<'_> {
     }
 }
 
-fn add_run(runs: &mut Vec<EpochRun>, run: EpochRun) {
+fn add_run(runs: &mut Vec<FoundRun>, run: EpochRun, is_one_batch: bool) {
     match runs.last_mut() {
-        Some(last) if last.epoch == run.epoch => {
-            last.offsets += run.offsets;
+        Some(last) if last.run.epoch == run.epoch => {
+            last.run.offsets += run.offsets;
             last.is_one_batch = false;
         }
-        _ => runs.push(run),
+        _ => runs.push(FoundRun { run, is_one_batch }),
     }
 }
 
@@ -188,14 +194,14 @@ pub(super) async fn last_batch_before(segment: &Segment, end: Offset) -> io::Res
     Ok(last)
 }
 
-async fn scan_epochs(segment: &Segment, runs: &mut Vec<EpochRun>) -> io::Result<()> {
+async fn scan_epochs(segment: &Segment, runs: &mut Vec<FoundRun>) -> io::Result<()> {
     let mut scanner = BatchScanner::new(segment.file(), 0, segment.base(), segment.size(), CHUNK_LONG);
     loop {
         match scanner.next(Check::Header).await? {
             Next::Batch { header, .. } => {
                 let first = header.base_offset;
                 let offsets = header.next_offset().0 - first.0;
-                add_run(runs, EpochRun { epoch: header.leader_epoch, first, offsets, is_one_batch: true });
+                add_run(runs, EpochRun { epoch: header.leader_epoch, first, offsets }, true);
             }
             Next::Corrupt if scanner.resync(segment.next_offset()).await? => {}
             Next::Corrupt | Next::End => return Ok(()),
