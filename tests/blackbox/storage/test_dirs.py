@@ -538,7 +538,8 @@ def test_leaders_are_spread_over_as_many_disks_as_a_topic_has_replicas(tmp_path)
             assert [sum((disk / name).exists() for name in led) for disk in disks[node.id]] == [2, 2]
 
 
-def test_a_directory_that_is_deleted_under_a_running_broker_goes_offline(tmp_path):
+@pytest.mark.parametrize("is_mount_point", [False, True])
+def test_a_directory_that_is_deleted_under_a_running_broker_goes_offline(tmp_path, is_mount_point):
     first, second = tmp_path / "first", tmp_path / "second"
     with with_dirs(tmp_path, first, second) as broker:
         create(broker, "t", 2)
@@ -546,7 +547,8 @@ def test_a_directory_that_is_deleted_under_a_running_broker_goes_offline(tmp_pat
             produce(broker, "t", 1, partition)
         kept = 0 if (first / "t-0").exists() else 1
 
-        shutil.rmtree(second)
+        # A mount point cannot be deleted, so it stays behind empty.
+        subprocess.run(["find", second, "-mindepth", str(int(is_mount_point)), "-delete"], check=True)
         broker.wait_for_log("deleted or renamed while the broker was running")
         wait_for(lambda: partitions_of(admin_of(broker.bootstrap), "t")[1 - kept].leader == -1)
         produce(broker, "t", 1, kept)

@@ -3,12 +3,9 @@
 //! Producers are rejected while it is below `log.dir.min.free.bytes`, before the disk is full. The rest remains for metadata,
 //! committed offsets, and retention, which writes before it frees space. Leaders hand their partitions to replicas with more space.
 
-use std::{
-    io::ErrorKind,
-    sync::{
-        atomic::{AtomicU64, Ordering::Relaxed},
-        Arc,
-    },
+use std::sync::{
+    atomic::{AtomicU64, Ordering::Relaxed},
+    Arc,
 };
 
 use norn_core::replica::Headroom;
@@ -102,13 +99,9 @@ impl FreeSpace {
         let duty = Duty::new("free space checks");
         loop {
             duty.due_in(MEASURE_PAUSE);
-            let measured = disk.free_space().await;
-            if measured.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
-                // Writes to the open files would still succeed, and the replicas would stay in sync with no records on disk.
-                dir.take_offline("it was deleted or renamed while the broker was running");
-            }
-            // After another error the last value remains valid. The directory's logs will report the broken disk.
-            if let Ok(free) = measured {
+            dir.take_offline_if_deleted().await;
+            // After an error the last value remains valid. The directory's logs will report the broken disk.
+            if let Ok(free) = disk.free_space().await {
                 let former = self.headroom();
                 self.0.bytes.store(free, Relaxed);
                 self.0.measured.store(free, Relaxed);

@@ -335,6 +335,18 @@ impl Disk {
         Ok(false)
     }
 
+    /// Returns whether another process has deleted this file, or the NFS export that contains it. Nobody does so on a simulated disk.
+    #[doc(hidden)]
+    pub async fn was_deleted(&self, path: &str) -> bool {
+        if cfg!(madsim) {
+            return false;
+        }
+        match self.exists(path).await {
+            Ok(exists) => !exists,
+            Err(error) => error.kind() == io::ErrorKind::StaleNetworkFileHandle,
+        }
+    }
+
     /// Returns the free bytes of the file system, or `u64::MAX` if it reports no size, as some FUSE mounts do.
     pub async fn free_space(&self) -> io::Result<u64> {
         match self.space().await {

@@ -53,7 +53,7 @@ use self::health::HealthSender;
 use self::log_state::LogStates;
 use self::names::Names;
 use crate::durability::{GroupCommitHandle, LogKey, SyncError};
-use crate::format_version::DirFormat;
+use crate::format_version::{DirFormat, META_FILE};
 use crate::log_id::LogId;
 use norn_env::budget::Budget;
 use norn_env::disk::{DirLock, Disk, Open};
@@ -318,10 +318,15 @@ impl LogDir {
             .unwrap_or_else(|_| Err(SyncError::ended()))
     }
 
-    /// Takes the directory offline until the next startup, for a failure that its own writes do not reveal.
+    /// Takes the directory offline until the next startup if its files are gone. Writes to the open files would still succeed, and
+    /// the replicas would stay in sync with no records on disk.
     #[doc(hidden)]
-    pub fn take_offline(&self, reason: &str) {
-        self.queue.fail(SyncError::new(reason));
+    pub async fn take_offline_if_deleted(&self) {
+        // The directory itself is no evidence: `rm -rf` leaves a mount point in place.
+        if self.disk().was_deleted(META_FILE).await {
+            let reason = "it or its meta.properties was deleted or renamed while the broker was running";
+            self.queue.fail(SyncError::new(reason));
+        }
     }
 
     /// Makes all submitted writes durable, writes the clean-shutdown marker and frees the lock. The caller has closed all logs
