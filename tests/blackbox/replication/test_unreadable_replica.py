@@ -74,3 +74,19 @@ def test_a_leader_whose_reads_hang_hands_over_without_any_write(tmp_path: pathli
         cold.write_text("orders-0/00000000000000000000.log")
         assert commands.values("orders") == values
         wait_for(lambda: leader(second, "orders") in (2, 3))
+
+
+def test_a_leader_that_cannot_read_records_for_its_only_follower_resigns(tmp_path: pathlib.Path, preload: dict[str, str]) -> None:
+    cluster = Cluster(3, tmp_path, replica__lag__time__max__ms=3_600_000)
+    first, second, _ = cluster.nodes
+    cold = with_cold_reads(first, {**preload, "NORN_TEST_COLD_FAILS": "1"})
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        create(first, "t", [1, 2])
+        produce(first, "t", [10])
+
+        cold.write_text("t-0/00000000000000000000.log")
+        # The leader keeps no copy of a large batch in memory.
+        produce(first, "t", [200_000])
+        first.wait_for_log("read-failed")
+        wait_for(lambda: leader(second, "t") == 2)

@@ -11,6 +11,7 @@
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_HANG_AT    While this file contains a text, opens and syncs of paths with that text do not return.
 // NORN_TEST_COLD_AT    While this file contains a text, paths with that text are not in the page cache, and their reads do not return.
+// NORN_TEST_COLD_FAILS Those reads fail with EIO instead.
 // NORN_TEST_UNMOUNT_AT Before the first open of a path with this text, the directories NORN_TEST_MOUNT and NORN_TEST_AWAY swap places.
 
 #define _GNU_SOURCE
@@ -64,6 +65,10 @@ static int is_cold(int fd) {
 }
 
 ssize_t pread(int fd, void *bytes, size_t count, off_t at) {
+    if (getenv("NORN_TEST_COLD_FAILS") && is_cold(fd)) {
+        errno = EIO;
+        return -1;
+    }
     while (is_cold(fd)) usleep(20000);
     return NEXT(pread)(fd, bytes, count, at);
 }

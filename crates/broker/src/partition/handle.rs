@@ -133,6 +133,14 @@ impl Partition {
         self.control.report_failed_read();
     }
 
+    /// Reports that `follower` cannot be sent its next records.
+    pub fn report_unsent_records(&self, follower: NodeId, cause: &ReadError) {
+        self.log_read_error(cause);
+        if is_disk_failure(cause) {
+            self.control.report_blocked_follower(follower);
+        }
+    }
+
     /// Logs that a range of the log cannot be read, once for each range. Reports corrupt records to the partition, which
     /// replaces them with a copy from another replica.
     pub fn log_read_error(&self, cause: &ReadError) {
@@ -141,9 +149,7 @@ impl Partition {
         if let ReadError::Corrupt { first, .. } = cause {
             self.report_corrupt(*first);
         }
-        // Other errors, such as a lack of file descriptors, say nothing about the disk.
-        const EIO: i32 = 5;
-        if matches!(cause, ReadError::Io { source, .. } if source.raw_os_error() == Some(EIO)) {
+        if is_disk_failure(cause) {
             self.control.report_failed_read();
         }
         let note = match self.read_errors.add(cause) {
@@ -420,4 +426,10 @@ impl Partition {
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }
     }
+}
+
+/// Other errors, such as a lack of file descriptors, say nothing about the disk.
+fn is_disk_failure(cause: &ReadError) -> bool {
+    const EIO: i32 = 5;
+    matches!(cause, ReadError::Io { source, .. } if source.raw_os_error() == Some(EIO))
 }

@@ -282,7 +282,9 @@ async fn push(
         let before = frames.bytes;
         let is_move = outgoing.pace.as_ref().is_some_and(|pace| pace.is_move());
         let bytes_max = throttler.message_bytes(limits);
-        let pushed = push_part(outgoing, frames, backlogs.is_full(), bytes_max, read_timer, context).await;
+        let is_full = backlogs.is_full();
+        let follower = throttler.follower;
+        let pushed = push_part(outgoing, follower, frames, is_full, bytes_max, read_timer, context).await;
         let bytes = frames.bytes - before;
         throttler.sent(limits, bytes);
         context.metrics.copied_out(bytes, is_move, !limits.is_empty());
@@ -310,6 +312,7 @@ async fn push(
 /// batch.
 async fn push_part(
     outgoing: ToReplica,
+    follower: NodeId,
     frames: &mut Frames,
     is_full: bool,
     bytes_max: u64,
@@ -325,9 +328,9 @@ async fn push_part(
         Ok(Some(next)) => next,
         Ok(None) => return None,
         Err(cause) => {
-            // The follower gets no record beyond the unreadable one, and eventually leaves the ISR.
+            // The follower gets no record beyond the unreadable one.
             if let Ok(leader) = context.partitions.borrow().get(id) {
-                leader.log_read_error(&cause);
+                leader.report_unsent_records(follower, &cause);
             }
             return None;
         }

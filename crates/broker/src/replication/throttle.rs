@@ -18,7 +18,7 @@ const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Decides when the throttled Appends of one data directory are sent in one lane.
 pub(super) struct Throttler<'a> {
-    follower: NodeId,
+    pub follower: NodeId,
     /// The number of lanes to that broker, which share a bucket's burst.
     lanes: u64,
     pub context: &'a Connections,

@@ -25,8 +25,8 @@ impl Replica {
         self.advance(now, actions);
     }
 
-    /// A read that hangs on this node's disk blocks the messages to `follower`. A leader that waits for this follower cannot commit,
-    /// so it resigns as it does for a write that hangs.
+    /// A read that hangs or fails on this node's disk blocks the messages to `follower`. A leader that waits for this follower cannot
+    /// commit, so it resigns as it does for a write that hangs.
     #[doc(hidden)]
     pub fn replication_stalled(&mut self, follower: NodeId, now: Instant, actions: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else { return };

@@ -162,6 +162,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
     if messages.has_read_failed {
         state.note_failed_read();
     }
+    if let Some(follower) = messages.blocked_follower {
+        state.resign_if_awaiting(follower);
+    }
     if let Some(partition) = assignment {
         state.tiering.follow(messages.tier.map(|tier| *tier));
         state.assign(partition);

@@ -2,6 +2,7 @@
 
 use norn_core::replica::Headroom;
 use norn_env::clock;
+use norn_protocol::types::NodeId;
 use tracing::debug;
 
 use crate::partition::state::PartitionState;
@@ -48,12 +49,20 @@ impl PartitionState {
     /// Resigns if an in-sync follower waits for a read that hangs. The read may be of another log in the same data directory.
     pub fn resign_if_replication_stalled(&mut self) {
         for follower in self.replication.blocked_by_read(&self.context, self.context.limits.stall) {
-            self.replica.replication_stalled(follower, clock::now(), &mut self.actions);
-            if !self.actions.is_empty() {
+            if self.resign_if_awaiting(follower) {
                 norn_env::sometimes!("rare: leader resigns because a read for its follower hangs");
-                self.execute_actions();
             }
         }
+    }
+
+    /// Resigns if `follower` is in the ISR and lacks records, which this broker's disk does not deliver. Returns whether it did.
+    pub fn resign_if_awaiting(&mut self, follower: NodeId) -> bool {
+        self.replica.replication_stalled(follower, clock::now(), &mut self.actions);
+        let resigns = !self.actions.is_empty();
+        if resigns {
+            self.execute_actions();
+        }
+        resigns
     }
 
     /// Resigns from a leader epoch that cannot start, because the operation that it waits for hangs.

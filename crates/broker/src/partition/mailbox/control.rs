@@ -72,6 +72,8 @@ pub(in crate::partition) struct ControlMessages {
     pub has_headroom_changed: bool,
     /// Whether the disk has failed to read the log.
     pub has_read_failed: bool,
+    /// A follower whose next records the disk has failed to read. One suffices, since the leader retries for each follower.
+    pub blocked_follower: Option<NodeId>,
 }
 
 #[derive(Debug, Default)]
@@ -138,6 +140,10 @@ impl ControlMailbox {
 
     pub(in crate::partition) fn report_failed_read(&self) {
         self.add(|messages| messages.has_read_failed = true);
+    }
+
+    pub(in crate::partition) fn report_blocked_follower(&self, follower: NodeId) {
+        self.add(|messages| messages.blocked_follower = Some(follower));
     }
 
     pub(in crate::partition) fn change_standing(&self, change: impl FnOnce(&mut StatusMessages)) {
