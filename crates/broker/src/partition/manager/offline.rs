@@ -46,6 +46,14 @@ pub(super) struct OfflinePartition {
     _count: PartitionCount,
 }
 
+impl OfflinePartition {
+    /// The epoch of a resignation that the controller may not have decided yet. `led_in` is the epoch in which the image makes
+    /// this node the leader.
+    pub fn pending_resignation(&self, led_in: Option<LeaderEpoch>) -> Option<LeaderEpoch> {
+        self.resigned.filter(|resigned| Some(*resigned) == led_in)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct OfflinePartitions {
     offline: BTreeMap<PartitionId, OfflinePartition>,
@@ -68,6 +76,11 @@ impl OfflinePartitions {
 
     pub fn get(&self, id: PartitionId) -> Option<&OfflinePartition> {
         self.offline.get(&id)
+    }
+
+    /// Whether the partition is offline, or its log is being opened again.
+    pub fn is_offline_or_reopening(&self, id: PartitionId) -> bool {
+        self.offline.contains_key(&id) || self.reopening.contains_key(&id)
     }
 
     /// Removes a partition whose replica here is gone. Cancels the scheduled reopen if no other partition waits for it.
@@ -170,6 +183,24 @@ mod tests {
 
             offline.remove(name_taken);
             assert!(offline.reopen_at().is_none());
+        });
+    }
+
+    #[test]
+    fn a_resignation_is_pending_after_a_reopen_until_its_epoch_has_ended() {
+        run(|| async {
+            let mut offline = OfflinePartitions::default();
+            let id = take_offline(&mut offline, 0, OfflineCause::DiskFull);
+            let epoch = LeaderEpoch(1);
+            assert!(offline.resign(id, epoch));
+
+            offline.begin_reopening(id);
+            assert!(offline.is_offline_or_reopening(id));
+
+            let reopened = offline.end_reopening(id).unwrap();
+            assert_eq!(reopened.pending_resignation(Some(epoch)), Some(epoch));
+            assert_eq!(reopened.pending_resignation(Some(LeaderEpoch(3))), None);
+            assert_eq!(reopened.pending_resignation(None), None);
         });
     }
 }

@@ -6,10 +6,15 @@ use futures::FutureExt;
 use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
 use norn_env::{clock, task};
 use norn_log::LogId;
-use norn_protocol::types::{PartitionId, PartitionIndex};
+use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
 use tracing::info;
 
-use super::{assigned, assigned_to, deletion::RenamedLog, offline::OfflineCause, tier_of, PartitionManager};
+use super::{
+    assigned, assigned_to,
+    deletion::RenamedLog,
+    offline::{OfflineCause, OfflinePartition},
+    tier_of, PartitionManager,
+};
 use crate::{metrics::PartitionCount, partition::mailbox::control::StopReason};
 
 impl PartitionManager {
@@ -96,7 +101,7 @@ impl PartitionManager {
 
         let has_failed =
             self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
-        if has_failed || self.offline.get(id).is_some() {
+        if has_failed || self.offline.is_offline_or_reopening(id) {
             // Otherwise the controller would not elect a future replica of the partition on this node either.
             self.report_online(id);
         }
@@ -197,8 +202,7 @@ impl PartitionManager {
     /// Resigns if an offline replica is the leader, so that the controller informs clients and elects another one. The
     /// controller may also elect it later: it knows which brokers are alive, but not which logs are open.
     fn resign_offline(&mut self, id: PartitionId) {
-        let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
-        let Some(epoch) = led.map(|assigned| assigned.leader_epoch) else { return };
+        let Some(epoch) = self.led_in(id) else { return };
         if self.offline.resign(id, epoch) {
             let controller = self.setup.controller.clone();
             let (topic, index) = id;
@@ -209,8 +213,35 @@ impl PartitionManager {
         }
     }
 
+    /// The epoch in which the image makes this node the partition's leader.
+    fn led_in(&self, id: PartitionId) -> Option<LeaderEpoch> {
+        let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
+        led.map(|assigned| assigned.leader_epoch)
+    }
+
+    /// Reports that the log of an offline partition is open again.
+    ///
+    /// The report must not overtake a resignation, which would then leave the partition without a leader. So a pending
+    /// resignation is repeated first. That ends its epoch, and the controller rejects the copy that arrives later.
+    pub(super) fn report_reopened(&mut self, former: &OfflinePartition) {
+        let id = former.log.partition_id();
+        let Some(epoch) = former.pending_resignation(self.led_in(id)) else {
+            return self.report_online(id);
+        };
+
+        norn_env::sometimes!("rare: log is reopened before its resignation is decided");
+        let controller = self.setup.controller.clone();
+        let (topic, index) = id;
+        let is_offline = true;
+        let reporting = async move {
+            controller.resign_leadership(topic, index.0, epoch, is_offline).await;
+            controller.replica_online(topic, index.0).await;
+        };
+        self.background.push(reporting.boxed());
+    }
+
     /// Requests that the controller elects a leader for a partition that was offline.
-    pub(super) fn report_online(&mut self, id: PartitionId) {
+    fn report_online(&mut self, id: PartitionId) {
         let (topic, partition) = id;
         let controller = self.setup.controller.clone();
         self.background.push(async move { controller.replica_online(topic, partition.0).await }.boxed());

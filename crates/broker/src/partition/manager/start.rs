@@ -93,10 +93,13 @@ impl PartitionManager {
         self.to_open.end(first_dir);
         let id = log.partition_id();
         self.unopened.remove(id);
-        let former_cause = self.offline.end_reopening(id).map(|offline| offline.cause);
+        let former = self.offline.end_reopening(id);
         let opened = match opened {
             Ok(opened) => opened,
-            Err(error) => return self.open_failed(log, dir, &error, former_cause),
+            Err(error) => {
+                let former_cause = former.map(|offline| offline.cause);
+                return self.open_failed(log, dir, &error, former_cause);
+            }
         };
         self.logs_on_disk.insert(log.clone(), dir);
         self.report_directory(&log, dir);
@@ -113,9 +116,9 @@ impl PartitionManager {
         };
         let config = self.config_of(topic);
         self.start_task(log, dir, opened, assignment, config);
-        if former_cause.is_some() {
+        if let Some(former) = former {
             norn_env::sometimes!("partition back after its disk was full");
-            self.report_online(id);
+            self.report_reopened(&former);
         }
     }
 
