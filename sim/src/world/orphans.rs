@@ -64,7 +64,7 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
             Some((base, "index")) => !names.contains(format!("{base}.log").as_str()),
             Some((_, "tmp")) => !is_failed_run_record(broker, dir, name),
             Some((_, "log")) => is_replaced(name, names),
-            Some((_, "snapshot")) => false,
+            Some((_, "snapshot" | "start")) => false,
             _ => is_log && !OTHER_FILES_OF_A_LOG.contains(name),
         };
         if let Some(name) = names.iter().find(is_orphan) {

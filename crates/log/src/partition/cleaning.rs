@@ -218,7 +218,7 @@ impl PartitionLog {
         self.files.record_file_change(FileChange::Truncated { segment: start, len: 0, end: start }).await?;
         self.record_removed(&self.segments).await?;
 
-        log_start::save(&self.files, start).await?;
+        log_start::save(&mut self.files, start).await?;
         self.start = start;
         self.end = start;
         self.flushed_offset = start;

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use norn_env::disk::Disk;
+use norn_protocol::types::Offset;
 
 use super::open::OpenLog;
 use crate::durability::{FileChange, GroupCommitHandle, LogKey};
@@ -39,6 +40,8 @@ pub(super) struct LogFiles {
     pub fault: Fault,
     /// Whether the checkpoint of the log start offset may be missing or outdated, because the disk was full.
     pub has_unsaved_start: bool,
+    /// The offsets of the marker files that stand in for that checkpoint.
+    pub start_markers: Vec<Offset>,
 }
 
 impl LogFiles {
@@ -51,6 +54,7 @@ impl LogFiles {
             group_commit: open.group_commit.clone(),
             fault: Fault::default(),
             has_unsaved_start: false,
+            start_markers: Vec::new(),
         }
     }
 

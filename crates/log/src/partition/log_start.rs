@@ -1,6 +1,10 @@
 //! The checkpoint file of the log start offset.
+//!
+//! A deletion must also work on a disk that has no space for the checkpoint. It then creates a marker, the empty file
+//! `OFFSET.start`, which needs no data block. A marker says that the segments before its offset may have been deleted. It never
+//! causes a deletion itself. The next write of the checkpoint removes all markers.
 
-use norn_env::disk::Open;
+use norn_env::disk::{DirEntry, Open};
 use norn_protocol::types::Offset;
 
 use super::files::LogFiles;
@@ -8,6 +12,21 @@ use super::open::OpenLog;
 use super::START_FILE;
 use crate::checkpoint_file::{self, Found};
 use crate::error::{self, LogError};
+use crate::segment::{parse_name, path, SegmentName};
+
+const MARKER_SUFFIX: &str = ".start";
+
+/// The offsets of the markers among a log's files.
+pub(super) fn markers(entries: &[DirEntry]) -> Vec<Offset> {
+    entries.iter().filter_map(|entry| parse_name(&entry.name, MARKER_SUFFIX)).collect()
+}
+
+/// The offset below which the markers among a log's files explain the absence of segments.
+pub(crate) fn marked_start(entries: &[DirEntry]) -> Offset {
+    let marked = markers(entries).into_iter().max().unwrap_or(Offset::ZERO);
+    let segments = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name));
+    segments.map(|segment| segment.base).fold(marked, Offset::min)
+}
 
 /// Reads the checkpoint file. Without a valid one, the log starts with its first segment.
 pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
@@ -38,29 +57,63 @@ pub(super) async fn sync(open: &OpenLog) -> std::io::Result<()> {
 }
 
 /// Writes the log start offset to its checkpoint file, durably.
-pub(super) async fn save(files: &LogFiles, start: Offset) -> Result<(), LogError> {
-    write(files, start).await.map_err(|e| files.failed("write the start of", &files.dir, e))
+pub(super) async fn save(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
+    write(files, start).await.map_err(|e| files.failed("write the start of", &files.dir, e))?;
+    remove_markers(files).await
 }
 
 /// Like [`save`], for a log start offset that does not decrease. On a full disk it overwrites the file in place.
-pub(super) async fn raise(files: &LogFiles, start: Offset) -> Result<(), LogError> {
+pub(super) async fn raise(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
     let written = write_or_overwrite(files, start).await;
-    written.map_err(|e| files.failed("write the start of", &files.dir, e))
+    written.map_err(|e| files.failed("write the start of", &files.dir, e))?;
+    remove_markers(files).await
 }
 
-/// Like [`raise`], but a full disk is no error. It sets [`LogFiles::has_unsaved_start`] instead.
+/// Like [`raise`], but a full disk is no error. It creates a marker and sets [`LogFiles::has_unsaved_start`] instead.
 pub(super) async fn try_save(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
     match write_or_overwrite(files, start).await {
-        Ok(()) => files.has_unsaved_start = false,
+        Ok(()) => {
+            files.has_unsaved_start = false;
+            remove_markers(files).await
+        }
         Err(e) if error::is_full(&e) || e.kind() == std::io::ErrorKind::NotFound => {
             files.has_unsaved_start = true;
+            Box::pin(create_marker(files, start)).await
         }
-        Err(e) => return Err(files.failed("write the start of", &files.dir, e)),
+        Err(e) => Err(files.failed("write the start of", &files.dir, e)),
     }
-    Ok(())
 }
 
-/// Repeats a [`try_save`] that has found no space. Until it succeeds, a startup treats the deleted segments as lost.
+/// Durably creates a marker, unless the existing ones cover `start`. A file system that refuses even an empty file is no error,
+/// because only the deletion can free space.
+async fn create_marker(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
+    let marked = files.start_markers.iter().copied().max().unwrap_or(Offset::ZERO);
+    if start <= marked {
+        return Ok(());
+    }
+    let marker = path(&files.dir, start, MARKER_SUFFIX);
+    match files.disk.open_file(&marker, Open::Create).await {
+        Ok(_) => files.start_markers.push(start),
+        Err(e) if error::is_full(&e) => return Ok(()),
+        Err(e) => return Err(files.failed("create", &marker, e)),
+    }
+    norn_env::sometimes!("rare: log start is marked on a full disk");
+    files.sync_dir().await
+}
+
+/// Durably removes the markers. After the log start offset has decreased, they could hide a loss.
+async fn remove_markers(files: &mut LogFiles) -> Result<(), LogError> {
+    if files.start_markers.is_empty() {
+        return Ok(());
+    }
+    for offset in std::mem::take(&mut files.start_markers) {
+        let marker = path(&files.dir, offset, MARKER_SUFFIX);
+        files.remove_file(&marker).await?;
+    }
+    files.sync_dir().await
+}
+
+/// Repeats a [`try_save`] that has found no space.
 pub(super) async fn retry_save(files: &mut LogFiles, start: Offset) -> Result<(), LogError> {
     if files.has_unsaved_start {
         norn_env::sometimes!("rare: log start is saved again after a full disk");

@@ -1,6 +1,6 @@
 //! Detects data that a log lost while no process had it open: files that were removed, truncated or replaced by older copies.
 //!
-//! The evidence is what the journal has recorded of the log, and the checkpoint of its start. A loss is one of two kinds:
+//! The evidence is what the journal has recorded of the log, and the checkpoint or markers of its start. A loss is one of two kinds:
 //!
 //! - The leader epochs still describe the whole log. The missing records then count as corrupt, and are repaired in place.
 //! - The leader epochs no longer describe it. The log cannot be compared with its leader's, and is not opened:
@@ -18,6 +18,8 @@
 //!   them again.
 //! - If the checkpoint of the log start is missing or old, deleted records can become readable again. That
 //!   happens only if this replica is elected before it has followed another leader.
+//! - A full file system may refuse both that checkpoint and a marker. After a crash before either is written,
+//!   deleted segments count as lost, until another replica shows that they were deleted.
 
 use std::io;
 

@@ -21,7 +21,7 @@ mod epoch_recovery;
 mod files;
 mod invariants;
 mod leader_epochs;
-mod log_start;
+pub(crate) mod log_start;
 mod loss;
 mod metadata;
 mod open;

@@ -127,7 +127,7 @@ impl LogOpener {
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
 
         let start = if exists(START_FILE) { log_start::read(&self.open).await? } else { Offset::ZERO };
-        let start = restart_at.unwrap_or(start);
+        let start = restart_at.unwrap_or(start.max(log_start::marked_start(&entries)));
         let files = self.remove_reappeared(files, start).await?;
         let mut files = self.open.replace_first_segments(&entries, files, start).await?;
         self.cleaning.replace_lost(&self.open, &mut files).await?;
@@ -157,8 +157,9 @@ impl LogOpener {
         let snapshots = entries.iter().filter_map(|e| parse_name(&e.name, SNAPSHOT_SUFFIX)).collect();
         let mut log = self.assemble(&segments, start, snapshots).await?;
         // The disk may have been full at the first roll, which creates this checkpoint.
-        log.files.has_unsaved_start =
-            !exists(START_FILE) && log.start == Offset::ZERO && log.segments.len() > 1;
+        let lacks_checkpoint = !exists(START_FILE) && log.start == Offset::ZERO && log.segments.len() > 1;
+        log.files.start_markers = log_start::markers(&entries);
+        log.files.has_unsaved_start = lacks_checkpoint || !log.files.start_markers.is_empty();
         self.recover_epochs(&mut log, epochs).await?;
         if let Some(start) = restart_at {
             log.restart(start).await?;

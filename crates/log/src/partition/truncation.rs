@@ -40,7 +40,7 @@ impl PartitionLog {
         self.begin_operation()?;
         self.remove_from(offset).await?;
         if self.end < self.start {
-            log_start::save(&self.files, self.end).await?;
+            log_start::save(&mut self.files, self.end).await?;
             self.start = self.end;
         }
         self.in_operation = false;
@@ -78,7 +78,7 @@ impl PartitionLog {
         self.snapshots.clear(&self.files).await?;
         // The saved log start offset must never lie before the first segment, or recovery would report a loss.
         if start > base || (start == base && start != self.start) {
-            log_start::save(&self.files, start).await?;
+            log_start::save(&mut self.files, start).await?;
         }
         self.start = start;
 
@@ -96,7 +96,7 @@ impl PartitionLog {
             self.files.record_file_change(FileChange::Deleted { segment: base }).await?;
         }
         if start < base {
-            log_start::save(&self.files, start).await?;
+            log_start::save(&mut self.files, start).await?;
         }
 
         self.recent.clear();
@@ -119,9 +119,8 @@ impl PartitionLog {
             self.roll_segment().await?;
         }
 
-        // Recovery would report segments that are removed without a saved start offset as lost. Only deletions that have to
-        // free space accept that, so a restart fails on a full disk instead.
-        let saved = log_start::raise(&self.files, start).await;
+        // Only the checkpoint removes all records in one step. A marker does not, so a restart fails on a full disk instead.
+        let saved = log_start::raise(&mut self.files, start).await;
         if saved.as_ref().is_err_and(LogError::is_full) {
             norn_env::sometimes!("rare: restart of a log finds no space for its start");
         }
@@ -206,7 +205,7 @@ impl PartitionLog {
             return Ok(self.start);
         }
         self.begin_operation()?;
-        log_start::save(&self.files, offset).await?;
+        log_start::save(&mut self.files, offset).await?;
         norn_env::sometimes!("log start saved, before segments go");
         self.start = offset;
         self.epochs.truncate_from_start(offset);
@@ -288,8 +287,8 @@ impl PartitionLog {
         let (removed, kept) = segments.split_at(count);
 
         // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete them
-        // again. If a full disk prevents that, each removal is synced before the next, oldest first. The offset is then saved
-        // once there is space. A startup before that treats the segments as lost, until another replica shows that they were deleted.
+        // again. If a full disk prevents that, a marker tells recovery that the segments were not lost, and each removal is
+        // synced before the next, oldest first. The offset is then saved once there is space.
         if self.start < kept[0].base() {
             log_start::try_save(&mut self.files, kept[0].base()).await?;
         }

@@ -15,6 +15,7 @@ use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::journal::replay_plan::{FileOperation, ReplayPlan};
 use crate::epoch_cache::EpochCache;
+use crate::partition::log_start::marked_start;
 use crate::partition::{is_unfinished, read_topic_id, EPOCHS_FILE, METADATA_FILE, START_FILE};
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::{offset_bound, SegmentName, LOG_SUFFIX};
@@ -56,7 +57,8 @@ impl<'a> StoredLog<'a> {
         }
         let cleaner = small.read(CLEANER_FILE, CleanerCheckpoint::decode).await?.unwrap_or_default();
         let start = small.read(START_FILE, |text| std::str::from_utf8(text).ok()?.parse().ok()).await?;
-        let start = cleaner.restart_at.unwrap_or(Offset(start.unwrap_or(0)));
+        let start = Offset(start.unwrap_or(0)).max(marked_start(&entries));
+        let start = cleaner.restart_at.unwrap_or(start);
         let epochs = if state.epochs.replaces_file() {
             Some(EpochCache::default())
         } else {

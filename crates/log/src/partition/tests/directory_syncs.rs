@@ -29,8 +29,8 @@ fn a_restart_removes_producer_snapshots_durably() {
 fn recovery_removes_segments_only_below_a_durable_log_start() {
     run_on_hanging_disk(|disk| async move {
         let root = tempfile::tempdir().unwrap();
-        let log = two_segments(root.path()).await;
-        log_start::save(&log.files, log.segments[1].base()).await.unwrap();
+        let mut log = two_segments(root.path()).await;
+        log_start::save(&mut log.files, log.segments[1].base()).await.unwrap();
         let reopening = options(root.path(), &small(), Some(log.end().0));
         drop(log);
 

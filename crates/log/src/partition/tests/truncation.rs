@@ -143,6 +143,35 @@ fn a_start_that_retention_cannot_save_on_a_full_disk_is_saved_later() {
     });
 }
 
+#[test]
+fn a_crash_after_retention_on_a_full_disk_is_no_loss() {
+    run_on_hanging_disk(|disk| async move {
+        let root = tempfile::tempdir().unwrap();
+        let config = LogConfig { retention_bytes: Some(4500), ..small() };
+        let mut log = filled(root.path(), &config).await;
+        log.files.remove_file(&format!("t-0/{START_FILE}")).await.unwrap();
+
+        // Removed segments keep their space while a reader has them open.
+        let open_segments = log.segments.clone();
+        disk.fill(root.path());
+        let start = log.retain(0, log.end()).await.unwrap().start;
+        assert!(start > Offset::ZERO);
+        drop(log);
+        drop(open_segments);
+
+        disk.free_space();
+        let options = OpenLog { is_replicated: true, ..options(root.path(), &config, Some(80)) };
+        let (mut log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+        assert_eq!((log.start(), recovered.has_lost_records), (start, false));
+
+        // The checkpoint replaces the marker.
+        log.retain(0, log.end()).await.unwrap();
+        let entries = log.files.disk.list("t-0").await.unwrap();
+        assert!(entries.iter().any(|entry| entry.name == START_FILE));
+        assert!(log_start::markers(&entries).is_empty());
+    });
+}
+
 /// Runs a restart for `steps` operations on files. Returns whether it has ended.
 async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32) -> bool {
     let mut restart = Box::pin(log.restart(start));
