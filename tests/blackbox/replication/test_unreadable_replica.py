@@ -82,7 +82,7 @@ def test_a_leader_that_cannot_read_records_for_its_only_follower_resigns(tmp_pat
     cold = with_cold_reads(first, {**preload, "NORN_TEST_COLD_FAILS": "1"})
     with cluster:
         wait_until_healthy(cluster.bootstrap)
-        create(first, "t", [1, 2])
+        create(first, "t", [1, 2], **{"min.insync.replicas": "1"})
         produce(first, "t", [10])
 
         cold.write_text("t-0/00000000000000000000.log")
