@@ -266,6 +266,25 @@ impl Api for DescribeLogDirsRequest {
     }
 
     fn check(&self, response: &DescribeLogDirsResponse, case: &mut Case) {
+        let mut found = vec![];
+        for topic in response.results.iter().flat_map(|dir| &dir.topics) {
+            found.extend(topic.partitions.iter().map(|log| (topic.name.to_string(), log.partition_index)));
+        }
+        found.sort();
+
+        let is_asked = |name: &str, index: i32| {
+            let mut named = self.topics.iter().flatten();
+            self.topics.is_none()
+                || named.any(|topic| topic.topic.as_str() == name && topic.partitions.contains(&index))
+        };
+        // No disruption excuses a log that is repeated, or that the request does not name.
+        if self.topics.is_some() {
+            let mut asked = found.clone();
+            asked.dedup();
+            asked.retain(|(name, index)| is_asked(name, *index));
+            case.equal("the requested logs", &found, &asked);
+        }
+
         // Logs open and close after the broker's image has changed.
         case.is_tolerable = true;
         case.current_from = 0;
@@ -275,7 +294,6 @@ impl Api for DescribeLogDirsRequest {
             sorted(response.results.iter().map(|dir| dir.log_dir.to_string())),
             dirs,
         );
-        let mut found = vec![];
         for dir in &response.results {
             case.expect_success(&dir.log_dir, dir.error_code);
             if case.version >= 4 && !(0..=dir.total_bytes).contains(&dir.usable_bytes) {
@@ -284,18 +302,8 @@ impl Api for DescribeLogDirsRequest {
                     format!("{} of {} bytes are usable", dir.usable_bytes, dir.total_bytes),
                 );
             }
-            for topic in &dir.topics {
-                found
-                    .extend(topic.partitions.iter().map(|log| (topic.name.to_string(), log.partition_index)));
-            }
         }
-        found.sort();
 
-        let is_asked = |name: &str, index: i32| {
-            let mut named = self.topics.iter().flatten();
-            self.topics.is_none()
-                || named.any(|topic| topic.topic.as_str() == name && topic.partitions.contains(&index))
-        };
         let node = case.node;
         case.agree("the logs", found, |image| {
             let mut logs = vec![];
