@@ -99,6 +99,10 @@ public class Everyday {
         writing.put("buffer.memory", Long.getLong("buffer", 32L << 20));
         try (var producer = new KafkaProducer<>(writing, new ByteArraySerializer(), new ByteArraySerializer());
              var consumer = new KafkaConsumer<>(common, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+            // Kafka creates its replicas after CreateTopics has returned. Records of a flood that begins earlier can time out.
+            if (System.getProperty("runs").contains("flood")) {
+                for (int i = 0; i < PARTITIONS; i++) producer.send(new ProducerRecord<>("flood", i, null, new byte[0])).get();
+            }
             List<TopicPartition> all = new ArrayList<>();
             for (int i = 0; i < PARTITIONS; i++) all.add(new TopicPartition("steady", i));
             consumer.assign(all);
