@@ -33,7 +33,7 @@ class Section:
 PATHS = "--norn {norn} --kafka {kafka} --data {data}"
 VOLUMES = "{python} bench/volumes.py --norn {norn} --kafka {kafka} --lead-in 3 --seconds 8"
 FIXED_RATE = "light fleet p100-40 p6-112 p24-112 p100-96 p1000-56 p3000-24"
-# The most important come first. Together they take about 40 minutes on two cores.
+# The most important come first. Together they take about 35 minutes on two cores.
 SECTIONS = {
     "everyday": Section("{python} bench/everyday.py --rounds 8 --warm-up 3 " + PATHS, 900),
     "busy-partitions": Section("{python} bench/everyday.py --partitions 1000 --runs flood --seconds 4 --warm-up 4 " + PATHS, 600),
