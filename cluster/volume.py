@@ -103,6 +103,9 @@ def mounted(folder: Path, file_system: str, gib: int, limits: Limits | None = No
         direct_io = "on" if limits else "off"
         device = Path(run("losetup", "--find", "--show", f"--direct-io={direct_io}", image))
         undo.callback(run, "losetup", "--detach", device)
+        if limits:
+            # 128 KiB, as the manual advises. The kernel's own choice varies, and decides how much a cold read delays fsyncs.
+            run("blockdev", "--setra", "256", device)
         run(*MKFS[file_system], device)
 
         volume = Volume(path, device, image)
