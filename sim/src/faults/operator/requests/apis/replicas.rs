@@ -277,7 +277,7 @@ impl Api for DescribeLogDirsRequest {
             self.topics.is_none()
                 || named.any(|topic| topic.topic.as_str() == name && topic.partitions.contains(&index))
         };
-        // No disruption excuses a log that is repeated, or that the request does not name.
+        // A repeated log, or one that the request does not name, is not tolerated even during a disruption.
         if self.topics.is_some() {
             let mut asked = found.clone();
             asked.dedup();
