@@ -21,8 +21,14 @@ pub(super) fn markers(entries: &[DirEntry]) -> Vec<Offset> {
     entries.iter().filter_map(|entry| parse_name(&entry.name, MARKER_SUFFIX)).collect()
 }
 
+/// The log start offset of a stored log with the files `entries`. `saved` comes from the checkpoint, and `restart_at` is the
+/// target of an interrupted restart. Startup and the offline reader must agree on this offset.
+pub(crate) fn recovered(saved: Offset, restart_at: Option<Offset>, entries: &[DirEntry]) -> Offset {
+    restart_at.unwrap_or_else(|| saved.max(marked_start(entries)))
+}
+
 /// The offset below which the markers among a log's files explain the absence of segments.
-pub(crate) fn marked_start(entries: &[DirEntry]) -> Offset {
+fn marked_start(entries: &[DirEntry]) -> Offset {
     let marked = markers(entries).into_iter().max().unwrap_or(Offset::ZERO);
     let segments = entries.iter().filter_map(|entry| SegmentName::parse(&entry.name));
     segments.map(|segment| segment.base).fold(marked, Offset::min)
@@ -142,6 +148,6 @@ fn encode_start(start: Offset) -> Vec<u8> {
     format!("{:020}", start.0).into_bytes()
 }
 
-pub(super) fn decode_start(text: &[u8]) -> Option<Offset> {
+pub(crate) fn decode_start(text: &[u8]) -> Option<Offset> {
     std::str::from_utf8(text).ok()?.parse().ok().map(Offset)
 }

@@ -126,8 +126,8 @@ impl LogOpener {
         let exists = |name: &str| entries.iter().any(|e| e.name == name);
         let epochs = self.recorded_epochs(exists(EPOCHS_FILE)).await?;
 
-        let start = if exists(START_FILE) { log_start::read(&self.open).await? } else { Offset::ZERO };
-        let start = restart_at.unwrap_or(start.max(log_start::marked_start(&entries)));
+        let saved = if exists(START_FILE) { log_start::read(&self.open).await? } else { Offset::ZERO };
+        let start = log_start::recovered(saved, restart_at, &entries);
         let files = self.remove_reappeared(files, start).await?;
         let mut files = self.open.replace_first_segments(&entries, files, start).await?;
         self.cleaning.replace_lost(&self.open, &mut files).await?;

@@ -15,8 +15,7 @@ use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::journal::replay_plan::{FileOperation, ReplayPlan};
 use crate::epoch_cache::EpochCache;
-use crate::partition::log_start::marked_start;
-use crate::partition::{is_unfinished, read_topic_id, EPOCHS_FILE, METADATA_FILE, START_FILE};
+use crate::partition::{is_unfinished, log_start, read_topic_id, EPOCHS_FILE, METADATA_FILE, START_FILE};
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::{offset_bound, SegmentName, LOG_SUFFIX};
 
@@ -56,9 +55,8 @@ impl<'a> StoredLog<'a> {
             small.corrupt.push(METADATA_FILE);
         }
         let cleaner = small.read(CLEANER_FILE, CleanerCheckpoint::decode).await?.unwrap_or_default();
-        let start = small.read(START_FILE, |text| std::str::from_utf8(text).ok()?.parse().ok()).await?;
-        let start = Offset(start.unwrap_or(0)).max(marked_start(&entries));
-        let start = cleaner.restart_at.unwrap_or(start);
+        let saved = small.read(START_FILE, log_start::decode_start).await?.unwrap_or(Offset::ZERO);
+        let start = log_start::recovered(saved, cleaner.restart_at, &entries);
         let epochs = if state.epochs.replaces_file() {
             Some(EpochCache::default())
         } else {

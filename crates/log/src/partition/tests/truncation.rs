@@ -172,6 +172,27 @@ fn a_crash_after_retention_on_a_full_disk_is_no_loss() {
     });
 }
 
+#[test]
+fn a_marker_hides_no_loss_after_the_start_has_decreased() {
+    run(|root| async move {
+        open(&root, &small(), None).await.0.close().await.unwrap();
+        open_raw(&root, &format!("{:020}.start", 500)).await;
+
+        let (mut log, _) = open(&root, &small(), None).await;
+        log.restart(Offset(7)).await.unwrap();
+        for _ in 0..40 {
+            append_synced(&mut log, 2, 60, 0).await;
+        }
+        let first = segment_name(7);
+        log.files.remove_file(&format!("t-0/{first}")).await.unwrap();
+        drop(log);
+
+        let options = OpenLog { is_replicated: true, ..options(&root, &small(), Some(87)) };
+        let (log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+        assert_eq!((log.start(), recovered.has_lost_records), (Offset(7), true));
+    });
+}
+
 /// Runs a restart for `steps` operations on files. Returns whether it has ended.
 async fn interrupt_restart(mut log: PartitionLog, start: Offset, mut steps: i32) -> bool {
     let mut restart = Box::pin(log.restart(start));
