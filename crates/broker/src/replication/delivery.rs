@@ -126,7 +126,7 @@ mod tests {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
         let message = Message { id, body: Body::NotYet };
         let partition = (TopicId::NONE, PartitionIndex(partition));
-        Received { partition, message, batches: vec![], is_stall_reported: false }
+        Received { partition, message, batches: vec![], is_stall_reported: false, is_offline_reported: false }
     }
 
     #[test]

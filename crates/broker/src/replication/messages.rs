@@ -244,6 +244,8 @@ pub(super) struct Received {
     pub batches: Vec<Batch>,
     /// Whether this Open was answered with Stalled. An Open that waits for its log is delivered again with each partition table.
     pub is_stall_reported: bool,
+    /// Whether this Open was answered with Offline.
+    pub is_offline_reported: bool,
 }
 
 /// Reads a frame. The CRCs of its batches are checked. The error for a kind that only a newer build sends is `Unsupported`.
@@ -293,6 +295,7 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         message: Message { id, body },
         batches,
         is_stall_reported: false,
+        is_offline_reported: false,
     })
 }
 

@@ -115,6 +115,9 @@ impl Receiver {
         let Some(partition) = table.find(received.partition) else {
             return self.pass_without_task(from, received, table);
         };
+        if received.is_offline_reported {
+            norn_env::sometimes!("rare: reopened log answers the Open that found it offline");
+        }
         let Received { message, batches, .. } = received;
         if !matches!(message.body, Body::Append(_)) {
             partition.receive_from(from, message);
@@ -133,7 +136,7 @@ impl Receiver {
     }
 
     /// Answers an Open for an offline or stalled partition, which has no task that could. Otherwise the leader would keep this
-    /// replica in the ISR for `replica.lag.time.max.ms`. Returns an Open whose partition may still open.
+    /// replica in the ISR for `replica.lag.time.max.ms`. Returns the Open, so that replication begins as soon as the log opens.
     fn pass_without_task(
         &self,
         from: NodeId,
@@ -150,14 +153,13 @@ impl Receiver {
             self.connections.links.send(from, ToReplica { partition, message, records: None, pace: None });
             received.is_stall_reported = true;
         }
-        if !table.is_offline(partition) {
-            return Some(received);
+        if table.is_offline(partition) && !received.is_offline_reported {
+            norn_env::sometimes!("rare: follower without a log answers that it is offline");
+            let message = Message { id: received.message.id, body: Body::Offline };
+            self.connections.links.send(from, ToReplica { partition, message, records: None, pace: None });
+            received.is_offline_reported = true;
         }
-
-        norn_env::sometimes!("rare: follower without a log answers that it is offline");
-        let message = Message { id: received.message.id, body: Body::Offline };
-        self.connections.links.send(from, ToReplica { partition, message, records: None, pace: None });
-        None
+        Some(received)
     }
 }
 

@@ -237,6 +237,10 @@ impl Progress {
         }
         self.open_timeout = RETRY;
         match message.body {
+            // The follower's log is open again. Waiting for the retry would add its pause to the one before the log was reopened.
+            Body::Ready { .. } if self.is_offline && matches!(self.state, State::Idle) => {
+                self.open(lead, now, actions);
+            }
             Body::Ready { last } => {
                 let common = if begins_anew { Some(nothing_in_common(log)) } else { divergence(log, last) };
                 self.ready(last, common, lead, log, now, actions);

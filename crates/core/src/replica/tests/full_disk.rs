@@ -64,3 +64,17 @@ fn a_full_leader_waits_until_its_successor_has_all_acknowledged_records() {
     assert_eq!(actions, []);
     assert_eq!(node.acked(2, 5, 10), [hw(10), Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
 }
+
+#[test]
+fn a_follower_whose_log_is_open_again_does_not_wait_for_the_retry() {
+    let follower = NodeId(2);
+    let mut node = Node::leading(sync(), &[1], &[1, 2]);
+    node.step(Event::Connected { node: follower, broker_epoch: BrokerEpoch(7) });
+    let id = node.opened[&follower];
+    node.step(Event::Received { from: follower, message: Message { id, body: Body::Offline } });
+    assert_eq!(node.opened[&follower], id);
+
+    let last = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset::ZERO };
+    node.step(Event::Received { from: follower, message: Message { id, body: Body::Ready { last } } });
+    assert_eq!(node.opened[&follower].attempt, id.attempt + 1);
+}
