@@ -190,7 +190,9 @@ impl NetCtl {
         self.with(|state| {
             state.hosts.get_mut(&node).expect("no such node").powered = false;
             for (id, side) in state.ends_of(node) {
-                if !state.conns[&id].ends[side].held {
+                // A connection of the host to itself is listed twice, and may have vanished with its first end.
+                let Some(conn) = state.conns.get(&id) else { continue };
+                if !conn.ends[side].held {
                     state.vanish(id, side);
                 }
             }

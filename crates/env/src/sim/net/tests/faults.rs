@@ -107,6 +107,26 @@ fn a_host_without_power_is_silent_until_it_is_back() {
 }
 
 #[test]
+fn a_power_loss_ends_a_closing_connection_of_a_host_to_itself() {
+    simulate(1, net(quiet()), || async {
+        let host = new_node();
+        let key = node::key(host.id());
+        let listener = on(&host, async { Listener::bind(any(PORT)).await.unwrap() }).await;
+        let accepted = host.spawn(async move { listener.accept().await.unwrap().0 });
+        let client = on(&host, async move { connect(addr(key)).await.unwrap() }).await;
+        drop(accepted.await.unwrap());
+        sleep(ms(100)).await;
+
+        // Only the client's FIN is in flight when the power fails.
+        drop(client);
+        let ctl = NetCtl::current();
+        assert_eq!(ctl.connections(), 1);
+        ctl.host_power_off(key);
+        assert_eq!(ctl.connections(), 0);
+    });
+}
+
+#[test]
 fn an_idle_survivor_of_a_power_loss_learns_of_it_when_it_writes() {
     simulate(1, net(quiet()), || async {
         let (_a, b, (mut ar, mut aw), _bs) = pair().await;
