@@ -26,12 +26,15 @@ use super::{
     pass::{PassError, Report},
 };
 use crate::{
+    data_dirs::FreeSpace,
     metrics::{CleanerId, LastPass, LogStatus},
     partition::{CleanerInbox, Partition},
 };
 
 /// The backoff after a failed pass starts at `log.cleaner.backoff.ms`, and doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 5;
+/// The largest `segment.bytes`. A pass rewrites one segment at a time.
+const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 /// A pass that reads fewer bytes is logged only at debug level, because a busy coordinator causes several passes per second.
 const LOGGED_BYTES_MIN: u64 = 64 << 20;
 /// The number of logs that are checked between two yields. Most checks never wait.
@@ -53,6 +56,8 @@ struct Failed {
     retry_at: Instant,
     /// The log's count of repairs when the pass began.
     repairs: u64,
+    /// If the pass found the disk full: the free space that is enough for the next one.
+    needed_bytes: Option<u64>,
 }
 
 impl Failed {
@@ -60,6 +65,16 @@ impl Failed {
     /// that pass and block producers until it has run.
     fn is_pausing(&self, repairs: u64, now: Instant) -> bool {
         now < self.retry_at && repairs == self.repairs
+    }
+
+    /// Ends the backoff if the pass failed for lack of space, and the disk has enough now. The backoff lasts up to minutes, in
+    /// which the log would grow, and the health check would report a problem that is solved.
+    fn resume_if_space(&mut self, free_space: &FreeSpace, now: Instant) {
+        let has_space = self.needed_bytes.is_some_and(|bytes| free_space.has_spare(bytes));
+        if has_space && now < self.retry_at {
+            norn_env::sometimes!("rare: compaction resumes because its disk has space again");
+            self.retry_at = now;
+        }
     }
 }
 
@@ -183,6 +198,10 @@ impl Cleaner {
         let table = self.node.setup.partitions.borrow().clone();
         let is_open = |id| table.get(id).is_ok();
         self.failed.retain(|id, _| is_open(*id));
+        let (dir, _) = self.id;
+        for failed in self.failed.values_mut() {
+            failed.resume_if_space(&self.node.setup.free_space[dir], clock::now());
+        }
         self.node.setup.metrics.cleaner.update(self.id, |status| {
             status.logs.retain(|log, _| is_open(log.partition_id()));
             status.ran_at = Some(clock::now());
@@ -256,6 +275,7 @@ impl Cleaner {
         self.due.remove(id);
         let Some(plan) = job.survey.plan.take() else { return };
         let repairs = job.view.compaction.repairs;
+        let output_bytes_max = job.view.log.size().min(SEGMENT_BYTES_MAX);
         match job.run(plan, &self.node).await {
             Ok(report) => {
                 self.count(&log, &report, clock::now() - began);
@@ -277,7 +297,8 @@ impl Cleaner {
                 }
                 let times = earlier.map_or(0, |earlier| earlier.times + 1).min(DOUBLINGS_MAX);
                 let retry_at = clock::now() + backoff * (1 << times);
-                self.failed.insert(id, Failed { reason, times, retry_at, repairs });
+                let needed_bytes = matches!(cause, PassError::Full).then_some(output_bytes_max);
+                self.failed.insert(id, Failed { reason, times, retry_at, repairs, needed_bytes });
             }
         }
         // If the pass filled its key map, the log is still due.
@@ -340,10 +361,27 @@ mod tests {
             let now = clock::now();
             let retry_at = now + Duration::from_secs(15);
             let reason = PassError::Corrupt { offset: Offset(9) }.to_string();
-            let failed = Failed { reason, times: 0, retry_at, repairs: 2 };
+            let failed = Failed { reason, times: 0, retry_at, repairs: 2, needed_bytes: None };
             assert!(failed.is_pausing(2, now));
             assert!(!failed.is_pausing(3, now));
             assert!(!failed.is_pausing(2, retry_at));
+        });
+    }
+
+    #[test]
+    fn the_pause_after_a_full_disk_ends_once_a_segment_fits() {
+        norn_env::testing::run(|| async {
+            let now = clock::now();
+            let retry_at = now + Duration::from_secs(480);
+            let free_space = FreeSpace::new(1000);
+            free_space.appended(u64::MAX - 1500);
+
+            for (needed_bytes, is_pausing) in [(Some(500), false), (Some(501), true), (None, true)] {
+                let mut failed =
+                    Failed { reason: String::new(), times: 5, retry_at, repairs: 0, needed_bytes };
+                failed.resume_if_space(&free_space, now);
+                assert_eq!(failed.is_pausing(0, now), is_pausing, "{needed_bytes:?}");
+            }
         });
     }
 }

@@ -12,7 +12,8 @@ use tokio::sync::watch;
 
 use super::settings::Settings;
 use crate::{
-    controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
+    controller::Controller, data_dirs::FreeSpace, effective_config::EffectiveConfig, metrics::Metrics,
+    partition::PartitionTable,
 };
 
 /// The interval at which a throttled pass checks whether it may continue. The rate may change in the meantime.
@@ -26,6 +27,8 @@ pub(crate) struct CleanerSetup {
     pub metrics: Arc<Metrics>,
     /// `log.dir.min.free.bytes`
     pub min_free_bytes: u64,
+    /// One for each data directory.
+    pub free_space: Vec<FreeSpace>,
 }
 
 /// The state that all cleaners of a broker share.

@@ -64,6 +64,11 @@ impl FreeSpace {
         self.0.bytes.load(Relaxed) >= self.0.min
     }
 
+    /// Whether clients could still produce after another `bytes` are written.
+    pub fn has_spare(&self, bytes: u64) -> bool {
+        self.0.bytes.load(Relaxed) >= self.0.min.saturating_add(bytes)
+    }
+
     /// Whether there is space for the appends of coordinators, and for records from leaders on other brokers. Their limit is
     /// lower than that of producers, since coordinators write little and consumers depend on them.
     pub fn admits_brokers(&self) -> bool {

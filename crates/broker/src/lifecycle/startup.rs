@@ -264,6 +264,7 @@ async fn start_partitions(
         effective_config: effective_config.clone(),
         metrics: metrics.clone(),
         min_free_bytes: config.storage.min_free_bytes,
+        free_space: manager.free_space(),
     };
     let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
     let tiers =

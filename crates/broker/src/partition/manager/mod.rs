@@ -67,8 +67,13 @@ use super::{
     CleanerInbox, Partition, PartitionTable,
 };
 use crate::{
-    config::Storage, controller::Controller, data_dirs::DirStalls, effective_config::EffectiveConfig,
-    metrics::Metrics, replication::Links, status::Board,
+    config::Storage,
+    controller::Controller,
+    data_dirs::{DirStalls, FreeSpace},
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    replication::Links,
+    status::Board,
 };
 
 /// The arguments with which the manager starts.
@@ -222,6 +227,11 @@ impl PartitionManager {
             strays::quarantine(&self.setup.dirs[dir], &log).await;
         }
         self.background.extend(self.deletions.leftovers());
+    }
+
+    /// The free space of each data directory.
+    pub fn free_space(&self) -> Vec<FreeSpace> {
+        (0..self.setup.dirs.len()).map(|dir| self.disk_space.for_dir(dir)).collect()
     }
 
     /// Runs until shutdown, then closes all partitions.
