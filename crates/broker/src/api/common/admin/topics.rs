@@ -7,7 +7,7 @@ use norn_core::{
         ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, Request, ResourceEdits,
         Response, Wanted,
     },
-    metadata::{FeatureLevel, Topic},
+    metadata::{FeatureLevel, Image, Topic},
     share_state::{SHARE_STATE_SETTINGS, SHARE_STATE_TOPIC},
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
@@ -44,9 +44,8 @@ const INTERNAL_SEGMENT_BYTES_MIN: i32 = 256;
 /// lower.
 const SHARE_STATE_BYTES_MAX: i32 = 1 << 20;
 
-/// How long after this broker's startup a topic creation waits for other brokers that are still fenced. Nodes that start together
-/// are unfenced one by one. Without the wait, the first node would become the preferred leader of all partitions of the new
-/// topic.
+/// How long after this broker's startup the first topics of a cluster wait for other brokers that are still fenced. Nodes that
+/// start together are unfenced one by one. Without the wait, the first node would become the preferred leader of all partitions.
 const STARTED_TOGETHER_WITHIN: Duration = Duration::from_secs(2);
 
 /// Sends topic creation requests to the controller, and waits for the new partitions to open on this broker.
@@ -284,17 +283,27 @@ impl TopicCreator {
         }
     }
 
-    /// Waits for other brokers that may be about to be unfenced, for at most half of the time until the deadline.
+    /// In a new cluster, waits for other brokers that may be about to be unfenced, for at most half of the time until the deadline.
     async fn wait_for_starting_brokers(&self, deadline: Instant) {
         let now = clock::now();
         let until =
             (self.started + STARTED_TOGETHER_WITHIN).min(now + deadline.saturating_duration_since(now) / 2);
-        if now < until {
-            let mut images = self.controller.images();
-            let serving =
-                images.wait_for(|image| image.brokers().all(|broker| !broker.fenced || broker.shutting_down));
-            let _ = task::wait(|| "other brokers to start".into(), clock::wait_until(until, serving)).await;
+        if until <= now {
+            return;
         }
+
+        let has_no_fenced =
+            |image: &Arc<Image>| image.brokers().all(|broker| !broker.fenced || broker.shutting_down);
+        let image = self.controller.image();
+        // In a cluster that has been serving, a fenced broker is more likely down than starting.
+        if !has_no_fenced(&image) && image.topics().next().is_some() {
+            norn_env::sometimes!("rare: topic creation after a startup does not wait for a fenced broker");
+            return;
+        }
+
+        let mut images = self.controller.images();
+        let serving = images.wait_for(has_no_fenced);
+        let _ = task::wait(|| "other brokers to start".into(), clock::wait_until(until, serving)).await;
     }
 
     /// Waits until this broker's replicas of a new topic are open, also its followers, and then until other brokers lead their partitions.
