@@ -63,7 +63,7 @@ pub(in crate::partition) struct Appender {
     elected_at: Option<Instant>,
     markers: Markers,
     suspects: Suspects,
-    /// The log end offset after a power loss that may have lost acknowledged markers.
+    /// The end of the remaining records from before a power loss that may have lost acknowledged markers.
     end_after_power_loss: Offset,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
@@ -121,6 +121,11 @@ impl Appender {
     /// Sets the next offset after the log was truncated, or has received records from the leader.
     pub fn continue_at(&mut self, log_end: Offset) {
         self.next_offset = log_end;
+        // New batches at the truncated offsets must not count as suspects, because a leader clears each producer only once.
+        if log_end < self.end_after_power_loss {
+            norn_env::sometimes!("rare: truncation lowers the end of the suspect records");
+            self.end_after_power_loss = log_end;
+        }
     }
 
     /// Accepts a coordinator, and rejects appends of earlier ones from now on. Returns the offset up to which the coordinator
