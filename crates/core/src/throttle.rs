@@ -193,11 +193,13 @@ impl Sources {
 pub struct Bucket {
     spent: u64,
     bytes: TokenBucket,
+    /// The rate of the last refill.
+    rate: u64,
 }
 
 impl Bucket {
     pub fn new(now: Instant) -> Bucket {
-        Bucket { spent: 0, bytes: TokenBucket::new(0.0, now) }
+        Bucket { spent: 0, bytes: TokenBucket::new(0.0, now), rate: 0 }
     }
 
     /// Counts bytes that were sent, and returns the total.
@@ -209,8 +211,14 @@ impl Bucket {
 
     /// Returns whether the bucket has refilled enough to cover `total`, assuming `rate` since the last call.
     pub fn has_paid(&mut self, total: u64, rate: u64, now: Instant) -> bool {
-        let rate = rate as f64;
-        self.bytes.refill(rate, rate * BURST.as_secs_f64(), now);
+        let burst = rate as f64 * BURST.as_secs_f64();
+        // The savings from a higher rate would suspend a lower one. After an unlimited rate they would never run out.
+        if rate < self.rate {
+            self.bytes.limit_savings(burst);
+        }
+        self.rate = rate;
+        self.bytes.refill(rate as f64, burst, now);
+
         // A sender does not wait for the bytes that others have sent after its own.
         let spent_later = i128::from(self.spent) - i128::from(total);
         self.bytes.balance() + spent_later as f64 >= 0.0
@@ -269,6 +277,16 @@ mod tests {
         assert!(bucket.has_paid(100, 1_000, later) && !bucket.has_paid(101, 1_000, later));
         bucket.credit(5_000);
         assert!(bucket.has_paid(5_100, 1_000, later) && !bucket.has_paid(5_101, 1_000, later));
+    }
+
+    #[test]
+    fn a_rate_applies_at_once_after_a_higher_or_unlimited_one() {
+        for former in [1_000_000, u64::MAX] {
+            let mut bucket = Bucket::new(start());
+            let later = start() + Duration::from_secs(1);
+            assert!(bucket.has_paid(0, former, later));
+            assert!(bucket.has_paid(100, 1_000, later) && !bucket.has_paid(101, 1_000, later));
+        }
     }
 
     proptest! {

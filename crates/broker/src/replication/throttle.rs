@@ -77,6 +77,9 @@ impl<'a> Throttler<'a> {
 
     fn has_paid(&mut self, limit: Limit, rates: &Rates, now: Instant) -> bool {
         let rate = rates.of(limit, self.sources);
+        if rate == u64::MAX {
+            norn_env::sometimes!("rare: replication throttle is removed while records wait for it");
+        }
         let totals = &mut self.totals;
         self.context.links.buckets().with(limit, self.follower, |bucket| {
             let total = *totals.entry(limit).or_insert_with(|| bucket.spend(0));
