@@ -63,6 +63,8 @@ struct Exchange {
     stage: Stage,
     /// Whether the leader knows that the disk does not respond.
     is_stalled: bool,
+    /// Whether the previous session was replaced during a write, and so never sent its Ack.
+    follows_unacknowledged_write: bool,
 }
 
 /// The offsets that an Ack reports, and the headroom.
@@ -123,7 +125,15 @@ impl Follower {
         });
         if has_opened {
             if let Some(PendingOpen { leader, id, .. }) = shared.pending_open.take() {
-                self.exchange = Some(Exchange { leader, id, stage: Stage::Writing, is_stalled: false });
+                let follows_unacknowledged_write =
+                    self.exchange.as_ref().is_some_and(Exchange::has_unacknowledged_write);
+                self.exchange = Some(Exchange {
+                    leader,
+                    id,
+                    stage: Stage::Writing,
+                    is_stalled: false,
+                    follows_unacknowledged_write,
+                });
             }
         }
 
@@ -142,12 +152,16 @@ impl Follower {
         if matches!(exchange.stage, Stage::Writing) && shared.log.write.is_none() {
             follow_unclean_election(shared, now, actions);
         }
+        // If each write outlasts the leader's retry timeout, no session lasts until its write ends. Without an Ack before the next
+        // write, the leader would learn neither of the follower's progress nor of its slow disk.
+        let is_ack_overdue = exchange.follows_unacknowledged_write;
         match &mut exchange.stage {
             Stage::Writing if shared.log.write.is_none() => {
                 exchange.stage = Stage::Ready;
                 exchange.send(Body::Ready { last: shared.log.last() }, actions);
             }
-            Stage::Replicating { appending: None, acknowledged } => {
+            Stage::Replicating { appending, acknowledged } if appending.is_none() || is_ack_overdue => {
+                exchange.follows_unacknowledged_write = false;
                 let flushed = acknowledged_offset(shared);
                 let log_start = shared.log.start;
                 let cleaned = shared.log.cleaned.offset;
@@ -255,6 +269,11 @@ impl Follower {
 }
 
 impl Exchange {
+    fn has_unacknowledged_write(&self) -> bool {
+        self.follows_unacknowledged_write
+            || matches!(self.stage, Stage::Replicating { appending: Some(_), .. })
+    }
+
     fn send(&self, body: Body, actions: &mut Vec<Action>) {
         actions.push(Action::Send { to: self.leader, message: Message { id: self.id, body } });
     }

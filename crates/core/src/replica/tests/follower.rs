@@ -275,3 +275,40 @@ fn records_are_taken_only_with_epochs_that_rise_up_to_the_leaders() {
     assert!(is_taken(&[0, 3, 4]));
     assert!(!is_taken(&[0, 64]) && !is_taken(&[0, 2, 0]) && !is_taken(&[i32::MIN]));
 }
+
+#[test]
+fn a_follower_whose_writes_outlast_each_session_still_acknowledges_them() {
+    let mut node = Node::new(sync(), 0);
+    node.step(partition(Some(2), 4, 9, &[1, 2], &[1, 2]));
+    let received = |attempt, body| {
+        let id = OpenId { leader_epoch: LeaderEpoch(4), attempt };
+        Event::Received { from: NodeId(2), message: Message { id, body } }
+    };
+    let open = || Body::Open { partition_epoch: PartitionEpoch(9) };
+    let append = |prev: EpochEnd, epochs| {
+        Body::Append(Append {
+            prev,
+            end: prev.end.plus(10),
+            epochs,
+            high_watermark: Offset(0),
+            log_start: Offset(0),
+            cleaned: LeaderCleaned::NONE,
+            others_disk_time: None,
+        })
+    };
+
+    node.step(received(1, open()));
+    let empty = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) };
+    let epochs = vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(0) }];
+    assert_eq!(sent_for(&mut node, received(1, append(empty, epochs))), []);
+
+    // The leader retries twice before the write ends.
+    node.step(received(2, open()));
+    node.step(received(3, open()));
+    node.step(Event::Appended { end: Offset(10) });
+    node.flush(10);
+
+    let last = EpochEnd { epoch: LeaderEpoch(4), end: Offset(10) };
+    let sent = sent_for(&mut node, received(3, append(last, vec![])));
+    assert!(matches!(sent[..], [Body::Ack { flushed: Offset(10), .. }]), "{sent:?}");
+}
