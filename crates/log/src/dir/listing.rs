@@ -1,10 +1,12 @@
 //! Lists the logs of a data directory at the start, with those whose topic is unknown.
 
+use norn_env::disk::{DirEntry, TEMPORARY_SUFFIX};
 use norn_protocol::types::TopicId;
 
 use super::error::DirError;
 use super::LogDir;
 use crate::error::LogError;
+use crate::format_version::META_FILE;
 use crate::log_id::{LogId, RenameReason};
 use crate::partition;
 
@@ -19,17 +21,31 @@ pub struct FoundLogs {
 }
 
 impl LogDir {
-    /// Lists the logs in the directory.
+    /// Lists the logs in the directory. Also removes the temporary file of an interrupted write of `meta.properties`.
     pub async fn logs(&self) -> Result<FoundLogs, DirError> {
         let dir = self.clone();
-        let found = self.disk().run_together(async move { dir.find_logs().await }).await;
-        found.map_err(self.files.error("listing", "."))?
+        let listing = async move {
+            let entries = dir.disk().list("").await.map_err(dir.files.error("listing", "."))?;
+            let found = dir.find_logs(&entries).await?;
+            Ok::<_, DirError>((entries, found))
+        };
+        let listed = self.disk().run_together(listing).await;
+        let (entries, found) = listed.map_err(self.files.error("listing", "."))??;
+
+        let temporary = format!("{META_FILE}{TEMPORARY_SUFFIX}");
+        if entries.iter().any(|entry| entry.name == temporary) {
+            norn_env::sometimes!("rare: startup removes an unfinished meta.properties");
+            let _excludes_writes = self.format.begin_write().await;
+            // The file is harmless, so a failure must not prevent the startup.
+            let _may_fail = self.files.remove(&temporary).await;
+        }
+        Ok(found)
     }
 
-    async fn find_logs(&self) -> Result<FoundLogs, DirError> {
+    async fn find_logs(&self, entries: &[DirEntry]) -> Result<FoundLogs, DirError> {
         let disk = self.disk();
         let mut found = FoundLogs::default();
-        for entry in disk.list("").await.map_err(self.files.error("listing", "."))? {
+        for entry in entries {
             if !entry.is_dir {
                 continue;
             }

@@ -256,7 +256,9 @@ fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
             unidentified: vec![log(1, 0)],
             unfinished: vec![log(0, 0)],
         };
+        dir.disk().open_file("meta.properties.tmp", Open::Create).await.unwrap();
         assert_eq!(dir.logs().await.unwrap(), found);
+        assert!(!dir.disk().exists("meta.properties.tmp").await.unwrap());
         for n in 0..4 {
             let file =
                 dir.disk().open_file(&format!("t-{n}/partition.metadata"), Open::Create).await.unwrap();
