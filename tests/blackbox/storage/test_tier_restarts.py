@@ -64,6 +64,64 @@ def test_a_running_cluster_keeps_its_local_records_when_a_clone_trims_them(bucke
         assert original.cli.values("t") == ["first", "second", "third"]
 
 
+def trim_on_clone(bucket, clone):
+    with clone.reclaimed():
+        wait_for(clone.is_owner)
+        manifests = set(bucket.names(".manifest"))
+        clone.cli.done("topic", "trim", "t", "--before=2")
+        wait_for(lambda: not bucket.has_record("second") and manifests.isdisjoint(bucket.names(".manifest")))
+
+
+def values_after_outage(bucket, original):
+    bucket.fault = lambda _: None
+    wait_for(lambda: "keeps those that its disks have" in original.logs() or original.offset("t", EARLIEST) > 0)
+    return original.cli.values("t")
+
+
+def test_a_cluster_that_started_without_the_store_keeps_the_local_records_that_a_clone_then_trims(bucket, original, clone):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        original.upload("t", "first", "second")
+        original.stop()
+    original.clone_into(clone)
+
+    bucket.fault = lambda request: 403 if request.key == "original" else None
+    with original.unchecked():
+        trim_on_clone(bucket, clone)
+        assert values_after_outage(bucket, original) == ["first", "second"]
+
+
+def test_a_cluster_with_records_of_its_own_keeps_those_that_a_clone_trimmed_before_its_restart(bucket, original, clone):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        original.upload("t", "first", "second")
+        original.clone_into(clone)
+        bucket.fault = lambda request: 403 if request.key == "original" else None
+        original.cli.write("t", ["third"])
+        trim_on_clone(bucket, clone)
+        original.stop()
+
+    with original.unchecked():
+        assert values_after_outage(bucket, original) == ["first", "second", "third"]
+
+
+def test_a_backup_adopts_the_trim_and_the_later_records_of_its_original(bucket, original, clone):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        original.upload("t", "first", "second")
+        original.stop()
+    original.clone_into(clone)
+    with original:
+        wait_for(original.is_owner)
+        original.cli.done("topic", "trim", "t", "--before=1")
+        original.upload("t", "third")
+        original.stop()
+
+    with clone.reclaimed():
+        clone.upload("t", "fourth")
+        assert clone.cli.values("t") == ["second", "third", "fourth"]
+
+
 def test_a_cluster_that_waits_after_a_crash_cannot_be_taken_over(tmp_path, bucket):
     with TieredCluster(1, tmp_path / "old", bucket, **{"remote.log.copy.interval.ms": 1000, TASK_INTERVAL: 1000}) as old:
         old.create("t")

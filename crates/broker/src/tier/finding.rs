@@ -18,18 +18,27 @@
 //! A write that was in progress can extend the log during the comparison. `find_manifest` therefore checks
 //! the log end again before it commits, and otherwise leaves the decision to the next attempt.
 //!
-//! A clone's retention must not delete records that this cluster still has on disk. So only the first
-//! comparison after a restore adopts a log start above the local one, unless this cluster's own
-//! `retention.ms` has expired those records.
+//! A clone's trim or retention must not delete records that this cluster still has on disk, unless this
+//! cluster's own `retention.ms` has expired them. A restored backup, however, must adopt the log start of its
+//! original, or it could not continue with the original's later records. A restart looks like a restore, so
+//! the first comparison after any startup adopts a higher log start, on two conditions:
+//!
+//! - The deletion precedes the startup. A process that cannot reach the store still serves its local records.
+//! - The manifest covers the whole local log. Otherwise this cluster may have run beside the writer.
+//!
+//! A cluster that restarts after the deletion, with no records of its own, has the disks of a backup. It
+//! therefore adopts the deletion too.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::Tier,
-    tier::{newest_manifest, Adoption, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange},
+    tier::{
+        newest_manifest, Adoption, DropCause, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange,
+    },
 };
-use norn_env::clock;
+use norn_env::clock::{self, Duration};
 use norn_log::LogView;
 use norn_protocol::{batch::BatchIter, types::Offset};
 use tracing::{error, info, warn};
@@ -43,6 +52,11 @@ use super::{
 };
 use crate::controller::RequestError;
 
+/// How far the clock of a manifest's writer may be behind this broker's clock.
+const CLOCK_SKEW_MAX_MS: i64 = 60_000;
+/// Up to this uptime, clock skew is ignored, so that a backup adopts even the last deletions of its original.
+const STARTUP_PERIOD: Duration = Duration::from_secs(10);
+
 /// The store's newest manifest, which may contain commits that the tier in the metadata lacks.
 enum Newest {
     Absent,
@@ -50,6 +64,19 @@ enum Newest {
     /// From this offset of the tier onward, the manifest has a clone's records, and no fork preserves the tier's own records.
     Diverged(Box<Ledger>, Offset),
     Corrupt(ObjectId),
+}
+
+impl Newest {
+    /// Returns a time by which the writer had deleted the records below `end`, or `None` without a readable manifest.
+    fn deleted_by_ms(&self, end: Offset) -> Option<i64> {
+        let (Newest::Read(ledger) | Newest::Diverged(ledger, _)) = self else { return None };
+        let manifest = &ledger.manifest;
+        // The list lacks purged objects, and an object that a trim has only shortened.
+        let deleted = ledger.annex.dropped.iter().filter(|dropped| {
+            dropped.cause == DropCause::Deleted && (end..=manifest.start).contains(&dropped.object.next)
+        });
+        Some(deleted.map(|dropped| dropped.at_ms).fold(manifest.written_ms, i64::min))
+    }
 }
 
 /// Commits the store's newest manifest, if the metadata does not know it.
@@ -63,10 +90,11 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     }
     let names = while_mounted(context, context.store.list(&led.prefix.folder())).await?;
     let newest_id = newest_manifest(&names);
-    let newest = match read_newest(led, &tier, newest_id).await? {
-        Newest::Corrupt(id) => adopt_objects(led, snapshot, id).await?,
-        Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, &ledger, first).await?,
-        Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, &ledger).await?,
+    let stored = read_newest(led, &tier, newest_id).await?;
+    let newest = match &stored {
+        Newest::Corrupt(id) => adopt_objects(led, snapshot, *id).await?,
+        Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, ledger, *first).await?,
+        Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, ledger).await?,
         // The log has diverged since then.
         Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
             ledger.manifest.tier_up_to(tier.end)
@@ -81,7 +109,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
             tier
         }
     };
-    let newest = spare_local_records(led, snapshot, newest).await?;
+    let newest = spare_local_records(led, snapshot, &stored, newest).await?;
 
     if tier.is_outdated {
         // A write in progress has added records. The next check compares them.
@@ -106,6 +134,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
 async fn spare_local_records(
     led: &LedPartition,
     snapshot: &Snapshot,
+    stored: &Newest,
     found: Tier,
 ) -> Result<Tier, TierError> {
     let Snapshot { tier, view, image, .. } = snapshot;
@@ -113,10 +142,17 @@ async fn spare_local_records(
     let first = tier.start.max(log.start);
     let end = found.start.min(log.end);
     let is_of_clone = image.tier_owner().has_yielded && (tier.is_outdated || snapshot.is_superseded());
+    if end <= first || !is_of_clone {
+        return Ok(found);
+    }
+
     // A cluster that was started from a backup adopts everything that its original did before that startup.
+    let owner_status = &led.context.owner_status;
+    let may_be_backup =
+        tier.is_outdated && snapshot.is_superseded() && !owner_status.has_served() && log.end <= found.end;
     let is_catching_up =
-        tier.is_outdated && snapshot.is_superseded() && !led.context.owner_status.has_served();
-    if end <= first || !is_of_clone || is_catching_up || has_expired(led, log, first, end).await? {
+        may_be_backup && precedes_startup(stored.deleted_by_ms(end), clock::wall_ms(), owner_status.uptime());
+    if is_catching_up || has_expired(led, log, first, end).await? {
         return Ok(found);
     }
 
@@ -125,6 +161,16 @@ async fn spare_local_records(
         "a clone of this cluster has deleted records in the remote storage: the partition keeps those that its disks have"
     );
     Ok(Tier { start: first, end: first, manifest: found.manifest, ..Tier::default() })
+}
+
+/// Whether another cluster's deletion happened before this process started. `deleted_ms` comes from that cluster's clock.
+fn precedes_startup(deleted_ms: Option<i64>, now_ms: i64, uptime: Duration) -> bool {
+    let is_starting = uptime < STARTUP_PERIOD;
+    let Some(deleted_ms) = deleted_ms else { return is_starting };
+    // The wall clock may have been corrected since the startup.
+    let started_ms = now_ms.saturating_sub(uptime.as_millis() as i64);
+    let skew_ms = if is_starting { 0 } else { CLOCK_SKEW_MAX_MS };
+    deleted_ms.saturating_add(skew_ms) < started_ms
 }
 
 /// Whether this cluster's own `retention.ms` has expired the local records from `first` up to `end`.
@@ -373,4 +419,27 @@ pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result
 pub(super) fn continues(log: &LogView, tier: &Tier) -> bool {
     let last_epoch = if log.start < tier.end { log.epoch_at(tier.end.plus(-1)) } else { None };
     tier.is_continued_by(log.end, last_epoch)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_precedes_the_startup_only_if_clock_skew_cannot_explain_its_time() {
+        let started_ms = 1_000_000;
+        for (deleted_after_ms, uptime_ms, expected) in [
+            (Some(-1), 1_000, true),
+            (Some(500), 1_000, false),
+            (Some(-59_000), 30_000, false),
+            (Some(-61_000), 30_000, true),
+            (None, 1_000, true),
+            (None, 30_000, false),
+        ] {
+            let deleted_ms = deleted_after_ms.map(|after_ms| started_ms + after_ms);
+            let uptime = Duration::from_millis(uptime_ms as u64);
+            let precedes = precedes_startup(deleted_ms, started_ms + uptime_ms, uptime);
+            assert_eq!(precedes, expected, "{deleted_after_ms:?} at an uptime of {uptime:?}");
+        }
+    }
 }

@@ -57,6 +57,7 @@ pub(super) struct Confirmation {
 pub(in crate::tier) struct OwnerStatus {
     /// The store and the owner epoch that were in the metadata when this process started.
     at_start: Option<(Uuid, OwnerEpoch)>,
+    started_at: Instant,
     is_vouched: AtomicBool,
     /// Whether this process has accepted records before its cluster resigned.
     has_served: AtomicBool,
@@ -81,6 +82,7 @@ impl OwnerStatus {
     pub fn new(image: &Image) -> OwnerStatus {
         OwnerStatus {
             at_start: epoch_of(image),
+            started_at: clock::now(),
             is_vouched: AtomicBool::new(false),
             has_served: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
@@ -110,6 +112,11 @@ impl OwnerStatus {
     /// before that happens.
     pub fn has_served(&self) -> bool {
         self.has_served.load(SeqCst)
+    }
+
+    /// Returns the time since this process registered.
+    pub fn uptime(&self) -> Duration {
+        clock::now().saturating_duration_since(self.started_at)
     }
 
     pub fn set_used(&self, is_used: bool) {
