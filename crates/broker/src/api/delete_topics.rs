@@ -13,6 +13,7 @@ use norn_core::{
     controller::{Failure, Request},
     metadata::{Image, Topic},
 };
+use norn_env::clock;
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{
@@ -211,10 +212,21 @@ async fn delete(
     }
 
     let own_deadline = call.deadline_of_replicas(timeout_ms);
-    let unflushed = Box::pin(flush_tiers(controller, config, &ids, own_deadline)).await;
+    let client_deadline = call.deadline(timeout_ms);
+    // An expired request deletes nothing, so it must not make the leaders reject records.
+    let unflushed = if clock::now() < client_deadline {
+        Box::pin(flush_tiers(controller, config, &ids, own_deadline)).await
+    } else {
+        None
+    };
+
+    // A flush can outlast a short `timeout_ms`.
+    let deadline = if unflushed.is_some() { own_deadline } else { client_deadline };
     let request = Request::DeleteTopics { ids };
-    let deleted = mutate(call.quota.as_ref(), controller, request, call.deadline(timeout_ms)).await;
-    Box::pin(unflushed.record(controller, own_deadline)).await;
+    let deleted = mutate(call.quota.as_ref(), controller, request, deadline).await;
+    if let Some(unflushed) = unflushed {
+        Box::pin(unflushed.record(controller, own_deadline)).await;
+    }
     ItemResults::from(deleted)
 }
 

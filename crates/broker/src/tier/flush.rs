@@ -40,19 +40,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const RECORDED_AT_ONCE: usize = 1000;
 
 /// The offsets that the store lacks after a flush. A range ends with [`Offset::NONE`] if no leader has answered.
-#[derive(Default)]
 pub(crate) struct Unflushed(BTreeMap<PartitionId, Range<Offset>>);
 
 /// Flushes those of the topics that can be restored after their deletion. Takes at most half of the time until `deadline`.
+/// Returns `None` if no topic needs a flush.
 pub(crate) async fn flush_tiers(
     controller: &Controller,
     config: &Config,
     topics: &[TopicId],
     deadline: Instant,
-) -> Unflushed {
+) -> Option<Unflushed> {
     let mut pending = restorable_partitions(&controller.image(), topics);
     if pending.is_empty() || config.tier().delete_delay.is_zero() {
-        return Unflushed::default();
+        return None;
     }
 
     let now = clock::now();
@@ -88,7 +88,7 @@ pub(crate) async fn flush_tiers(
             lacking.insert((topic, index), tier.end..Offset::NONE);
         }
     }
-    Unflushed(lacking)
+    Some(Unflushed(lacking))
 }
 
 /// Returns the partitions to flush. A read-only clone has none: it uploads nothing, and its deletions do not change the store.
