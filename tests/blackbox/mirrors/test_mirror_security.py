@@ -131,3 +131,23 @@ def test_a_move_stays_finished_if_its_last_topic_is_not_promoted(tmp_path, endin
             source.create(topic)
             mirror.wait_for(topic, state="copying")
         assert "billing" in mirror.target.done("acl", "list")
+
+
+def test_a_narrower_pattern_does_not_reopen_a_finished_move(tmp_path):
+    settings = {**QUICK, "authorizer.class.name": AUTHORIZER, "super.users": "User:ANONYMOUS"}
+    with Broker(tmp_path / "source", **settings) as there, Broker(tmp_path / "target", **settings) as here:
+        source, target = Commands(there.bootstrap), Commands(here.bootstrap)
+        grant = ["--allow", "app", "--operation", "read", "--group", "billing"]
+        source.create("app.orders")
+        source.done("acl", "add", *grant)
+        mirror = Mirror("old", source, target).create(r"app\..*", "--acls", "--wait")
+        wait_for(lambda: "billing" in target.done("acl", "list"))
+        mirror.promote("--force")
+        mirror.create(r"app\.s.*", "--acls", "--replace")
+
+        source.done("acl", "remove", *grant)
+        # The round that copies the second topic begins after the one that copied the first has compared the ACLs.
+        for topic in ("app.stray", "app.second"):
+            source.create(topic)
+            mirror.wait_for(topic, state="copying")
+        assert "billing" in target.done("acl", "list")

@@ -225,5 +225,11 @@ def test_automatic_creation_takes_no_name_that_the_mirror_is_about_to_copy(tmp_p
         source.create("app.stray")
         assert not is_created("app.stray")
         assert is_created("app.future")
+
+        # A wider pattern begins another migration, which reserves its names before the source has them.
+        mirror.create(r"app\..*|web\..*", "--replace")
+        assert not is_created("web.future")
+        mirror.wait_for("app.stray", state="copying")
+        mirror.promote("--force")
         old.kill()
         assert is_created("app.after-failover")

@@ -59,6 +59,11 @@ impl Pattern {
     pub fn as_str(&self) -> &str {
         &self.text
     }
+
+    /// The regular expression that `matches` evaluates, with anchors and without `\Q…\E`.
+    pub(crate) fn whole_name_regex(&self) -> &str {
+        self.whole_name.as_str()
+    }
 }
 
 impl PartialEq for Pattern {

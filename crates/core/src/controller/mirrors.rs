@@ -213,9 +213,8 @@ fn create(
         Some(former) if former.options == mirror.options && keeps_exclusions => return Ok(()),
         Some(former) => {
             // Only adding topics starts a new migration, during which ACLs are copied again.
-            let adds_no_topics = definition::includes(&former.options.topics, &mirror.options.topics)
-                && definition::excludes_as_much(&exclusions, &image.mirror_exclusions(&name));
-            let was_promoted = former.was_promoted && adds_no_topics;
+            let was_promoted =
+                former.was_promoted && !definition::adds_topics(image, former, &mirror, &exclusions)?;
             defined(Mirror { id: former.id, epoch: former.epoch + 1, was_promoted, ..mirror })
         }
         None => defined(mirror),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
 
+use super::widening::{self, TopicPatterns};
 use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
 use crate::metadata::{is_internal, Exclusions, FeatureLevel, Image, LevelTooLow, Mirror, MirrorOptions};
@@ -170,6 +171,25 @@ impl Selection {
         self.groups.matches(name)
             && self.excluded_groups.as_ref().is_none_or(|pattern| !pattern.matches(name))
     }
+
+    /// Whether the patterns select a topic name that those of `former` do not. Patterns that are too complex to compare do not,
+    /// which leaves this cluster's ACLs alone.
+    pub(super) fn widens(&self, former: &Selection) -> bool {
+        let mut former_patterns = former.topic_patterns();
+        // An operator's own exclusion replaces the default one as a side effect, which adds no application topics.
+        if former.has_default_exclusion && !self.has_default_exclusion && self.excluded_topics.is_some() {
+            former_patterns.excluded = None;
+        }
+        widening::adds_names(&former_patterns, &self.topic_patterns()).unwrap_or(false)
+    }
+
+    fn topic_patterns(&self) -> TopicPatterns {
+        TopicPatterns {
+            included: self.topics.whole_name_regex().to_owned(),
+            excluded: self.excluded_topics.as_ref().map(|pattern| pattern.whole_name_regex().to_owned()),
+            exempt: if self.has_default_exclusion { self.named.regex() } else { None },
+        }
+    }
 }
 
 /// The exclusions that a `create` with these flags asks for. Without a flag, an existing mirror keeps its pattern.
@@ -217,9 +237,17 @@ impl NamedServiceTopics {
     pub fn contains(&self, topic: &str) -> bool {
         self.0.iter().any(|beginning| topic.starts_with(beginning.as_str()))
     }
+
+    /// A regular expression for these topics, if there are any. The beginnings contain no character that needs an escape.
+    fn regex(&self) -> Option<String> {
+        if self.0.is_empty() {
+            return None;
+        }
+        Some(format!(r"\A(?:{}).*\z", self.0.join("|")))
+    }
 }
 
-fn is_name_char(c: char) -> bool {
+pub(super) fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || "._-".contains(c)
 }
 
@@ -246,24 +274,18 @@ pub fn prefixes(pattern: &str) -> Vec<String> {
     alternatives(pattern).into_iter().map(prefix).collect()
 }
 
-/// Whether the pattern `wide` evidently matches each topic that `narrow` does. Only their alternatives are compared, so false
-/// negatives are possible.
-pub(crate) fn includes(wide: &str, narrow: &str) -> bool {
-    let of_wide = alternatives(wide);
-    if narrow.is_empty() || of_wide.contains(&".*") || wide.starts_with(&format!("{narrow}|")) {
-        return true;
-    }
-    let Ok(pattern) = compile("topics", wide) else { return false };
-    let is_plain_name = |text: &str| text.chars().all(|c| is_name_char(c) && c != '.');
-    let is_included = |text: &str| of_wide.contains(&text) || (is_plain_name(text) && pattern.matches(text));
-    alternatives(narrow).into_iter().all(is_included)
-}
-
-/// Returns whether `new` evidently excludes all topics that `former` excludes. The default exclusion is ignored, since it covers
-/// no application topics.
-pub(crate) fn excludes_as_much(new: &Exclusions, former: &Exclusions) -> bool {
-    let replaces_default = former.topics == EXCLUDED_BY_DEFAULT && !new.topics.is_empty();
-    replaces_default || includes(&new.topics, &former.topics)
+/// Whether replacing `former` by `mirror` with these exclusions selects further topic names.
+pub(crate) fn adds_topics(
+    image: &Image,
+    former: &Mirror,
+    mirror: &Mirror,
+    exclusions: &Exclusions,
+) -> Result<bool, MirrorError> {
+    let selection = Selection::of(&mirror.name, &mirror.options)?.excluding(exclusions)?;
+    let former_selection = Selection::of(&former.name, &former.options)
+        .and_then(|selection| selection.excluding(&image.mirror_exclusions(&former.name)));
+    // A stored definition that this version rejects must remain replaceable.
+    Ok(former_selection.is_ok_and(|former| selection.widens(&former)))
 }
 
 /// A pattern with groups counts as one alternative.

@@ -30,6 +30,7 @@ mod divergence;
 mod failover_tests;
 mod invariants;
 mod reservation;
+mod widening;
 
 pub use convert::{
     convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,

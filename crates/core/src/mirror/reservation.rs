@@ -5,6 +5,8 @@
 //! lacks them or is unreachable. Excluded and promoted names are free. Afterwards it reserves only the
 //! selected names that the source has. The broker then asks the source, and creates the topic if no response
 //! arrives within 2 s.
+//!
+//! A replacement that widens the patterns begins another migration at once, even while all of the mirror's topics are promoted.
 
 use std::sync::Arc;
 
@@ -17,8 +19,6 @@ pub struct Reservation<'a> {
     image: &'a Image,
     mirror: &'a Arc<Mirror>,
     selection: Selection,
-    /// Whether the migration is finished. This cluster is then the primary, whose applications must be able to create topics.
-    is_finished: bool,
 }
 
 impl<'a> Reservation<'a> {
@@ -31,8 +31,7 @@ impl<'a> Reservation<'a> {
     fn for_mirror(image: &'a Image, mirror: &'a Arc<Mirror>) -> Option<Reservation<'a>> {
         let selection = Selection::of(&mirror.name, &mirror.options).ok()?;
         let selection = selection.excluding(&image.mirror_exclusions(&mirror.name)).ok()?;
-        let is_finished = mirror.was_promoted || image.mirror_is_promoted(&mirror.name);
-        Some(Reservation { image, mirror, selection, is_finished })
+        Some(Reservation { image, mirror, selection })
     }
 
     pub fn mirror(&self) -> &'a Mirror {
@@ -41,7 +40,8 @@ impl<'a> Reservation<'a> {
 
     /// Whether the name is reserved, whatever the source has now.
     pub fn covers(&self, name: &str) -> bool {
-        !self.is_finished && self.would_copy(name)
+        // After the migration this cluster is the primary, whose applications must be able to create topics.
+        !self.mirror.was_promoted && self.would_copy(name)
     }
 
     /// The names that the mirror would copy if the source had them, and that a local topic `name` would block. Names collide if

@@ -63,7 +63,10 @@ fn add_topic(cluster: &mut Cluster, name: &str, number: u128) {
     let configs = compacted(5000);
     let create =
         TopicChange::Create { name: name.into(), id, source_id: id, partitions: 1, configs, at_ms: 0 };
-    assert_eq!(cluster.ask_for(None, supervised(MirrorStep::Topics(vec![create]))).batches.len(), 1);
+    let epoch = cluster.image().mirror("old").unwrap().epoch;
+    let request =
+        MirrorRequest::Supervised { mirror: mirror().id, epoch, step: MirrorStep::Topics(vec![create]) };
+    assert_eq!(cluster.ask_for(None, Request::ChangeMirrors(request)).batches.len(), 1);
 }
 
 fn assert_restores(cluster: &Cluster) {
@@ -223,7 +226,7 @@ fn a_standby_goes_on_without_topics() {
 }
 
 #[test]
-fn only_patterns_that_may_add_topics_begin_another_move() {
+fn only_patterns_that_add_topics_begin_another_move() {
     let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
     let replace = |topics: &str, excluded: &str| {
         let options = MirrorOptions { topics: topics.into(), ..MirrorOptions::default() };
@@ -234,9 +237,15 @@ fn only_patterns_that_may_add_topics_begin_another_move() {
     cluster.ask(replace(".*", "__.*"));
     add_topic(&mut cluster, "t", 1);
     cluster.ask(force(&cluster, 1));
-    for (topics, excluded) in
-        [(".*", "a"), (".*", "b|a"), ("t.*|u.*", "b|a"), ("t.*", "[ab]"), ("t|tt", "[ab]")]
-    {
+    for (topics, excluded) in [
+        (".*", "a"),
+        (".*", "b|a"),
+        ("t.*|u.*", "b|a"),
+        ("t.*", "[ab]"),
+        ("t|tt.*", "[ab]"),
+        ("t|tt", "a"),
+        ("t|tt", "tt"),
+    ] {
         assert_eq!(cluster.ask(replace(topics, excluded)), Response::Done);
         assert!(is_finished(&cluster), "{topics} without {excluded}");
     }
@@ -257,6 +266,17 @@ fn automatic_creation_leaves_the_selected_names_to_a_mirror_until_its_move_is_fi
     assert!(creates(&mut cluster, "other", true));
     cluster.ask(force(&cluster, 1));
     assert!(creates(&mut cluster, "t-new", true));
+
+    // Only a wider pattern begins another migration, which reserves its names before it has a topic.
+    for (topics, name, is_created) in [("t-.*", "t-later", true), ("t-.*|u.*", "u", false)] {
+        let options = MirrorOptions { topics: topics.into(), ..MirrorOptions::default() };
+        let mirror = Box::new(Mirror { options, ..mirror() });
+        cluster.ask(Request::ChangeMirrors(MirrorRequest::Create { mirror, replace: true }));
+        assert_eq!(creates(&mut cluster, name, true), is_created, "{name}");
+    }
+    add_topic(&mut cluster, "u", 2);
+    cluster.ask(force(&cluster, 2));
+    assert!(creates(&mut cluster, "u-later", true));
 }
 
 fn listed() -> impl Strategy<Value = Listed> {
