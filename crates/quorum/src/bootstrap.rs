@@ -45,6 +45,10 @@ pub(crate) async fn replay<S: StateMachine>(
         synced_end.check(&QuorumConfig { is_only_voter: false, ..config.clone() }, &report)?;
     }
     if let Some((file, at, bytes)) = &report.torn_tail {
+        // Each snapshot after the one at index 1 has removed an older one, which must not have returned.
+        if replayed.snapshot.index > 1 {
+            norn_env::sometimes!("rare: power loss after the removal of a metadata snapshot");
+        }
         tracing::warn!(
             file,
             at,
