@@ -100,7 +100,8 @@ def test_another_cluster_restores_a_deleted_topic_only_if_it_is_named(cluster, t
         restore = ["tier", "restore", "--from", cluster.id]
         wait_for(lambda: [row["state"] for row in other.cli.json("tier", "list")] == ["deleted", "tiered"])
         assert [row["topic"] for row in other.cli.json(*restore)] == ["kept"]
-        assert "await deletion" in other.cli.run(*restore, "gone").stderr
+        warnings = other.cli.run(*restore, "gone").stderr
+        assert "await deletion" in warnings and f"only cluster {cluster.id} knows" in warnings
         assert other.cli.values("gone") == ["gone"]
 
 
@@ -115,7 +116,10 @@ def test_trimmed_records_come_back_beside_their_topic_across_those_that_were_nev
     cluster.upload("t", "later")
     wait_for(lambda: waiting(cluster) == {"t": "tiered"})
 
-    cli.done("tier", "restore", "t", "--with-deleted", "--as", "before")
+    restore = ["tier", "restore", "t", "--with-deleted", "--as", "before"]
+    assert "1 of its offsets were deleted before their upload" in cli.run(*restore, "--dry-run").stderr
+    for flags in (["--dry-run"], []):
+        assert [row["offsets"] for row in cli.json(*restore, *flags)] == [2]
     assert [(record.offset(), record.value()) for record in cli.read("before")] == [(0, b"trimmed"), (2, b"later")]
     cli.done("topic", "delete", "before")
     cli.done("tier", "purge", "before")
@@ -163,7 +167,10 @@ def test_a_restore_names_an_object_that_it_could_not_copy(cluster, bucket):
     cluster.wait_until_only_tiered("t")
     lost, _ = bucket.names(".records")
     del bucket.contents[lost]
-    output = cluster.cli.run("tier", "restore", "t", "--as", "copy").stderr
+    restore = ["tier", "restore", "t", "--as", "copy"]
+    for flags in (["--dry-run"], []):
+        assert "lacks 1 of its offsets" in cluster.cli.failed(*restore, *flags)
+    output = cluster.cli.run(*restore, "--accept-loss").stderr
     assert "1 of its objects could not be copied" in output and lost.rpartition("/")[2] in output
 
 

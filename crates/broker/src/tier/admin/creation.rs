@@ -121,6 +121,9 @@ impl Creation<'_> {
             uncopied.add(part);
         };
         concurrent::run(partitions, PARTITIONS_AT_ONCE, put, note).await?;
+        if !self.accepts_loss {
+            uncopied.require_none()?;
+        }
         let manifests = tiers.iter().filter(|tier| tier.manifest.is_some()).count();
         if manifests < self.found.survey.topic.manifests as usize {
             return Err(refusal(
@@ -175,10 +178,11 @@ impl Creation<'_> {
         new.manifest.partitions = self.topic.partitions;
         new.manifest.replication_factor = self.topic.replication_factor;
         new.manifest.configs = self.configs.clone();
+        // A hole may precede the first object, and the revived records must end where that hole begins.
+        Box::pin(revival::fill(context, &mut new.manifest, holes)).await?;
         if self.with_deleted {
             Box::pin(revival::revive(context, &mut new)).await?;
         }
-        Box::pin(revival::fill(context, &mut new.manifest, holes)).await?;
 
         if context.is_guarded() {
             new.annex.store = Some(catalog::own_store(context));

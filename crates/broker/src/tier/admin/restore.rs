@@ -59,7 +59,7 @@ pub(super) async fn restore(
 
     // A source that still exists keeps deleting its objects even if another topic reads them, so they must be copied.
     let copies = image.topic(found.source.topic_id).is_some();
-    let records = Box::pin(StoredRecords::read(context, &image, &found, copies)).await?;
+    let records = Box::pin(StoredRecords::read(context, &image, &found, asked.with_deleted)).await?;
     if records.survey.topic.manifests == 0 {
         return Err(no_such_topic(context));
     }
@@ -79,6 +79,7 @@ pub(super) async fn restore(
     }
 
     let mut stored = fitted.topic;
+    stored.offsets = stored.offsets.saturating_sub(records.missing_offsets);
     let topic = CreatableTopic {
         name: stored.name.clone(),
         id: new_id(&found),
@@ -106,7 +107,8 @@ pub(super) async fn restore(
     };
     let (tiers, uncopied) = Box::pin(creation.run()).await?;
     warnings.extend(uncopied.warning(&stored.name));
-    stored.offsets = tiers.iter().map(|tier| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
+    let spanned = tiers.iter().map(|tier| tier.end.0.abs_diff(tier.start.0)).fold(0, u64::saturating_add);
+    stored.offsets = spanned.saturating_sub(records.missing_offsets);
     stored.bytes = tiers.iter().map(|tier| tier.bytes).fold(0, u64::saturating_add);
     Ok(Restored { topic: stored, warnings })
 }
@@ -354,6 +356,14 @@ fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool
     }
     if copies {
         return warnings;
+    }
+
+    // Only the metadata has the offsets that a deletion could not upload. Norn 0.5 rejects a tombstone with a further field.
+    if found.state == TopicState::Deleted && !found.is_own {
+        warnings.push(format!(
+            "only cluster {} knows whether its newest records were uploaded before the deletion",
+            found.source.cluster
+        ));
     }
 
     let is_deleted = matches!(found.state, TopicState::Deleted | TopicState::SwitchedOff);

@@ -39,6 +39,16 @@ impl Uncopied {
         self.first_cause = self.first_cause.take().or(other.first_cause);
     }
 
+    /// Fails if an object could not be copied.
+    pub fn require_none(&self) -> Result<(), Failure> {
+        let Some(cause) = &self.first_cause else { return Ok(()) };
+        Err(refusal(format!(
+            "{} of its objects could not be copied ({cause}). Repeat the command once `norn tier verify` \
+             passes for the source, or pass --accept-loss to restore the rest",
+            self.count
+        )))
+    }
+
     pub fn warning(&self, copy: &str) -> Option<String> {
         let cause = self.first_cause.as_ref()?;
         Some(format!(
@@ -54,7 +64,7 @@ impl Uncopied {
 pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result<(), Failure> {
     forget_missing(context, ledger).await?;
     let mut objects = vec![];
-    let mut id = ObjectId { sequence: 0, ..ledger.manifest.id };
+    let mut id = unused_id(&ledger.manifest);
     for revival in ledger.revivals() {
         let manifest = &ledger.manifest;
         if let Some(whole) = revival.object.filter(|object| object.next == revival.offsets.end) {

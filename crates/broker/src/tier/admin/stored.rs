@@ -8,9 +8,12 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_core::{
     controller::Failure,
     metadata::Image,
-    tier::{is_fork, restoring::TopicSurvey, Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix},
+    tier::{
+        is_fork, restoring::TopicSurvey, DropCause, Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName,
+        Prefix,
+    },
 };
-use norn_env::objects::Listed;
+use norn_env::{clock, objects::Listed};
 use norn_protocol::types::{Offset, PartitionIndex};
 
 use super::{
@@ -33,13 +36,15 @@ pub(super) struct StoredPartition {
     /// The partition's ledger. It lacks the leader epochs of the added objects until [`Self::into_ledger`] reads them.
     pub ledger: Ledger,
     pub has_manifest: bool,
-    /// The ranges of missing offsets between the added objects.
+    /// The ranges of missing offsets around the added objects.
     pub holes: Vec<Range<Offset>>,
     /// The number of objects at the ledger's end that no manifest lists.
     added: usize,
     /// The offsets of listed objects that the store lacks.
     absent: Vec<Range<Offset>>,
-    /// Whether a footer was corrupt, and no manifest has its offsets.
+    /// The offsets of deleted objects that the ledger listed, and that the store lacks.
+    absent_deleted: Vec<Range<Offset>>,
+    /// Whether an unlisted object has a corrupt footer, so that its offsets are unknown.
     has_unreadable: bool,
 }
 
@@ -65,7 +70,8 @@ pub(super) async fn read(store: &Store, prefix: &Prefix) -> Result<Option<Stored
     for _ in 1..READS_MAX {
         let stored = read_once(store, prefix).await?;
         let is_suspect = stored.as_ref().is_some_and(|stored| {
-            stored.has_manifest && !(stored.holes.is_empty() && stored.absent.is_empty())
+            let has_gaps = !stored.holes.is_empty() || !stored.absent.is_empty() || stored.has_unreadable;
+            stored.has_manifest && has_gaps
         });
         if !is_suspect {
             return Ok(stored);
@@ -80,7 +86,7 @@ async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartit
     let mut ledger = newest.unwrap_or_else(|| Ledger::empty(prefix));
     // A listing that is taken after the manifest was read includes all of the manifest's objects.
     let listed = store.listing(prefix).await?;
-    let absent = absent_offsets(store, &ledger, &listed).await?;
+    let names = owned_names(store, &ledger, &listed).await?;
 
     let mut unlisted = vec![];
     let known = ledger.own_ids();
@@ -97,47 +103,95 @@ async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartit
     }
 
     let mut found: Vec<ObjectEntry> = vec![];
-    let mut has_unreadable = false;
+    let mut unreadable = vec![];
     let read_footer = |(object, id): (Listed, ObjectId)| async move {
         match store.entry_of(&object, id).await {
-            Err(error) if error.is_lost_object() => Ok(None),
-            read => read,
+            Err(error) if error.is_lost_object() => Ok((id, None)),
+            read => read.map(|entry| (id, entry)),
         }
     };
-    let note = |entry: Option<ObjectEntry>| match entry {
+    let note = |(id, entry): (ObjectId, Option<ObjectEntry>)| match entry {
         Some(entry) => found.push(entry),
-        None => has_unreadable = !has_manifest,
+        None => unreadable.push(id),
     };
     concurrent::run(unlisted, FOOTERS_AT_ONCE, read_footer, note).await?;
 
-    let before = ledger.manifest.objects.len();
-    let holes = ledger.append_unlisted(found);
-    let added = ledger.manifest.objects.len() - before;
-    Ok(Some(StoredPartition { ledger, has_manifest, holes, added, absent, has_unreadable }))
+    if has_manifest {
+        retain_corrupt(store, &ledger, &mut unreadable).await?;
+    }
+    let has_unreadable = !unreadable.is_empty();
+
+    let listed_end = ledger.manifest.end;
+    let absent_deleted = forget_absent_deleted(&mut ledger, &names);
+    let absent_ids: BTreeSet<_> = absent_objects(&ledger, &names).iter().map(|object| object.id).collect();
+    let mut holes = ledger.replace_listed(&found, |object| absent_ids.contains(&object.id), clock::wall_ms());
+    holes.extend(ledger.append_unlisted(found));
+
+    let manifest = &ledger.manifest;
+    let added = manifest.objects_from(listed_end).len();
+    let still_absent = manifest.objects.iter().filter(|object| absent_ids.contains(&object.id));
+    let absent = still_absent.map(|object| object.first.max(manifest.start)..object.next).collect();
+    Ok(Some(StoredPartition { ledger, has_manifest, holes, added, absent, absent_deleted, has_unreadable }))
 }
 
-/// Returns the offsets of missing objects, checking only those that the partition owns. Any other object may have been replaced
-/// by its owner, and readers follow such replacements.
-async fn absent_offsets(
+/// Keeps only those unreadable objects that may have records beyond the manifest's.
+async fn retain_corrupt(store: &Store, ledger: &Ledger, ids: &mut Vec<ObjectId>) -> Result<(), TierError> {
+    let manifest = &ledger.manifest;
+    // The unlisted objects of a tombstone include the garbage of its last leader.
+    let last_listed = manifest.objects.iter().map(|object| object.id).max();
+    ids.retain(|id| Some(*id) > last_listed);
+    if ids.is_empty() {
+        return Ok(());
+    }
+
+    // A running leader may have deleted an object since the first listing.
+    let names: BTreeSet<_> = store.list(&manifest.prefix.folder()).await?.into_iter().collect();
+    ids.retain(|id| names.contains(&manifest.prefix.records(*id)));
+    Ok(())
+}
+
+/// Returns the names in the folders that the partition owns. `listed` is the listing of its own folder.
+async fn owned_names(
     store: &Store,
     ledger: &Ledger,
     listed: &[Listed],
-) -> Result<Vec<Range<Offset>>, TierError> {
-    let manifest = &ledger.manifest;
+) -> Result<BTreeSet<String>, TierError> {
     let mut names: BTreeSet<String> = listed.iter().map(|object| object.name.clone()).collect();
-    for origin in &manifest.origins {
+    for origin in &ledger.manifest.origins {
         if origin.is_owned {
             names.extend(store.list(&origin.prefix.folder()).await?);
         }
     }
+    Ok(names)
+}
 
+/// Returns the missing objects, checking only those that the partition owns. Any other object may have been replaced by its
+/// owner, and readers follow such replacements.
+fn absent_objects(ledger: &Ledger, names: &BTreeSet<String>) -> Vec<ObjectEntry> {
+    let manifest = &ledger.manifest;
+    let is_absent =
+        |object: &ObjectEntry| manifest.owns(object) && !names.contains(&manifest.name_of(object));
+    manifest.objects_from(manifest.start).iter().copied().filter(is_absent).collect()
+}
+
+/// Removes the deleted objects that the store no longer has from the ledger, and returns their offsets.
+fn forget_absent_deleted(ledger: &mut Ledger, names: &BTreeSet<String>) -> Vec<Range<Offset>> {
+    let manifest = &ledger.manifest;
     let mut absent = vec![];
-    for object in manifest.objects_from(manifest.start) {
-        if manifest.owns(object) && !names.contains(&manifest.name_of(object)) {
-            absent.push(object.first.max(manifest.start)..object.next);
+    ledger.annex.dropped.retain(|dropped| {
+        let object = &dropped.object;
+        let is_checked = dropped.cause == DropCause::Deleted && manifest.owns(object);
+        let is_absent = is_checked && !names.contains(&manifest.name_of(object));
+        if is_absent {
+            absent.push(object.first..object.next);
         }
-    }
-    Ok(absent)
+        !is_absent
+    });
+    absent
+}
+
+fn count_of(offsets: &Range<Offset>) -> u64 {
+    offsets.end.0.abs_diff(offsets.start.0)
 }
 
 impl StoredPartition {
@@ -186,16 +240,19 @@ pub(super) struct StoredRecords {
     /// The number of partitions without a manifest.
     rebuilt: usize,
     gaps: Vec<Gap>,
+    /// The number of offsets between a start and an end offset whose records are missing, for any reason.
+    pub missing_offsets: u64,
+    /// The number of offsets that `--with-deleted` skips, because a trim or retention deleted them before their upload.
+    never_uploaded: u64,
 }
 
 impl StoredRecords {
-    /// Reads all partitions. With `copies`, missing objects do not count as gaps: the source still exists, and the copy step
-    /// reports them.
+    /// Reads all partitions.
     pub async fn read(
         context: &TierContext,
         image: &Image,
         found: &Found,
-        copies: bool,
+        with_deleted: bool,
     ) -> Result<StoredRecords, TierError> {
         let mut records = StoredRecords::default();
         let read_partition = |partition: i32| async move {
@@ -203,7 +260,7 @@ impl StoredRecords {
             read(&context.store, &prefix).await.map(|stored| (partition, stored))
         };
         let add = |(partition, stored): (i32, Option<StoredPartition>)| match stored {
-            Some(stored) => records.add(image, found, &stored, copies),
+            Some(stored) => records.add(image, found, &stored, with_deleted),
             // A fork has only the partitions in which the clones differ.
             None if is_fork(found.source.topic_id) => {}
             None => {
@@ -221,16 +278,20 @@ impl StoredRecords {
         Ok(records)
     }
 
-    fn add(&mut self, image: &Image, found: &Found, stored: &StoredPartition, copies: bool) {
+    fn add(&mut self, image: &Image, found: &Found, stored: &StoredPartition, with_deleted: bool) {
         let manifest = &stored.ledger.manifest;
         let partition = manifest.prefix.partition;
         self.survey.add(&stored.ledger);
         self.gaps.extend(stored.gaps(image));
-        if !copies {
-            for offsets in &stored.absent {
-                let offsets = Some(offsets.clone());
-                self.gaps.push(Gap { partition, offsets, cause: "their object is missing" });
-            }
+        for offsets in &stored.absent {
+            let offsets = Some(offsets.clone());
+            self.gaps.push(Gap { partition, offsets, cause: "their object is missing" });
+        }
+        for offsets in stored.holes.iter().chain(&stored.absent) {
+            self.missing_offsets = self.missing_offsets.saturating_add(count_of(offsets));
+        }
+        if with_deleted {
+            self.add_deleted(stored);
         }
 
         if stored.has_manifest {
@@ -244,6 +305,32 @@ impl StoredRecords {
         }
     }
 
+    /// Counts the deleted offsets that a restore skips. Those that were never uploaded are no gap: the store has lost nothing,
+    /// and most trims of a busy topic include some.
+    fn add_deleted(&mut self, stored: &StoredPartition) {
+        let partition = stored.ledger.manifest.prefix.partition;
+        for revival in stored.ledger.revivals() {
+            let mut offsets = revival.offsets;
+            // A hole before the first object is already counted.
+            if let Some(hole) = stored.holes.first() {
+                offsets.end = offsets.end.min(hole.start);
+            }
+            if revival.object.is_some() || offsets.is_empty() {
+                continue;
+            }
+            let count = count_of(&offsets);
+            self.missing_offsets = self.missing_offsets.saturating_add(count);
+
+            let overlaps = |absent: &Range<Offset>| absent.start < offsets.end && offsets.start < absent.end;
+            if stored.absent_deleted.iter().any(overlaps) {
+                let cause = "they were deleted, and their object is missing";
+                self.gaps.push(Gap { partition, offsets: Some(offsets), cause });
+            } else {
+                self.never_uploaded = self.never_uploaded.saturating_add(count);
+            }
+        }
+    }
+
     /// Fails if records are missing, unless the operator accepts that. Returns the warnings.
     pub fn check(&self, accepts_loss: bool) -> Result<Vec<String>, Failure> {
         let mut warnings = vec![];
@@ -252,6 +339,12 @@ impl StoredRecords {
                 "{} of its partitions have no manifest, and are rebuilt from their objects: each begins \
                  with its oldest object, which may contain records that had been deleted",
                 self.rebuilt
+            ));
+        }
+        if self.never_uploaded > 0 {
+            warnings.push(format!(
+                "{} of its offsets were deleted before their upload, and cannot be restored",
+                self.never_uploaded
             ));
         }
         if self.gaps.is_empty() {
@@ -268,7 +361,7 @@ impl StoredRecords {
 
     fn describe_loss(&self) -> String {
         let known = self.gaps.iter().filter_map(|gap| gap.offsets.as_ref());
-        let count = known.map(|offsets| offsets.end.0.abs_diff(offsets.start.0)).fold(0, u64::saturating_add);
+        let count = known.map(count_of).fold(0, u64::saturating_add);
         let has_unknown = self.gaps.iter().any(|gap| gap.offsets.is_none());
         let amount = match (count, has_unknown) {
             (0, _) => "may lack some".to_owned(),

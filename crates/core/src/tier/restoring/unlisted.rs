@@ -15,7 +15,7 @@ use std::{
 
 use norn_protocol::types::Offset;
 
-use crate::tier::{EpochStart, Ledger, ObjectEntry, ObjectId};
+use crate::tier::{DropCause, Dropped, EpochStart, Ledger, Manifest, ObjectEntry, ObjectId};
 
 impl Ledger {
     /// The listed and the dropped objects in the ledger's own folder.
@@ -40,31 +40,70 @@ impl Ledger {
         id > self.manifest.id
     }
 
+    /// Replaces listed objects with the later objects into which a leader has merged or repaired them. Returns the offsets that
+    /// only a replaced, absent object had.
+    ///
+    /// The listed objects stay unless a replacement straddles the end or stands in for an absent object. A replacement may be
+    /// uncommitted, and a running leader then deletes it.
+    #[doc(hidden)]
+    pub fn replace_listed(
+        &mut self,
+        found: &[ObjectEntry],
+        is_absent: impl Fn(&ObjectEntry) -> bool,
+        now_ms: i64,
+    ) -> Vec<Range<Offset>> {
+        let manifest = &mut self.manifest;
+        let chosen = replacements(manifest, found, &is_absent);
+        let is_needed = |new: &ObjectEntry| {
+            new.next > manifest.end || manifest.objects_within(new.first..new.next).iter().any(&is_absent)
+        };
+        if !chosen.iter().any(is_needed) {
+            return vec![];
+        }
+
+        let mut holes = vec![];
+        for old in std::mem::take(&mut manifest.objects) {
+            if overlapping(&chosen, &old).is_empty() {
+                manifest.objects.push(old);
+                continue;
+            }
+            holes.extend(uncovered(&chosen, &old, manifest.start));
+            if !is_absent(&old) {
+                self.annex.dropped.push(Dropped::new(old, now_ms, DropCause::Replaced));
+            }
+        }
+        for new in chosen {
+            manifest.id.epoch = manifest.id.epoch.max(new.id.epoch);
+            manifest.objects.push(new);
+            if new.next > manifest.end {
+                // The caller reads the epochs of this object from its batches, as for an appended one.
+                manifest.epochs.retain(|epoch| epoch.start < new.first);
+                manifest.end = new.next;
+                self.annex.producers.clear();
+            }
+        }
+        manifest.objects.sort_by_key(|object| object.first);
+        holes
+    }
+
     /// Appends the objects beyond the end, and returns the offsets that are missing before and between them.
     ///
     /// A ledger that no manifest describes begins with the first object.
     #[doc(hidden)]
     pub fn append_unlisted(&mut self, mut found: Vec<ObjectEntry>) -> Vec<Range<Offset>> {
         let manifest = &mut self.manifest;
-        found.sort_by_key(|object| Reverse(object.id));
-        let mut chosen: BTreeMap<Offset, ObjectEntry> = BTreeMap::new();
-        for object in found {
-            let before = chosen.range(..object.next).next_back();
-            let is_free = before.is_none_or(|(_, before)| before.next <= object.first);
-            if is_free && object.first >= manifest.end {
-                chosen.insert(object.first, object);
-            }
-        }
+        found.retain(|object| object.first >= manifest.end);
+        let chosen = latest(found);
 
         if manifest.id == ObjectId::default() {
-            manifest.trim(chosen.keys().next().copied().unwrap_or(Offset::ZERO));
+            manifest.trim(chosen.first().map_or(Offset::ZERO, |object| object.first));
         }
         if !chosen.is_empty() {
             // The stored producer state belongs to the old end offset.
             self.annex.producers.clear();
         }
         let mut holes = vec![];
-        for object in chosen.into_values() {
+        for object in chosen {
             if manifest.end < object.first {
                 holes.push(manifest.end..object.first);
             }
@@ -85,6 +124,64 @@ impl Ledger {
             }
         }
     }
+}
+
+/// Chooses objects that do not overlap, preferring higher ids. Returns them in the order of their offsets.
+fn latest(mut found: Vec<ObjectEntry>) -> Vec<ObjectEntry> {
+    found.sort_by_key(|object| Reverse(object.id));
+    let mut chosen: BTreeMap<Offset, ObjectEntry> = BTreeMap::new();
+    for object in found {
+        let before = chosen.range(..object.next).next_back();
+        if before.is_none_or(|(_, before)| before.next <= object.first) {
+            chosen.insert(object.first, object);
+        }
+    }
+    chosen.into_values().collect()
+}
+
+/// Chooses the objects that can replace listed ones without losing a record that the store has.
+fn replacements(
+    manifest: &Manifest,
+    found: &[ObjectEntry],
+    is_absent: impl Fn(&ObjectEntry) -> bool,
+) -> Vec<ObjectEntry> {
+    let listed_within = |new: &ObjectEntry| manifest.objects_within(new.first..new.next);
+    let mut candidates = found.to_vec();
+    candidates
+        .retain(|new| new.next > manifest.start && listed_within(new).iter().all(|old| old.id < new.id));
+    let mut chosen = latest(candidates);
+    chosen.retain(|new| new.first < manifest.end);
+
+    // A repair may split an object, so several replacements can depend on each other.
+    loop {
+        let loses_records =
+            |old: &ObjectEntry| !is_absent(old) && !uncovered(&chosen, old, manifest.start).is_empty();
+        let Some(index) = chosen.iter().position(|new| listed_within(new).iter().any(loses_records)) else {
+            return chosen;
+        };
+        chosen.remove(index);
+    }
+}
+
+fn overlapping<'a>(sorted: &'a [ObjectEntry], object: &ObjectEntry) -> &'a [ObjectEntry] {
+    let later = &sorted[sorted.partition_point(|other| other.next <= object.first)..];
+    &later[..later.partition_point(|other| other.first < object.next)]
+}
+
+/// Returns the offsets of `object`, from `start` on, that none of the `sorted` objects has.
+fn uncovered(sorted: &[ObjectEntry], object: &ObjectEntry, start: Offset) -> Vec<Range<Offset>> {
+    let mut ranges = vec![];
+    let mut next = object.first.max(start);
+    for other in overlapping(sorted, object) {
+        if next < other.first {
+            ranges.push(next..other.first);
+        }
+        next = next.max(other.next);
+    }
+    if next < object.next {
+        ranges.push(next..object.next);
+    }
+    ranges
 }
 
 #[cfg(test)]
@@ -142,5 +239,41 @@ mod tests {
         let found = vec![object(4, 10..15), object(5, 10..20), object(6, 0..10)];
         assert!(ledger.append_unlisted(found).is_empty());
         assert_eq!(sequences(&ledger), [2, 5]);
+    }
+
+    /// Adds `found` to a manifest with the objects 2 and 3, which have the offsets 0..10 and 10..20. Returns the resulting
+    /// objects and holes.
+    fn complete(found: &[ObjectEntry], absent: &[u64]) -> (Vec<u64>, Vec<Range<Offset>>) {
+        let mut ledger = empty();
+        ledger.manifest.add(object(2, 0..10), &[]);
+        ledger.manifest.add(object(3, 10..20), &[]);
+        ledger.manifest.id = id(4);
+
+        let mut holes = ledger.replace_listed(found, |old| absent.contains(&old.id.sequence), 0);
+        holes.extend(ledger.append_unlisted(found.to_vec()));
+        assert_eq!(Ledger::decode(&ledger.encode()).as_ref(), Ok(&ledger));
+        (sequences(&ledger), holes)
+    }
+
+    #[test]
+    fn a_merged_object_that_straddles_the_end_replaces_its_sources() {
+        let found = [object(5, 20..25), object(8, 10..40), object(9, 40..50)];
+        assert_eq!(complete(&found, &[]), (vec![2, 8, 9], vec![]));
+        assert_eq!(complete(&found, &[3]), (vec![2, 8, 9], vec![]));
+    }
+
+    #[test]
+    fn a_later_object_within_the_manifest_counts_only_if_a_listed_one_is_absent() {
+        assert_eq!(complete(&[object(5, 0..20)], &[]), (vec![2, 3], vec![]));
+        assert_eq!(complete(&[object(5, 0..20)], &[2]), (vec![5], vec![]));
+        assert_eq!(complete(&[object(1, 0..20)], &[2]), (vec![2, 3], vec![]));
+    }
+
+    #[test]
+    fn a_stored_object_is_replaced_only_as_a_whole() {
+        let straddler = object(6, 15..30);
+        assert_eq!(complete(&[object(5, 10..15), straddler], &[]), (vec![2, 5, 6], vec![]));
+        assert_eq!(complete(&[straddler], &[]), (vec![2, 3], vec![]));
+        assert_eq!(complete(&[straddler], &[3]), (vec![2, 6], vec![Offset(10)..Offset(15)]));
     }
 }
