@@ -1,5 +1,6 @@
 """An old copy of a data directory lacks acknowledged records, and never wins a clean election."""
 
+import re
 import shutil
 import signal
 
@@ -107,3 +108,37 @@ def test_a_copy_of_one_disk_from_an_earlier_run_waits_for_the_operator(tmp_path)
     with node:
         elect_uncleanly(node)
         assert Commands(node.bootstrap).values("orders") == ["one"]
+
+
+def contents(*directories):
+    return {path: path.read_bytes() for directory in directories for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("remedy", ["remove the copy", "give the copy a new id"])
+def test_a_copy_beside_its_original_fails_the_startup_without_changes(tmp_path, remedy):
+    first, original, copy = (tmp_path / name for name in ("one", "two", "copy"))
+    node = Broker(tmp_path, log__dirs=f"{first},{original}")
+    commands = Commands(node.bootstrap)
+    with node:
+        for name in ("others", "orders"):
+            commands.done("topic", "create", name, "--partitions", "1")
+        write(node, "one", replicas=1)
+    assert (original / "orders-0").exists()
+    shutil.copytree(original, copy)
+    with node:
+        write(node, "two", replicas=1)
+
+    before = contents(first, original, copy)
+    for earlier, later in ((copy, original), (original, copy)):
+        node.settings["log.dirs"] = f"{first},{earlier},{later}"
+        assert node.launch().wait(10) == 1
+        assert f"{later} cannot be used: it has the same directory.id as {earlier}" in node.log()
+        assert contents(first, original, copy) == before
+
+    if remedy == "remove the copy":
+        node.settings["log.dirs"] = f"{first},{original}"
+    else:
+        properties = copy / "meta.properties"
+        properties.write_text(re.sub("(?m)^directory.id=.*$", "directory.id=bXktZGlyZWN0b3J5LWlkAA", properties.read_text()))
+    with node:
+        assert commands.values("orders") == ["one", "two"]

@@ -1,6 +1,6 @@
 //! Opens the data directories when the broker starts.
 
-use std::path::Path;
+use std::{collections::BTreeMap, io, path::Path};
 
 use futures::future::join_all;
 use norn_env::{
@@ -24,6 +24,18 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The total timeout for recording a registration in all directories.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The error of a data directory that has the same id as an earlier one in `log.dirs`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it has the same directory.id as {other}, so both are one directory, or one is a copy of the other. If this node has already \
+     run with both in log.dirs, each may have records that the other lacks: keep both in their order, and set a new random \
+     directory.id in the meta.properties of the later one. Otherwise list only the one with the newest records (`norn log verify \
+     DIR` shows the end offsets), and do not delete the other until you have checked the topics"
+)]
+struct SameId {
+    other: String,
+}
+
 /// The configured data directories that are open.
 #[derive(Default)]
 pub(crate) struct OpenDirs {
@@ -40,7 +52,7 @@ pub(crate) struct OpenDirs {
 /// work. The caller must close the open directories after an error, or if it cancels the call.
 ///
 /// # Errors
-/// Also if any of them is in use, or belongs to another node or cluster.
+/// Also if any of them is in use, belongs to another node or cluster, or is a copy of another one.
 pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(), BrokerError> {
     let used = check_all(config).await?;
     if used.iter().any(UsedDir::needs_migration) {
@@ -70,7 +82,8 @@ pub(crate) async fn open_all(config: &Config, open: &mut OpenDirs) -> Result<(),
             Err(error) => return Err(error),
         }
     }
-    Ok(())
+    // `check_all` has skipped a directory whose disk failed only briefly.
+    check_distinct(open.dirs.iter().map(|dir| (dir.meta().directory_id, dir.disk().root())))
 }
 
 /// Closes the directories when startup ends before any log was opened. They thus keep their clean-shutdown markers, even if one
@@ -88,7 +101,8 @@ pub(crate) async fn close_unused(dirs: &[LogDir]) {
 /// which opening the directory will report. Returns those that have been used before.
 ///
 /// # Errors
-/// If a directory belongs to another node or cluster, or if a directory other than the first one contains metadata.
+/// If a directory belongs to another node or cluster, if two directories have the same id, or if a directory other than the
+/// first one contains metadata.
 async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
     let mut cluster_id = None;
     let mut used = vec![];
@@ -108,6 +122,8 @@ async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
         }
     }
 
+    check_distinct(used.iter().map(|dir| (dir.meta.directory_id, dir.disk.root())))?;
+
     let expected = config.storage.log_dirs.first().map(|path| path.display().to_string()).unwrap_or_default();
     match with_metadata.as_slice() {
         [] | [(0, _)] => Ok(used),
@@ -117,6 +133,19 @@ async fn check_all(config: &Config) -> Result<Vec<UsedDir>, BrokerError> {
             Err(BrokerError::MetadataTwice { dirs: dirs.join(" and ") })
         }
     }
+}
+
+/// Checks that no two directories have the same id. The metadata names a replica's directory by its id, so it cannot tell a
+/// stale copy from its original.
+fn check_distinct<'a>(dirs: impl Iterator<Item = (Uuid, &'a Path)>) -> Result<(), BrokerError> {
+    let mut seen = BTreeMap::new();
+    for (id, path) in dirs {
+        if let Some(other) = seen.insert(id, path) {
+            let source = io::Error::other(SameId { other: other.display().to_string() });
+            return Err(BrokerError::Disk { dir: path.display().to_string(), source });
+        }
+    }
+    Ok(())
 }
 
 /// Opens a data directory and lists its logs.
