@@ -6,7 +6,7 @@
 //! - While another node leads the quorum, it rejects requests. While no leader is known, requests wait in the queue.
 //! - It ends with the quorum. Callers that wait for a response then get [`RequestError::Stopped`](super::RequestError).
 
-use std::{collections::BTreeMap, io, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
@@ -34,6 +34,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info};
 use uuid::Uuid;
 
+use super::dial;
 use super::request::{Decided, NotController, Remote, Reply, RequestSender, Submission};
 use crate::peers::{PeerContext, PeerReport};
 
@@ -361,11 +362,8 @@ impl ControllerActor {
         let Some((peers, endpoint)) = self.reach(node) else { return };
         let dial = async move {
             clock::idle_for(pause).await;
-            let event = match peers.identify(node, &endpoint, clock::now() + DIAL_TIMEOUT).await {
-                Ok(incarnation) => SessionEvent::Hello { incarnation },
-                Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => SessionEvent::DialRefused,
-                Err(_) => return None,
-            };
+            let deadline = clock::now() + DIAL_TIMEOUT;
+            let event = dial::outcome(|| peers.identify(node, &endpoint, deadline)).await?;
             Some(Event::Session { node, broker_epoch, event })
         };
         self.dials.push(dial.boxed());

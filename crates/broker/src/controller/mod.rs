@@ -31,6 +31,7 @@
 mod actor;
 mod batches;
 mod catch_up;
+mod dial;
 mod forwarded;
 mod handle;
 mod isr_batches;
