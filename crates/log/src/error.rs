@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
+pub(crate) use norn_env::disk::is_full;
 use norn_protocol::types::{Offset, TopicId};
 
 use crate::durability::SyncError;
@@ -62,11 +63,6 @@ impl LogError {
 )]
 pub(crate) struct NameTaken;
 
-/// Returns whether the disk is full.
-pub(crate) fn is_full(error: &io::Error) -> bool {
-    error.kind() == io::ErrorKind::StorageFull
-}
-
 impl From<SyncError> for LogError {
     fn from(error: SyncError) -> LogError {
         LogError::Offline { reason: error.reason }
@@ -110,5 +106,18 @@ pub(crate) fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>>
         Ok(value) => Ok(Some(value)),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(e) => Err(e),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exceeded_quota_counts_as_a_full_disk() {
+        let failed = |kind: io::ErrorKind| LogError::io("write", "t-0")(kind.into());
+        assert!(failed(io::ErrorKind::StorageFull).is_full());
+        assert!(failed(io::ErrorKind::QuotaExceeded).is_full());
+        assert!(!failed(io::ErrorKind::ReadOnlyFilesystem).is_full());
     }
 }

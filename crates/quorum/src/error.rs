@@ -112,7 +112,7 @@ impl QuorumError {
 
     /// Returns whether the disk had no space for a snapshot.
     pub(crate) fn is_full(&self) -> bool {
-        matches!(self, QuorumError::SnapshotDisk { source, .. } if source.kind() == io::ErrorKind::StorageFull)
+        matches!(self, QuorumError::SnapshotDisk { source, .. } if norn_env::disk::is_full(source))
     }
 }
 

@@ -266,7 +266,7 @@ impl Disk {
         self.unname(path).await;
         let temporary = format!("{path}{TEMPORARY_SUFFIX}");
         let replaced = self.wait("replace", path, self.back.replace_file(path, &temporary, content)).await;
-        if replaced.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) {
+        if replaced.as_ref().is_err_and(is_full) {
             crate::sometimes!("rare: replacement of a file finds no space");
             // The process keeps running after a full disk, so it cleans up now. After other errors, the next startup removes the
             // file.
@@ -391,6 +391,11 @@ impl fmt::Debug for Disk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Disk").field(&self.root()).finish()
     }
+}
+
+/// Returns whether an operation failed because the disk is full. An exceeded quota counts too, since a deletion ends both.
+pub fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Accepts paths below the root that both back ends interpret in the same way: components without `.` and `..`, no
