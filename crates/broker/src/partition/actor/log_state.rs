@@ -51,6 +51,8 @@ pub(in crate::partition) enum LogOrder {
     Roll,
     /// Stores what the replica has learnt about compaction.
     SaveNotes(ReplicaNotes),
+    /// Fails the write of an accepted Append for lack of space. This order follows a deletion, which the failure would cancel.
+    RefuseAppend,
 }
 
 /// The latest snapshot of a partition's log, and the work that waits for the log.

@@ -3,7 +3,7 @@
 use std::io;
 
 use norn_core::{
-    replica::{Body, Cleaned, Event},
+    replica::{Append, Body, Cleaned, Event},
     Millis,
 };
 use norn_env::{
@@ -18,7 +18,7 @@ use norn_protocol::{
 use tracing::{trace, warn};
 
 use super::compact::unsaved_notes;
-use crate::partition::{mailbox::message::ReceivedAppend, state::PartitionState};
+use crate::partition::{actor::log_state::LogOrder, mailbox::message::ReceivedAppend, state::PartitionState};
 
 /// A write of the leader's batches.
 pub(in crate::partition) struct FollowerWrite {
@@ -42,16 +42,12 @@ pub(in crate::partition) fn append_received(
     if matches!(&message.body, Body::Append(append) if !append.has_valid_epochs(message.id.leader_epoch)) {
         warn!(log = %state.context.id, "rejected records with a corrupt leader epoch: restart node {from}, which then repairs them");
     }
+    let Body::Append(Append { log_start, .. }) = message.body else { return None };
     if !state.accepts_append(from, message) {
         return None;
     }
     if !state.context.free_space.admits_brokers() {
-        // The remaining space is for the metadata log and for work that frees space. The partition continues with its other
-        // replicas.
-        let operation = "leave space for metadata beside";
-        let path = state.context.id.to_string();
-        let full = LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() };
-        state.log_failed(&full);
+        refuse_append(state, log_start);
         return None;
     }
 
@@ -66,6 +62,30 @@ pub(in crate::partition) fn append_received(
         producer_ttl,
         _permits: (permit, permits),
     })
+}
+
+/// Takes the log offline instead of writing an accepted Append. The remaining space is for the metadata log and for work that
+/// frees space. The partition continues with its other replicas.
+///
+/// The replica adopts the leader's log start offset only after a write, so the records before it are deleted here first. They
+/// may be what fills the disk. The local high watermark is no limit, since it may be outdated: this log is a prefix of the
+/// leader's, which deletes only committed records.
+fn refuse_append(state: &mut PartitionState, leader_start: Offset) {
+    let bounds = state.replica.bounds();
+    let start = leader_start.min(bounds.end);
+    if start > bounds.start {
+        state.log.order(LogOrder::DeleteRecords { start });
+        state.log.order(LogOrder::RefuseAppend);
+    } else {
+        state.log_failed(&lack_of_space(state));
+    }
+}
+
+/// The error with which a follower refuses its leader's records.
+pub(super) fn lack_of_space(state: &PartitionState) -> LogError {
+    let operation = "leave space for metadata beside";
+    let path = state.context.id.to_string();
+    LogError::Io { operation, path, source: io::ErrorKind::StorageFull.into() }
 }
 
 impl FollowerWrite {

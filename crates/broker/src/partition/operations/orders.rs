@@ -5,6 +5,7 @@ use norn_log::{LogError, PartitionLog};
 
 use super::{
     compact::{report_cleaned, roll, save_notes, unsaved_notes},
+    follow::lack_of_space,
     repair::{finish_replay, repair, rewrite},
     tier::{complete_producers, discard},
     truncate::{restart, truncate},
@@ -120,6 +121,7 @@ async fn execute(
         LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
         LogOrder::SaveNotes(notes) => save_notes(log, state, notes).await,
+        LogOrder::RefuseAppend => Err(lack_of_space(state)),
         LogOrder::DeleteRecords { start } if state.tiering.is_on() => discard(log, state, start).await,
         LogOrder::DeleteRecords { start } => {
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };
