@@ -7,6 +7,7 @@
 // NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
+// NORN_TEST_NO_INODES  While this file contains a text, the creation of files with that text in their paths finds the disk full.
 // NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_HANG_AT    While this file contains a text, opens and syncs of paths with that text do not return.
@@ -93,6 +94,10 @@ DIR *opendir(const char *path) {
 
 int open64(const char *path, int flags, ...) {
     while (hangs_at(path)) usleep(20000);
+    if (flags & O_CREAT && is_selected("NORN_TEST_NO_INODES", path) && access(path, F_OK)) {
+        errno = ENOSPC;
+        return -1;
+    }
     static atomic_flag is_unmounted = ATOMIC_FLAG_INIT;
     const char *text = getenv("NORN_TEST_UNMOUNT_AT");
     if (text && strstr(path, text) && !atomic_flag_test_and_set(&is_unmounted)) {

@@ -7,9 +7,9 @@
 //!
 //! Operations that change files must run to their end. Dropping one earlier takes the log offline.
 //!
-//! [`PartitionLog`] owns the segments and the offsets. This file appends to them, `truncation` removes records, and `cleaning`
-//! and `repair` replace records. Leader epochs, producer snapshots and the cleaner's checkpoint each have a type that owns their
-//! state and their files.
+//! [`PartitionLog`] owns the segments and the offsets. This file appends to them, `rolling` begins new segments, `truncation`
+//! removes records, and `cleaning` and `repair` replace records. Leader epochs, producer snapshots and the cleaner's checkpoint
+//! each have a type that owns their state and their files.
 
 mod batch_search;
 mod cleaner_state;
@@ -30,6 +30,7 @@ mod producer_snapshots;
 mod recent_ends;
 mod repair;
 mod retention;
+mod rolling;
 mod segment_recovery;
 mod truncation;
 mod truncation_history;
@@ -48,7 +49,7 @@ use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::config::{FlushMode, LogConfig};
-use crate::durability::{FileChange, LogKey, SyncError, SyncRequest, SyncTicket};
+use crate::durability::{LogKey, SyncError, SyncRequest, SyncTicket};
 use crate::epoch_cache::EpochStart;
 use crate::error::LogError;
 use crate::format_version::DirFormat;
@@ -323,45 +324,6 @@ impl PartitionLog {
     pub fn synced(&mut self, flushed_offset: Offset) {
         assert!(flushed_offset <= self.end, "nothing is durable beyond the end of {}", self.id());
         self.flushed_offset = self.flushed_offset.max(flushed_offset);
-    }
-
-    /// Closes the active segment and creates the next, unless the active one is empty.
-    pub async fn roll(&mut self) -> Result<(), LogError> {
-        self.begin_operation()?;
-        if self.writer.segment().size() > 0 {
-            self.roll_segment().await?;
-        }
-        self.in_operation = false;
-        Ok(())
-    }
-
-    async fn roll_segment(&mut self) -> Result<(), LogError> {
-        norn_env::sometimes!("segment-rolled");
-        if self.files.has_unsaved_start || (self.segments.len() == 1 && self.start == Offset::ZERO) {
-            // On a full disk, retention can only record a later start offset by overwriting this file.
-            log_start::try_save(&mut self.files, self.start).await?;
-        }
-        self.writer.seal().await;
-        if self.config.flush == FlushMode::Async {
-            self.sync_in_background();
-        }
-        norn_env::sometimes!("segment sealed, before the next is created");
-        let segments: Vec<_> = self.segments.to_vec();
-        self.begin_segment(self.end, segments).await
-    }
-
-    /// Creates the segment at `base`, after those in `before`. Its directory entry is durable before any of its
-    /// records are.
-    async fn begin_segment(&mut self, base: Offset, mut before: Vec<Arc<Segment>>) -> Result<(), LogError> {
-        let created =
-            Writer::create(&self.files.disk, &self.files.dir, base, self.config.index_interval_bytes).await;
-        self.writer = created.map_err(|e| self.files.failed("create a segment in", &self.files.dir, e))?;
-        self.files.sync_dir().await?;
-        self.files.record_file_change(FileChange::Created { segment: base }).await?;
-        tracing::debug!(log = %self.id(), base = base.0, "segment created");
-        before.push(self.writer.segment().clone());
-        self.segments = before.into();
-        Ok(())
     }
 
     /// Begins a sync whose failure a later operation reports.

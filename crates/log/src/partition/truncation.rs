@@ -197,6 +197,9 @@ impl PartitionLog {
 
     /// Raises the log start offset to `offset`, at most to the log end offset, and removes the segments that lie
     /// completely before it (DeleteRecords, KIP-107). Durable when it returns. Returns the log start offset.
+    ///
+    /// If a full disk has no checkpoint to overwrite, the segments are removed first. The call fails if that frees no space
+    /// for the checkpoint yet, and the segments stay removed.
     pub async fn delete_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
         if offset > self.end {
             return Err(LogError::OutOfRange { offset, start: self.start, end: self.end });
@@ -205,23 +208,26 @@ impl PartitionLog {
             return Ok(self.start);
         }
         self.begin_operation()?;
-        log_start::save(&mut self.files, offset).await?;
+        log_start::try_save(&mut self.files, offset).await?;
+        if self.files.has_unsaved_start {
+            // A marker does not delete the records before `offset` in the first remaining segment. Only the checkpoint does.
+            self.remove_segments_before(offset).await?;
+            log_start::raise(&mut self.files, offset).await?;
+        }
         norn_env::sometimes!("log start saved, before segments go");
         self.start = offset;
         self.epochs.truncate_from_start(offset);
 
-        let count = self.segments.iter().skip(1).take_while(|next| next.base() <= offset).count();
-        self.remove_first_segments(count).await?;
+        self.remove_segments_before(offset).await?;
         self.in_operation = false;
         Ok(self.start)
     }
 
-    /// Like [`PartitionLog::delete_before`], for records that are stored elsewhere. It also works on a full disk, since whole
-    /// segments are deleted first. It removes the active segment too, if none of its records remain.
+    /// Like [`PartitionLog::delete_before`], for records that are stored elsewhere. Whole segments are always deleted
+    /// first. It removes the active segment too, if none of its records remain.
     pub async fn discard_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
         self.begin_operation()?;
-        let count = self.segments[1..].partition_point(|next| next.base() <= offset);
-        self.remove_first_segments(count).await?;
+        self.remove_segments_before(offset).await?;
         if offset == self.end && self.writer.segment().base() < offset {
             self.roll_segment().await?;
             self.remove_first_segments(1).await?;
@@ -236,16 +242,20 @@ impl PartitionLog {
     }
 
     /// Removes the oldest segments that the configuration no longer retains, but no records at or above `limit`, the
-    /// high watermark. If all segments expire, the log continues in a new, empty one. `now_ms` is the wall clock.
+    /// high watermark. If all segments expire, the log continues in a new, empty one. If the disk is too full to create that,
+    /// the active segment stays until a later run. `now_ms` is the wall clock.
     ///
     /// Also unloads indexes that no reader has used since the last run.
     pub async fn retain(&mut self, now_ms: i64, limit: Offset) -> Result<Deleted, LogError> {
         self.begin_operation()?;
         log_start::retry_save(&mut self.files, self.start).await?;
-        let (count, bytes) = retention::expired(&self.view(), &self.config, now_ms, limit);
+        let (mut count, mut bytes) = retention::expired(&self.view(), &self.config, now_ms, limit);
         if count == self.segments.len() {
             norn_env::sometimes!("all segments expired");
-            self.roll_segment().await?;
+            if !self.roll_unless_full().await? {
+                count -= 1;
+                bytes -= self.writer.segment().size();
+            }
         }
         self.remove_first_segments(count).await?;
         self.unload_idle_indexes();
@@ -275,6 +285,12 @@ impl PartitionLog {
     /// The first offset that the segments still have. The log starts there again if the checkpoint of its start is lost.
     pub fn first_stored(&self) -> Offset {
         self.segments[0].base()
+    }
+
+    /// Removes the closed segments that lie completely before `offset`.
+    async fn remove_segments_before(&mut self, offset: Offset) -> Result<(), LogError> {
+        let count = self.segments[1..].partition_point(|next| next.base() <= offset);
+        self.remove_first_segments(count).await
     }
 
     /// Removes the first `count` segments, but never the active one. Readers that have them open can continue to read.

@@ -26,7 +26,7 @@ use norn_protocol::types::TopicId;
 
 use super::*;
 use crate::decoding::Decoding;
-use crate::durability::GroupCommitHandle;
+use crate::durability::{FileChange, GroupCommitHandle};
 use crate::epoch_changes::EpochChanges;
 use crate::error::ReadError;
 use crate::format_version::FORMAT_VERSION_MAX;

@@ -173,6 +173,36 @@ fn a_crash_after_retention_on_a_full_disk_is_no_loss() {
 }
 
 #[test]
+fn a_deletion_on_a_full_disk_frees_segments_and_is_durable() {
+    run_on_hanging_disk(|disk| async move {
+        for has_checkpoint in [true, false] {
+            let root = tempfile::tempdir().unwrap();
+            let mut log = filled(root.path(), &small()).await;
+            let count = log.segments.len();
+            let start = log.segments[2].base().plus(1);
+            if !has_checkpoint {
+                log.files.remove_file(&format!("t-0/{START_FILE}")).await.unwrap();
+            }
+
+            disk.fill(root.path());
+            let deleted = log.delete_before(start).await;
+            assert_eq!(files(root.path(), ".log").await.len(), count - 2);
+            drop(log);
+            disk.free_space();
+
+            let options = OpenLog { is_replicated: true, ..options(root.path(), &small(), Some(80)) };
+            let (log, recovered) = PartitionLog::open(options, &mut |_| {}).await.unwrap();
+            assert!(!recovered.has_lost_records);
+            match deleted {
+                Ok(deleted) => assert_eq!((deleted, log.start()), (start, start)),
+                // The file cache may not have closed the removed segments yet.
+                Err(error) => assert!(error.is_full() && !has_checkpoint, "{error}"),
+            }
+        }
+    });
+}
+
+#[test]
 fn a_marker_hides_no_loss_after_the_start_has_decreased() {
     run(|root| async move {
         open(&root, &small(), None).await.0.close().await.unwrap();
