@@ -1,6 +1,9 @@
 """A leader whose disk is full or hangs hands its partition to a replica that can write."""
 
+import time
+
 import pytest
+from acl_server import Connection, batch
 from broker import Cluster, admin_of, wait_until_healthy
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
@@ -55,6 +58,40 @@ def test_a_leader_whose_log_does_not_open_hands_over(cluster, hang):
     create(second, "unopened", [1, 2, 3])
     wait_for(lambda: leader(admin, "unopened") == 2)
     produce(second, "unopened", [10])
+
+
+def produce_once(node, *topics):
+    """Sends one request with a record for each topic, and returns the error codes."""
+    data = [{"name": topic, "partition_data": [{"index": 0, "records": batch()}]} for topic in topics]
+    with Connection(node.port) as connection:
+        response = connection.ask("Produce", 8, acks=-1, timeout_ms=10_000, topic_data=data)
+    return [topic["partition_responses"][0]["error_code"] for topic in response["responses"]]
+
+
+def test_only_the_first_partition_of_a_hung_directory_waits_for_the_stall_timeout(tmp_path, preload):
+    stall_timeout_s = 8
+    cluster = Cluster(3, tmp_path, **{"log.dir.stall.timeout.ms": stall_timeout_s * 1000})
+    first, second, _ = cluster.nodes
+    hang = tmp_path / "hang"
+    disk = tmp_path / "second-disk"
+    disk.mkdir()
+    first.settings["log.dirs"] = f"{first.data},{disk}"
+    first.env = {**preload, "NORN_TEST_HANG_AT": str(hang)}
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        topics = [f"t{number}" for number in range(6)]
+        for topic in topics:
+            create(second, topic, [2, 3, 1])
+            wait_for(lambda topic=topic: produce_once(second, topic) == [0])
+        earlier, later, *_ = [topic for topic in topics if (disk / f"{topic}-0").exists()]
+
+        hang.write_text(str(disk))
+        produce(second, earlier, [10])
+        began = time.monotonic()
+        assert produce_once(second, later) == [0]
+        assert time.monotonic() - began < stall_timeout_s / 2
+        wait_for(lambda: in_sync(second, later) == {2, 3})
+        hang.unlink()
 
 
 def test_a_full_leader_hands_over_and_rejoins_the_isr_once_it_has_space(cluster):

@@ -17,6 +17,14 @@ impl Replica {
         self.shared.busy_since = Some(now);
     }
 
+    /// Begins or ends a stall that the partition has detected before the stall timeout, because its whole data directory hangs.
+    /// The replica reacts as to any stall. Its disk counts as slow afterwards only if the operation took the full timeout.
+    #[doc(hidden)]
+    pub fn set_stalled_early(&mut self, is_stalled: bool, now: Instant, actions: &mut Vec<Action>) {
+        self.shared.stalled_early_at = is_stalled.then_some(now);
+        self.advance(now, actions);
+    }
+
     /// The disk has failed a read. It counts as slow, like one that has stalled, so a leader resigns if enough healthy replicas remain.
     #[doc(hidden)]
     pub fn read_failed(&mut self, now: Instant, actions: &mut Vec<Action>) {

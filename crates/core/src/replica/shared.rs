@@ -31,6 +31,8 @@ pub(super) struct Shared {
     pub headroom: Headroom,
     /// The start time of the operation that is running on the log.
     pub busy_since: Option<Instant>,
+    /// When the partition reported a stall before [`Settings::write_time_max`], if that stall still lasts.
+    pub stalled_early_at: Option<Instant>,
     /// The value of the last [`super::Event::Repairing`].
     pub is_repairing: bool,
     pub handovers: Handovers,
@@ -72,6 +74,9 @@ impl Shared {
 
     /// When the disk begins to count as stalled, unless the oldest operation or flush ends before.
     pub fn stalls_at(&self) -> Option<Instant> {
+        if self.stalled_early_at.is_some() {
+            return self.stalled_early_at;
+        }
         let oldest = self.log.oldest_operation().into_iter().chain(self.busy_since).min()?;
         Some(oldest + self.settings.write_time_max)
     }

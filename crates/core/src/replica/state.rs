@@ -53,6 +53,7 @@ impl Replica {
             disk: DiskSpeed::default(),
             headroom: Headroom::Enough,
             busy_since: None,
+            stalled_early_at: None,
             is_repairing: false,
             handovers: Handovers::default(),
             high_watermark_delay: Duration::ZERO,

@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use norn_core::metadata::FlushMode;
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::LogId;
 use norn_protocol::ErrorCode;
@@ -47,6 +48,11 @@ impl Availability {
 
     pub fn is_stalled(&self) -> bool {
         self.stalls.is_stalled()
+    }
+
+    /// See [`StallDetector::is_stalled_early`].
+    pub fn is_stalled_early(&self) -> bool {
+        self.stalls.is_stalled_early()
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -109,6 +115,10 @@ impl Availability {
         self.stalls.operation_began(now);
     }
 
+    pub fn write_began(&mut self, now: Instant, flush_mode: FlushMode) {
+        self.stalls.write_began(now, flush_mode);
+    }
+
     pub fn operation_ended(&mut self) {
         self.stalls.operation_ended();
     }
@@ -127,6 +137,13 @@ impl Availability {
             return false;
         }
         match self.stalls.check(clock::now()) {
+            Some(Stall::Began) if self.stalls.is_stalled_early() => {
+                warn!(
+                    %log,
+                    "the disk does not respond: a write waits in a data directory that has flushed nothing for \
+                     log.dir.stall.timeout.ms. Producers of this partition wait; check the disk"
+                );
+            }
             Some(Stall::Began) => {
                 norn_env::sometimes!("partition stalled by its disk");
                 warn!(

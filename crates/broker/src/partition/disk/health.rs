@@ -8,10 +8,17 @@ use tracing::debug;
 use crate::partition::state::PartitionState;
 
 impl PartitionState {
-    /// Must be called before each operation that occupies the log.
+    /// Must be called before each operation that occupies the log, other than a write.
     pub fn operation_began(&mut self) {
         let now = clock::now();
         self.availability.operation_began(now);
+        self.replica.operation_began(now);
+    }
+
+    /// Like [`Self::operation_began`], for a write of records.
+    pub fn write_began(&mut self) {
+        let now = clock::now();
+        self.availability.write_began(now, self.context.config.flush_mode);
         self.replica.operation_began(now);
     }
 
@@ -25,8 +32,16 @@ impl PartitionState {
     }
 
     pub fn check_stall(&mut self) {
+        let was_early = self.availability.is_stalled_early();
         let has_changed = self.availability.check_stall(&self.context.id);
         self.publisher.invalidate_if(has_changed);
+
+        // The replica applies the full timeout itself, but does not know the state of its directory.
+        let is_early = self.availability.is_stalled_early();
+        if is_early != was_early {
+            self.replica.set_stalled_early(is_early, clock::now(), &mut self.actions);
+            self.execute_actions();
+        }
     }
 
     /// Passes the latest measurement of the free space to the replica.

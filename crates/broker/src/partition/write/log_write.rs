@@ -27,7 +27,7 @@ impl LogWrite {
         mut log: Box<PartitionLog>,
         state: &mut PartitionState,
     ) -> BoxFuture<'static, Written> {
-        state.operation_began();
+        state.write_began();
         async move {
             let result = match &mut self {
                 LogWrite::Leader(write) => write.run(&mut log).await,

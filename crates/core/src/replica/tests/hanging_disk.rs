@@ -30,6 +30,34 @@ fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
 }
 
 #[test]
+fn a_leader_resigns_at_an_early_stall() {
+    let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
+    node.acked(2, 5, 0);
+    node.replica.operation_began(node.now);
+    node.now = node.at(1_000);
+    node.replica.set_stalled_early(true, node.now, &mut vec![]);
+    assert_eq!(node.replica.next_deadline(), Some(node.now));
+    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
+}
+
+#[test]
+fn a_follower_leaves_the_isr_only_while_an_early_stall_lasts() {
+    let mut all = Replicas::new(sync());
+    all.nodes[1].operation_began(all.now);
+    all.wait(sync().write_time_max / 10);
+    let mut actions = vec![];
+    all.nodes[1].set_stalled_early(true, all.now, &mut actions);
+    all.execute(2, actions);
+    assert_eq!(all.isr, [1, 3]);
+
+    let mut actions = vec![];
+    all.nodes[1].operation_ended(all.now, &mut actions);
+    all.nodes[1].set_stalled_early(false, all.now, &mut actions);
+    all.execute(2, actions);
+    assert_eq!(all.isr, [1, 2, 3]);
+}
+
+#[test]
 fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
     for (min_insync_replicas, leader) in [(2, 2), (3, 1)] {
         let mut all = Replicas::new(settings(FlushMode::Sync, min_insync_replicas));
