@@ -11,6 +11,8 @@ from peer_links import create, in_sync, produce
 from profiles import QUICK_DETECTION
 from waiting import wait_for
 
+KAFKA_STORAGE_ERROR = 56
+
 
 @pytest.fixture(scope="module")
 def cluster(module_path, preload):
@@ -66,6 +68,25 @@ def produce_once(node, *topics):
     with Connection(node.port) as connection:
         response = connection.ask("Produce", 8, acks=-1, timeout_ms=10_000, topic_data=data)
     return [topic["partition_responses"][0]["error_code"] for topic in response["responses"]]
+
+
+def test_an_only_replica_whose_log_does_not_open_is_reported_and_fails_alone(tmp_path, preload):
+    cluster = Cluster(3, tmp_path, **{"log.dir.stall.timeout.ms": 2000})
+    first, second, _ = cluster.nodes
+    hang = tmp_path / "hang"
+    first.env = {**preload, "NORN_TEST_HANG_AT": str(hang)}
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        create(second, "healthy", [1])
+        hang.write_text("alone-0")
+        create(second, "alone", [1])
+        first.wait_for_log("have not opened within log.dir.stall.timeout.ms")
+        wait_for(lambda: "1 partitions wait for a disk that does not respond" in first.get("/healthz")[1])
+        assert produce_once(first, "alone", "healthy") == [KAFKA_STORAGE_ERROR, 0]
+
+        hang.unlink()
+        wait_for(lambda: produce_once(first, "alone", "healthy") == [0, 0])
+        assert first.metric("norn_stalled_partitions") == 0
 
 
 def test_only_the_first_partition_of_a_hung_directory_waits_for_the_stall_timeout(tmp_path, preload):

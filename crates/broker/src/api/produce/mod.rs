@@ -214,7 +214,8 @@ enum Unresolved {
 }
 
 /// Looks up a partition. If this broker leads it and its log is still being opened, waits for that: rejecting one batch and
-/// accepting the next would leave a gap in the records of an idempotent producer.
+/// accepting the next would leave a gap in the records of an idempotent producer. A log that exceeds the stall timeout
+/// gets the error of an offline one, so that the connection's other partitions do not wait for it.
 async fn resolve(
     replicas: &Replicas,
     table: &mut Arc<PartitionTable>,
@@ -224,11 +225,16 @@ async fn resolve(
     deadline: Instant,
 ) -> Result<Arc<Partition>, Unresolved> {
     let mut found = table.resolve(name, id, index);
-    if found.is_err() && replicas.wait_for_led_partition(name, id, index, deadline).await {
-        *table = replicas.table();
-        found = table.resolve(name, id, index);
-        if found.is_err() && clock::now() >= deadline {
-            return Err(Unresolved::StillOpening);
+    if found.is_err() {
+        if let Some(led) = replicas.wait_for_led_partition(name, id, index, deadline).await {
+            *table = replicas.table();
+            found = table.resolve(name, id, index);
+            if found.is_err() && table.is_stalled(led) {
+                return Err(Unresolved::Error(ErrorCode::KafkaStorageError));
+            }
+            if found.is_err() && clock::now() >= deadline {
+                return Err(Unresolved::StillOpening);
+            }
         }
     }
     found.map_err(|error| {

@@ -120,6 +120,7 @@ impl PartitionManager {
 
     /// Stops a partition whose replica here is gone. Its log is deleted after its task has ended.
     fn stop_deleted(&mut self, id: PartitionId) {
+        self.unopened.end_stall(id);
         let to_reopen = self.to_open.remove(id).then(|| self.offline.end_reopening(id)).flatten();
         if let Some(offline) = self.offline.remove(id).or(to_reopen) {
             self.table.edit().remove(&offline.log);
@@ -153,7 +154,7 @@ impl PartitionManager {
         }
 
         let is_open = self.open.get(&id).is_some_and(|open| !open.is_deleted);
-        if !is_open && assignment.isr.contains(&node) && assignment.isr.len() > 1 {
+        if !is_open && assignment.isr.contains(&node) {
             self.unopened.insert(id, clock::now());
         }
 
@@ -191,6 +192,7 @@ impl PartitionManager {
     /// Registers a partition as offline, and resigns its leadership.
     pub(super) fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
         let id = log.partition_id();
+        self.unopened.end_stall(id);
         // If the topic was deleted, its name may belong to a new one.
         if self.image.topic(log.topic_id).is_some() {
             self.table.edit().insert_offline(&log);

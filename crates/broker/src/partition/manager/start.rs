@@ -61,7 +61,7 @@ impl PartitionManager {
         dirs.sort_by_key(|dir| {
             self.setup.stalls[*dir].is_any() || !self.disk_space.for_dir(*dir).admits_clients()
         });
-        let Some(first) = dirs.first() else {
+        let Some(first_dir) = dirs.first().copied() else {
             error!(
                 code = "log-directory-missing",
                 %log,
@@ -70,11 +70,11 @@ impl PartitionManager {
             return self.take_offline(log, None, OfflineCause::Failed);
         };
         let id = log.partition_id();
-        if !self.to_open.begin(id, *first) {
+        if !self.to_open.begin(id, first_dir) {
             return;
         }
-        self.names.reserve(&log, *first);
-        self.unopened.opening_began(id, *first, clock::now());
+        self.names.reserve(&log, first_dir);
+        self.unopened.opening_began(id, first_dir, clock::now());
 
         let dirs = dirs.into_iter().map(|dir| (dir, self.setup.dirs[dir].clone())).collect();
         let origin = match existing {
@@ -82,6 +82,9 @@ impl PartitionManager {
             None if self.missing_logs.contains(&log) => Origin::Missing,
             None => Origin::New,
         };
+        if matches!(origin, Origin::New) {
+            self.unopened.creation_began(id, first_dir, clock::now());
+        }
         let is_replicated = assigned(&self.image, id).is_some_and(|partition| partition.replicas.len() > 1);
         let replica = ReplicaToOpen::new(&self.setup, origin, is_replicated);
         self.opening.push(LogOpening::new(dirs, replica, log, Arc::unwrap_or_clone(config)));

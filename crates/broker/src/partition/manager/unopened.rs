@@ -1,4 +1,5 @@
 //! Finds the in-sync replicas whose logs this node cannot open because a disk hangs. A leader resigns, and a follower leaves the ISR.
+//! Health checks report the partition in any case, and its producers get an error.
 //!
 //! Such a partition has no task yet that could notice the stall. A long queue alone is not a stall: when a large topic is created,
 //! the other replicas have the same queue. So a queued partition counts as stalled only if its directory makes no progress.
@@ -11,6 +12,7 @@ use norn_protocol::types::PartitionId;
 use tracing::warn;
 
 use super::{assigned_to, PartitionManager};
+use crate::{data_dirs::DirStall, metrics::StalledPartition};
 
 /// The minimum timeout, whatever the stall timeout is. Opening a log takes several consecutive fsyncs.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -25,12 +27,36 @@ pub(super) struct UnopenedReplicas {
     /// When each data directory last began to open a log.
     progress: BTreeMap<usize, Instant>,
     check_at: Option<Instant>,
+    /// The new logs that are being created.
+    creations: BTreeMap<PartitionId, Creation>,
+    stalled: BTreeMap<PartitionId, Stalled>,
+}
+
+/// Where and since when a new log is being created.
+#[derive(Clone, Copy)]
+struct Creation {
+    dir: usize,
+    began: Instant,
+}
+
+/// Counts a partition as stalled until it is dropped.
+struct Stalled {
+    _in_metrics: StalledPartition,
+    /// Only a new log counts against its directory. The recovery of an existing log may take long on a healthy disk.
+    _in_dir: Option<DirStall>,
 }
 
 impl UnopenedReplicas {
     pub fn new(stall_timeout: Duration) -> Self {
         let timeout = stall_timeout.max(TIMEOUT_MIN);
-        UnopenedReplicas { timeout, since: BTreeMap::new(), progress: BTreeMap::new(), check_at: None }
+        UnopenedReplicas {
+            timeout,
+            since: BTreeMap::new(),
+            progress: BTreeMap::new(),
+            check_at: None,
+            creations: BTreeMap::new(),
+            stalled: BTreeMap::new(),
+        }
     }
 
     pub fn insert(&mut self, id: PartitionId, now: Instant) {
@@ -45,7 +71,20 @@ impl UnopenedReplicas {
         }
     }
 
+    /// Records that the log that has begun to open is a new one.
+    pub fn creation_began(&mut self, id: PartitionId, dir: usize, now: Instant) {
+        self.creations.insert(id, Creation { dir, began: now });
+    }
+
+    /// Stops counting a partition as stalled, since it no longer waits for its log.
+    pub fn end_stall(&mut self, id: PartitionId) {
+        self.stalled.remove(&id);
+    }
+
+    /// Forgets a partition whose log has opened, or has failed to open.
     pub fn remove(&mut self, id: PartitionId) {
+        self.end_stall(id);
+        self.creations.remove(&id);
         self.since.remove(&id);
         if self.since.is_empty() {
             self.check_at = None;
@@ -88,15 +127,16 @@ impl PartitionManager {
     /// If this node is the leader, it resigns, provided that another replica is in sync.
     pub(super) fn report_unopened(&mut self) {
         let stalled = self.unopened.take_stalled(clock::now(), |id| self.to_open.awaited_dir(id));
+        let stalled_before = self.unopened.stalled.len();
         let mut count = 0_usize;
         for id in stalled {
-            let Some(partition) = assigned_to(&self.image, id, self.setup.node) else { continue };
+            let Some(partition) = assigned_to(&self.image, id, self.setup.node).cloned() else { continue };
             let is_offline = self.offline.get(id).is_some();
             if is_offline {
                 continue;
             }
 
-            self.table.edit().insert_stalled(id);
+            self.mark_stalled(id);
             if partition.leader != Some(self.setup.node) || partition.isr.len() < 2 {
                 continue;
             }
@@ -116,6 +156,27 @@ impl PartitionManager {
                  leaders; check the disks"
             );
         }
+        let added = self.unopened.stalled.len() - stalled_before;
+        if added > count {
+            let others = added - count;
+            warn!(
+                "the logs of {others} partition(s) have not opened within log.dir.stall.timeout.ms, so their replicas on this \
+                 node are unavailable until they open; check the disks"
+            );
+        }
+    }
+
+    /// Shows the partition as stalled in the partition table, in the metrics and in its data directory.
+    fn mark_stalled(&mut self, id: PartitionId) {
+        self.table.edit().insert_stalled(id);
+
+        let mut in_dir = None;
+        if let Some(Creation { dir, began }) = self.unopened.creations.get(&id).copied() {
+            self.setup.stalls[dir].timed_out(began);
+            in_dir = Some(self.setup.stalls[dir].begin());
+        }
+        let in_metrics = StalledPartition::new(self.setup.metrics.clone());
+        self.unopened.stalled.insert(id, Stalled { _in_metrics: in_metrics, _in_dir: in_dir });
     }
 }
 

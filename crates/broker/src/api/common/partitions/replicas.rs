@@ -8,7 +8,7 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown},
 };
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
 
 use crate::{
@@ -38,26 +38,26 @@ impl Replicas {
         self.tables.borrow().clone()
     }
 
-    /// If this broker leads the partition according to the image, waits until the partition has been opened or could not be
-    /// opened, or until the deadline. Returns false without waiting if another broker leads it or it does not exist.
+    /// If this broker leads the partition according to the image, waits until the partition is open, offline or stalled, or
+    /// until the deadline. Returns the partition's id, or `None` without waiting if another broker leads it or it does not exist.
     pub async fn wait_for_led_partition(
         &self,
         name: Option<&str>,
         id: TopicId,
         index: i32,
         deadline: Instant,
-    ) -> bool {
+    ) -> Option<PartitionId> {
         let image = self.controller.image();
         let topic = match name {
-            Some(name) => image.topic_by_name(name),
-            None => image.topic(id),
+            Some(name) => image.topic_by_name(name)?,
+            None => image.topic(id)?,
         };
-        let assigned = topic.and_then(|topic| topic.partition(PartitionIndex(index)));
-        let (Some(topic), Some(assigned)) = (topic, assigned) else { return false };
+        let assigned = topic.partition(PartitionIndex(index))?;
         if assigned.leader != Some(self.controller.node()) {
-            return false;
+            return None;
         }
 
+        let led = (topic.id, PartitionIndex(index));
         let mut tables = self.tables.clone();
         let mut stopping = self.stopping.clone();
         let mut images = self.controller.images();
@@ -65,12 +65,12 @@ impl Replicas {
             select! {
                 _ = stopping.signaled() => {}
                 // These waits also end, with an error, when no further table or image will be published.
-                _ = tables.wait_for(|table| table.is_open_or_offline(topic.id, index)) => {}
+                _ = tables.wait_for(|table| table.is_open_or_offline(topic.id, index) || table.is_stalled(led)) => {}
                 _ = images.wait_for(|image| image.topic(topic.id).is_none()) => {}
             }
         };
         let what = || format!("partition {}-{index} to open", topic.name);
         let _ = task::wait(what, clock::timeout_at(deadline, opened)).await;
-        true
+        Some(led)
     }
 }
