@@ -87,7 +87,12 @@ impl Source {
         }
 
         let mut object = builder.finish(id, &aborted);
-        if is_untimed {
+        // An object of empty batches has no timestamp either. If it expired at once, consumers at its offsets would be reset.
+        let is_empty = !is_untimed && object.entry.max_timestamp < 0;
+        if is_empty {
+            norn_env::sometimes!("rare: object without records gets its upload time");
+        }
+        if is_untimed || is_empty {
             object.entry.copied_ms = clock::wall_ms();
         }
         Ok(object)

@@ -35,7 +35,7 @@ pub struct ObjectEntry {
     pub footer_bytes: u32,
     /// The largest timestamp in Unix ms; -1 if no record has one.
     pub max_timestamp: i64,
-    /// When it was written (Unix ms), if a record has no timestamp; for lost records, the time of their segment; otherwise 0.
+    /// When it was written (Unix ms), if it has no records, or one without a timestamp; for lost records, the time of their segment; otherwise 0.
     pub copied_ms: i64,
 }
 
