@@ -52,9 +52,9 @@ fn compare(broker: &BrokerHost, mut replicas: BTreeMap<String, String>) -> Resul
     for (dir, name) in files.iter().filter_map(|file| file.path.rsplit_once('/')) {
         dirs.entry(dir).or_default().insert(name);
     }
-    // As in Kafka, strays are kept for the operator. So are corrupt metadata logs.
-    for (dir, names) in dirs.iter().filter(|(dir, _)| !dir.ends_with("-stray") && !dir.ends_with("-corrupt"))
-    {
+    // As in Kafka, strays are kept for the operator. So are corrupt metadata logs, and those that a recovery has replaced.
+    let is_kept = |dir: &str| ["-stray", "-corrupt", "-old"].iter().any(|suffix| dir.ends_with(suffix));
+    for (dir, names) in dirs.iter().filter(|(dir, _)| !is_kept(dir)) {
         let log = dir.rsplit('/').next().unwrap_or_default();
         let is_log = LogId::parse_dir_name(log).is_some() && !log.starts_with("__cluster_metadata");
         if log.ends_with("-delete") || (is_log && replicas.remove(log) != Some(topic_id(broker.key, dir))) {
