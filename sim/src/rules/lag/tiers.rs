@@ -8,7 +8,7 @@ use norn_core::tier::{Delay, Ledger};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
-use super::ledger::Lag;
+use super::ledger::{Lag, SLACK};
 use super::storage::{due_deletion, Limits};
 use super::survey::{Replica, Survey};
 use crate::world::tier::times::Times;
@@ -61,9 +61,22 @@ impl Tiers {
     }
 
     /// Whether the leader has had the time to confirm that its cluster owns the store.
+    ///
+    /// A broker measures the silence of former leases only with current metadata. The wait therefore counts from the end of
+    /// its startup, which lasts for as long as the cluster has no controller.
     pub fn may_change_store(&self, host: &BrokerHost) -> bool {
-        let restarted = host.restarts().last().map_or(Duration::ZERO, |at| *at + self.times.silence_max());
-        world().elapsed() > self.owns_from.max(restarted)
+        let now = world().elapsed();
+        if now <= self.owns_from {
+            return false;
+        }
+        let Some(restarted) = host.restarts().last().copied() else { return true };
+
+        let silence_max = self.times.silence_max();
+        let may_be_waiting = now <= host.served_since(restarted).saturating_add(silence_max);
+        if may_be_waiting && now > restarted + silence_max + SLACK {
+            norn_env::sometimes!("rare: a long startup postpones the wait for silent leases");
+        }
+        !may_be_waiting
     }
 
     pub fn look(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, lags: &mut Vec<Lag>) {
