@@ -50,7 +50,7 @@ pub use lifecycle::{start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     AuditedChange, CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation,
-    LeaderDrained, LoginOutcome, Observation, ProducersAwaited, PublishedPositions, ReplicaObservation,
-    ShareObservation, ShareStep,
+    IncarnationChosen, LeaderDrained, LoginOutcome, Observation, ProducersAwaited, PublishedPositions,
+    ReplicaObservation, ShareObservation, ShareStep,
 };
 pub use partition::{ReplicaProgress, ShownReplica};

@@ -16,6 +16,7 @@ use norn_protocol::{
     batch::Batch,
     types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId},
 };
+use uuid::Uuid;
 
 /// The value of an `observe!` in this crate.
 #[derive(Debug)]
@@ -66,6 +67,13 @@ pub enum LoginOutcome {
     Renewed,
     Rejected,
     Expired,
+}
+
+/// Reports the incarnation id of a starting process, before the process contacts another node.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct IncarnationChosen {
+    pub incarnation: Uuid,
 }
 
 /// Reports that a leader confirms a handover: its successors have all acknowledged records.

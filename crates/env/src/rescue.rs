@@ -22,6 +22,8 @@ pub enum Awaited {
     Anything,
     /// The node with this id.
     Peer(i32),
+    /// The registration or the greeting of the process with this incarnation id. Neither arrives if the process is a clone.
+    Admission([u8; 16]),
     /// The quorum or the controller.
     Metadata,
     /// The replicas of a partition.

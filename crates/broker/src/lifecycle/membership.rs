@@ -82,6 +82,7 @@ async fn register(
 ) -> Result<(Membership, LogsOnDisk), BrokerError> {
     peer_protocol::check(config, &open.dirs)?;
     let incarnation = Uuid::from_bytes(rand::uuid_bytes());
+    norn_env::observe!(crate::IncarnationChosen { incarnation });
     let logs = std::mem::take(&mut open.logs);
     let (started, logs) =
         recover(config, incarnation, peer_port, transport, &mut open.dirs, logs, progress).await?;

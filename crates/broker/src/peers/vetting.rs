@@ -41,6 +41,7 @@ use futures::future::join_all;
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
+    rescue::{Awaited, Work},
     select,
     task::wait,
 };
@@ -300,7 +301,8 @@ impl PeerContext {
             }
         };
         let greeted_by = clock::now() + GREETING_TIMEOUT;
-        let known = clock::timeout_at(deadline.min(greeted_by), known);
+        let work = Work::new("admit a caller", Awaited::Admission(incarnation.into_bytes()));
+        let known = work.timeout_at(deadline.min(greeted_by), known);
         let is_known = wait(|| format!("the greeting of node {node}"), known).await.is_ok();
         if !is_known && greeted_by <= deadline {
             self.strangers.refused(

@@ -41,7 +41,8 @@ use std::{io, sync::Arc};
 
 use norn_core::metadata::Image;
 use norn_env::{
-    clock::{self, Duration, Instant},
+    clock::{Duration, Instant},
+    rescue::{Awaited, Work},
     task,
 };
 use norn_protocol::{
@@ -120,8 +121,12 @@ impl Connections {
         let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|broker| broker.epoch >= epoch);
         let checking =
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
-        let checking = clock::timeout_at(deadline, checking);
+        let awaited = peer.incarnation.map_or(Awaited::Anything, |id| Awaited::Admission(id.into_bytes()));
+        let checking = Work::new("find a peer's registration", awaited).timeout_at(deadline, checking);
         let registered = task::wait(|| format!("the registration of node {node}"), checking).await;
+        if registered.is_err() {
+            norn_env::sometimes!("rare: the registration of a replication peer does not arrive");
+        }
         if !matches!(registered, Ok(true)) || (peer.incarnation.is_none() && self.named.contains(node, epoch))
         {
             return Err(io::Error::other(format!(

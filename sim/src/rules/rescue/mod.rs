@@ -15,6 +15,9 @@
 //! A call between nodes depends on both nodes, their link and the metadata. `policy` lists the calls that
 //! depend on more. A call that `buggify!` delivers twice explains nothing.
 //!
+//! A node cannot tell a clone from a process whose registration or greeting is still on its way, so it waits before it
+//! refuses the clone. A clone explains the waits for its own admission, and no others.
+//!
 //! # Not covered
 //!
 //! - Nodes that are starting or stopping, including the drain of a shutdown.
@@ -36,10 +39,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Observation, ReplicaObservation};
+use norn_broker::{IncarnationChosen, Observation, ReplicaObservation};
 use norn_env::clock;
 use norn_env::rescue::{Awaited, Kind, Rescue, Work};
-use norn_env::sim::{node, world};
+use norn_env::sim::{node, probes, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
@@ -75,6 +78,8 @@ struct Rule {
     suspects: VecDeque<Suspect>,
     /// The last time at which corrupt records may have held up each reader of a node.
     held_up_at: BTreeMap<(Reader, NodeId), Duration>,
+    /// The node key in `norn_env::sim` of each process, by its incarnation id.
+    processes: BTreeMap<Uuid, u64>,
 }
 
 /// Applies the rule to these hosts until `tasks` is dropped.
@@ -91,10 +96,22 @@ pub fn watch(
         isr_requests: IsrRequests::default(),
         suspects: VecDeque::new(),
         held_up_at: BTreeMap::new(),
+        processes: BTreeMap::new(),
     }));
     let shared = rule.clone();
     observe(hosts, move |value| note(&shared, value));
+
+    // `observe` leaves out the clones.
+    let shared = rule.clone();
+    probes::add_observer(move |value| note_process(&shared, value));
+
     tasks.spawn("rule on rescues", run(rule, fault_log.clone()));
+}
+
+fn note_process(rule: &Mutex<Rule>, value: &dyn Any) {
+    if let Some(chosen) = value.downcast_ref::<IncarnationChosen>() {
+        rule.lock().processes.insert(chosen.incarnation, node::current());
+    }
 }
 
 fn note(rule: &Mutex<Rule>, value: &dyn Any) {
@@ -215,6 +232,11 @@ impl Rule {
         Some(scopes)
     }
 
+    fn awaits_clone(&self, work: &Work, log: &FaultLog) -> bool {
+        let Awaited::Admission(incarnation) = work.awaited else { return false };
+        self.processes.get(&Uuid::from_bytes(incarnation)).is_some_and(|key| log.copies.contains(key))
+    }
+
     fn finding(&self, suspect: &Suspect, log: &FaultLog) -> Option<Finding> {
         let mut scopes = self.scopes(suspect)?;
         if let Needs::ReportedAndTopic(name) = suspect.terms.needs {
@@ -234,6 +256,10 @@ impl Rule {
         let tolerated = delays.max().unwrap_or_default();
         let bound = suspect.terms.bound(self.latency, tolerated);
         if !policy::is_violation(suspect.kind, to - from, bound) {
+            return None;
+        }
+
+        if self.awaits_clone(&suspect.work, log) {
             return None;
         }
 
