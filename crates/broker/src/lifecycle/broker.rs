@@ -8,6 +8,7 @@ use std::{net::SocketAddr, sync::Arc};
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::metadata::Endpoint;
 use norn_env::{
+    clock::{self, Duration},
     select,
     task::{Handle, Shutdown, Tasks},
 };
@@ -28,6 +29,9 @@ use crate::{
     security::tls::NodeTls,
     status::Board,
 };
+
+/// How long the metadata quorum's task may take to end after the tasks that depend on it.
+const QUORUM_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The components of a running broker, in startup order.
 pub struct Broker {
@@ -110,8 +114,14 @@ impl Broker {
                     return Ok(());
                 }
                 exit = &mut self.membership.quorum_task => return Err(quorum_ended(exit)),
-                _ = &mut self.membership.session => return Err(BrokerError::Superseded),
-                _ = &mut self.membership.controller_task => return Err(BrokerError::TaskEnded("the controller")),
+                _ = &mut self.membership.session => {
+                    let has_metadata_ended = self.membership.controller.images().has_changed().is_err();
+                    if !has_metadata_ended {
+                        return Err(BrokerError::Superseded);
+                    }
+                    return Err(self.quorum_error_or("the controller session").await);
+                }
+                _ = &mut self.membership.controller_task => return Err(self.quorum_error_or("the controller").await),
                 () = self.partitions.failed() => return Err(BrokerError::TaskEnded("the partition manager")),
                 () = self.coordinators.failed() => return Err(BrokerError::TaskEnded("the coordinator manager")),
                 () = self.servers.failed() => return Err(BrokerError::TaskEnded("a listener")),
@@ -139,6 +149,14 @@ impl Broker {
                 reports.spawn("report of the data directories", self.report_directories());
                 is_reported = true;
             }
+        }
+    }
+
+    /// The error for a task that ends with the metadata quorum. On another thread it may end first, and would hide the cause.
+    async fn quorum_error_or(&mut self, task: &'static str) -> BrokerError {
+        match clock::wait_until(clock::now() + QUORUM_END_TIMEOUT, &mut self.membership.quorum_task).await {
+            Ok(exit) => quorum_ended(exit),
+            Err(_) => BrokerError::TaskEnded(task),
         }
     }
 
