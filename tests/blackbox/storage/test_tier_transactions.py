@@ -46,9 +46,13 @@ def test_a_replica_that_begins_within_an_aborted_transaction_hides_no_later_comm
         first, second = begin(cluster, "first", "aborted"), begin(cluster, "second", "open")
         send(first, "aborted too").abort_transaction(60)
         wait_for(lambda: cluster.offset("ledger", LATEST_TIERED) == 0)
+        # A running node could copy the whole log before the leader has deleted the uploaded record.
+        assert cluster.nodes[1].stop() == 0
         with Connection(cluster.nodes[0].port) as connection:
             topics = [{"name": "ledger", "partitions": [{"partition_index": 0, "replicas": [2]}]}]
             connection.ask("AlterPartitionReassignments", 0, timeout_ms=60_000, topics=topics)
+        wait_for(lambda: cluster.offset("ledger", EARLIEST_LOCAL) == 1)
+        cluster.nodes[1].start()
         wait_for(lambda: cluster.leader("ledger").id == 2 and cluster.offset("ledger", EARLIEST_LOCAL) == 1)
         first.begin_transaction()
         send(first, "committed").commit_transaction(60)
