@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::faults::injector::{FaultLog, FaultPeriod};
-use crate::faults::{Fault, FileKind};
+use crate::faults::{DiskVerb, Fault, FileKind};
 use crate::run::logs::Logged;
 use crate::world::Exit;
 
@@ -33,7 +33,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedReplica],
         "log-start-corrupt" => &[DamagedReplica],
         "segment-missing" => &[LostSegment, DamagedReplica],
-        "segment-corrupt" => &[CorruptRecords, DamagedLog, LostTruncation],
+        "segment-corrupt" => &[CorruptRecords, DamagedLog, LostTruncation, FailedSync],
         "log-incomplete" | "log-reset" => &[CorruptRecords, DamagedLog],
         // A failed sync may drop bytes that a reader still expects.
         "read-corrupt" => &[CorruptRecords, DamagedLeader, Passing(&["disk-error"])],
@@ -84,6 +84,9 @@ pub(super) enum Cause {
     DamagedLeader,
     /// The replica truncated its log, then its journal was damaged, and then it lost power. That looks like lost records.
     LostTruncation,
+    /// A failed fsync dropped unsynced records. If the process ends before it has recorded that, its next startup cannot tell
+    /// those records from lost ones.
+    FailedSync,
     /// The operator accepted a loss of records in the partition.
     DeclaredLoss,
     /// The operator accepted a loss of records in an internal topic, or a recovery began an unclean epoch in all partitions.
@@ -139,6 +142,10 @@ impl Cause {
             }
             Self::LostTruncation => own.any(|period| {
                 damages(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
+            }),
+            Self::FailedSync => own.any(|period| {
+                matches!(period.fault, Fault::DiskError { op: DiskVerb::Sync | DiskVerb::SegmentSync, .. })
+                    && error.at <= *period.span.end() + REPORTED_WITHIN
             }),
             Self::DeclaredLoss => declared.any(|loss| error.concerns(&loss.topic, loss.partition)),
             Self::LostCoordinatorState => {
