@@ -1,6 +1,6 @@
 //! DescribeTopicPartitions (key 75, KIP-966): the partitions of topics in pages, sorted by topic name.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
     describe_topic_partitions_request::Cursor as RequestCursor,
@@ -20,22 +20,17 @@ use super::{
     common::{partitions::listener_view::ListenerView, request::strings::str_bytes},
     Call, Yielder,
 };
-use crate::{controller::Controller, server::Reply, status::Board};
+use crate::{controller::Controller, server::Reply};
 
 pub(super) async fn handle(
     call: Call,
     request: DescribeTopicPartitionsRequest,
     controller: &Controller,
-    board: &Board,
 ) -> Reply {
     controller.refresh().await;
     // Use the plain image: no client routes requests by this response, and an isolated node's guess of the leader would
     // contradict the ISR.
     let image = controller.image();
-    if !Arc::ptr_eq(&image, &board.for_clients(image.clone())) {
-        norn_env::sometimes!("rare: partitions described by a node that guesses leaders");
-    }
-
     let start = match page_start(&request) {
         Ok(start) => start,
         Err(error) => return call.ready(&error_response(&request, error)),

@@ -222,7 +222,7 @@ handlers! {
     ConsumerGroupHeartbeat => consumer_group_heartbeat(coordinators, controller, config) needs group(Read) and items,
     ConsumerGroupDescribe => consumer_group_describe(coordinators, controller, budgets) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
-    DescribeTopicPartitions => describe_topic_partitions(controller, board) needs items,
+    DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
     ShareGroupHeartbeat => share_group_heartbeat(coordinators, controller, topic_creator) needs group(Read) and items,
     ShareGroupDescribe => share_group_describe(coordinators, controller, budgets) needs items,
     ShareFetch => share_fetch(replicas, shares, share_sessions, config) needs group(Read) and items,
