@@ -394,6 +394,7 @@ impl fmt::Debug for Disk {
 }
 
 /// Returns whether an operation failed because the disk is full. An exceeded quota counts too, since a deletion ends both.
+#[doc(hidden)]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
