@@ -84,7 +84,8 @@ impl Manifest {
     }
 }
 
-fn overlapping(sorted: &[ObjectEntry], offsets: Range<Offset>) -> &[ObjectEntry] {
+/// The `sorted` objects with any of these offsets.
+pub(super) fn overlapping(sorted: &[ObjectEntry], offsets: Range<Offset>) -> &[ObjectEntry] {
     let later = &sorted[sorted.partition_point(|object| object.next <= offsets.start)..];
     &later[..later.partition_point(|object| object.first < offsets.end)]
 }

@@ -15,6 +15,7 @@ use std::{
 
 use norn_protocol::types::Offset;
 
+use crate::tier::merge::overlapping;
 use crate::tier::{DropCause, Dropped, EpochStart, Ledger, Manifest, ObjectEntry, ObjectId};
 
 impl Ledger {
@@ -63,7 +64,7 @@ impl Ledger {
 
         let mut holes = vec![];
         for old in std::mem::take(&mut manifest.objects) {
-            if overlapping(&chosen, &old).is_empty() {
+            if overlapping(&chosen, old.first..old.next).is_empty() {
                 manifest.objects.push(old);
                 continue;
             }
@@ -163,16 +164,11 @@ fn replacements(
     }
 }
 
-fn overlapping<'a>(sorted: &'a [ObjectEntry], object: &ObjectEntry) -> &'a [ObjectEntry] {
-    let later = &sorted[sorted.partition_point(|other| other.next <= object.first)..];
-    &later[..later.partition_point(|other| other.first < object.next)]
-}
-
 /// Returns the offsets of `object`, from `start` on, that none of the `sorted` objects has.
 fn uncovered(sorted: &[ObjectEntry], object: &ObjectEntry, start: Offset) -> Vec<Range<Offset>> {
     let mut ranges = vec![];
     let mut next = object.first.max(start);
-    for other in overlapping(sorted, object) {
+    for other in overlapping(sorted, object.first..object.next) {
         if next < other.first {
             ranges.push(next..other.first);
         }
