@@ -2,7 +2,7 @@
 
 import pytest
 from broker import Broker, Cluster, admin_of, wait_until_healthy
-from confluent_kafka import TopicPartition
+from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, OffsetSpec
 from peer_links import create, in_sync, produce
 from waiting import wait_for
@@ -26,6 +26,13 @@ def log_start(broker):
     admin = admin_of(broker.bootstrap)
     (listed,) = admin.list_offsets({TopicPartition("t", 0): OffsetSpec.earliest()}).values()
     return listed.result(30).offset
+
+
+def set_retention(broker, ms):
+    admin = admin_of(broker.bootstrap)
+    retention = ConfigEntry("retention.ms", str(ms), incremental_operation=AlterConfigOpType.SET)
+    (altered,) = admin.incremental_alter_configs([ConfigResource("topic", "t", incremental_configs=[retention])]).values()
+    altered.result(30)
 
 
 @pytest.fixture
@@ -58,15 +65,28 @@ def test_delete_records_needs_no_new_file_and_is_durable(full):
 
 
 def test_retention_deletes_the_closed_segments_if_it_cannot_roll(full, no_inodes):
-    admin = admin_of(full.bootstrap)
-    expire = ConfigEntry("retention.ms", "1", incremental_operation=AlterConfigOpType.SET)
-    (altered,) = admin.incremental_alter_configs([ConfigResource("topic", "t", incremental_configs=[expire])]).values()
-    altered.result(30)
+    set_retention(full, 1)
     wait_for(lambda: segments(full) == [3])
 
     no_inodes.unlink()
     wait_for(lambda: segments(full) == [5])
     assert "the log is offline" not in full.log()
+
+
+def test_a_segment_that_retention_could_not_roll_accepts_records_that_survive_a_crash(full, no_inodes):
+    set_retention(full, 1)
+    wait_for(lambda: segments(full) == [3])
+    set_retention(full, -1)
+    produce(full, "t", [20])
+
+    full.kill()
+    no_inodes.unlink()
+    full.start()
+    assert segments(full) == [3]
+    consumer = Consumer({"bootstrap.servers": full.bootstrap, "group.id": "g", "enable.auto.commit": False, "check.crcs": True})
+    consumer.assign([TopicPartition("t", 0, 3)])
+    assert [(record.offset(), len(record.value())) for record in consumer.consume(3, 30)] == [(3, BATCHES[3]), (4, 10), (5, 20)]
+    consumer.close()
 
 
 def test_a_follower_that_refuses_records_still_deletes_those_that_its_leader_has_deleted(tmp_path, preload):
