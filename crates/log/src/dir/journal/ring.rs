@@ -384,9 +384,11 @@ impl Ring {
         sealed.map(|file| file.sealed_segments).max().unwrap_or(0)
     }
 
-    /// All segments that were not synced since their ranges were copied.
+    /// All segments that were not synced since their ranges were copied, each with its newest handle. An older handle may
+    /// belong to a replaced file, or to an earlier opening of the log, and syncing it would miss the later writes.
     pub fn dirty(&self) -> BTreeMap<SegmentKey, File> {
-        let all = self.files.iter().flat_map(|file| &file.dirty);
+        let (newer, older) = self.files.split_at(self.next_index());
+        let all = older.iter().chain(newer).flat_map(|file| &file.dirty);
         all.filter(|(key, _)| !self.unsyncable.contains(*key))
             .map(|(key, file)| (key.clone(), file.clone()))
             .collect()

@@ -90,6 +90,27 @@ fn a_background_sync_frees_all_sealed_files_but_not_the_active_one() {
     });
 }
 
+#[test]
+fn a_reopened_segment_is_synced_through_its_newest_handle() {
+    norn_env::testing::run(|| async {
+        let root = tempfile::tempdir().unwrap();
+        let disk = Disk::open(root.path()).unwrap();
+        let file = disk.open_file("any", Open::Create).await.unwrap();
+        let key: SegmentKey = ("t-0".into(), Offset(0));
+        for first in 0..4 {
+            let config = JournalConfig { files: 4, file_bytes: 1 << 20 };
+            let mut ring = Ring::new(config, vec![Some(file.clone()); 4], first, 1);
+            for opening in 0..4 {
+                let write = ring.plan_rotation(None, LogStates::new).unwrap();
+                ring.written(&write);
+                let handle = disk.open_file("any", Open::Write).await.unwrap();
+                ring.copied(LogKey(opening), &key.0, key.1, &handle);
+                assert!(ring.dirty()[&key].is_clone_of(&handle), "first file {first}, opening {opening}");
+            }
+        }
+    });
+}
+
 async fn drive(steps: Vec<(bool, usize, prop::sample::Index)>) {
     let root = tempfile::tempdir().unwrap();
     let disk = Disk::open(root.path()).unwrap();
