@@ -340,6 +340,14 @@ impl PartitionState {
         self.publisher.invalidate();
     }
 
+    /// See [`Replica::begin_discard`].
+    pub fn begin_discard(&mut self, start: Offset) {
+        if self.replica.leads_in().is_some() {
+            self.replica.begin_discard(start, clock::now(), &mut self.actions);
+            self.execute_actions();
+        }
+    }
+
     /// Passes the new log start to the replica. Must be called after records were deleted at the start of the log.
     pub fn log_start_changed(&mut self, log: &PartitionLog) {
         self.log_changed(log);

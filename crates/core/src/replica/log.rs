@@ -20,6 +20,8 @@ pub(super) struct Log {
     pub cleaned: Cleaned,
     /// The write or truncation in progress. Nothing else changes the log meanwhile.
     pub write: Option<Write>,
+    /// The log start after the deletion in progress, if followers need not wait for its end.
+    pub next_start: Option<Offset>,
     /// Flushes in progress, oldest first.
     flushes: VecDeque<Flush>,
 }
@@ -53,6 +55,7 @@ impl Log {
             epochs: Epochs::new(epochs),
             cleaned: Cleaned::NONE,
             write: None,
+            next_start: None,
             flushes: VecDeque::with_capacity(1),
         }
     }
@@ -114,6 +117,11 @@ impl Log {
         for flush in &mut self.flushes {
             flush.valid_to = Some(flush.valid_to.map_or(end, |valid_to| end.min(valid_to)));
         }
+    }
+
+    /// The log start that a leader's followers adopt.
+    pub fn start_for_followers(&self) -> Offset {
+        self.next_start.map_or(self.start, |next| next.max(self.start))
     }
 
     /// Moves the log start up to `start`. All records before it were committed.

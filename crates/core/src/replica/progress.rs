@@ -325,7 +325,7 @@ impl Progress {
         self.flushed = self.flushed.max(Some(flushed));
         self.log_start = self.log_start.max(log_start);
 
-        let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
+        let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start_for_followers();
         self.retry_at = if is_complete { None } else { Some(now + RETRY) };
         if self.headroom != Headroom::Enough {
             self.retry_at.get_or_insert(now + OFFLINE_RETRY);
@@ -353,7 +353,7 @@ impl Progress {
         };
         let current = SentBounds {
             high_watermark: log.high_watermark,
-            log_start: log.start,
+            log_start: log.start_for_followers(),
             cleaned: log.cleaned.for_followers(),
         };
         let has_records = next.end < log.end;
@@ -379,7 +379,7 @@ impl Progress {
             end: log.end,
             epochs: log.epochs.between(*next, log.end),
             high_watermark: log.high_watermark,
-            log_start: log.start,
+            log_start: current.log_start,
             cleaned: log.cleaned.for_followers(),
             others_disk_time,
         };
@@ -389,7 +389,7 @@ impl Progress {
         }
         *bounds = Some(current);
 
-        let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start;
+        let is_complete = self.flushed >= Some(log.end) && self.log_start >= log.start_for_followers();
         if !is_complete && self.retry_at.is_none() {
             self.retry_at = Some(now + RETRY);
         }

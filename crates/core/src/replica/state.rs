@@ -253,6 +253,18 @@ impl Replica {
         }
     }
 
+    /// Records that the log begins to delete the records before `start`, which the object store has. A leader tells its
+    /// followers now, so that all replicas delete at the same time. A write would otherwise wait for the leader's disk, and then
+    /// for theirs. [`Event::LogStartMoved`] or [`Event::StorageFailed`] must follow.
+    #[doc(hidden)]
+    pub fn begin_discard(&mut self, start: Offset, now: Instant, actions: &mut Vec<Action>) {
+        let before = self.before_step(&Event::Tick);
+        let earlier_actions = actions.len();
+        self.shared.log.next_start = Some(start.min(self.shared.log.high_watermark));
+        self.advance(now, actions);
+        self.assert_step(before, now, &actions[earlier_actions..]);
+    }
+
     /// Handles an event, and appends the resulting actions to `actions`.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
         let before = self.before_step(&event);
@@ -390,6 +402,7 @@ impl Replica {
     }
 
     fn log_start_moved(&mut self, start: Offset, actions: &mut Vec<Action>) {
+        self.shared.log.next_start = None;
         if start > self.shared.log.end {
             // The records were deleted while the leader had this log truncated to an earlier offset. That truncation follows.
             return;
@@ -402,6 +415,7 @@ impl Replica {
     /// epoch never uses their offsets again.
     fn take_offline(&mut self, code: ErrorCode, actions: &mut Vec<Action>) {
         self.shared.log.write = None;
+        self.shared.log.next_start = None;
         let mut offline = Offline::default();
         match std::mem::replace(&mut self.role, Role::Follower(Follower::default())) {
             Role::Leader(leader) => leader.end(code, actions),

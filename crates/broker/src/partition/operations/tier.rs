@@ -30,6 +30,8 @@ pub(super) async fn discard(
     state: &mut PartitionState,
     start: Offset,
 ) -> Result<(), LogError> {
+    state.begin_discard(start);
+
     // A full disk must not prevent this deletion, which frees space.
     let may_store = state.context.free_space.admits_brokers() && !state.repairs.blocks_producers();
     if may_store && !log.has_snapshot_from(start) {

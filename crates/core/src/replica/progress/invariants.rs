@@ -58,7 +58,7 @@ impl Progress {
         let newest = unacknowledged.back().unwrap_or(confirmed);
         assert_eq!(*newest, next.end, "each sent record must be confirmed or in the send window");
 
-        let lacks_news = self.flushed < Some(log.end) || self.log_start < log.start;
+        let lacks_news = self.flushed < Some(log.end) || self.log_start < log.start_for_followers();
         assert!(
             !lacks_news || self.retry_at.is_some(),
             "a follower that is behind must have a retry timer: {self:?}"
@@ -81,7 +81,7 @@ impl Progress {
         let sent = bounds.map(|sent| (sent.log_start, sent.cleaned));
         assert_eq!(
             sent,
-            Some((log.start, log.cleaned.for_followers())),
+            Some((log.start_for_followers(), log.cleaned.for_followers())),
             "changes of the log start and cleaned offsets must be sent without delay"
         );
         let is_unsent = bounds.is_some_and(|sent| sent.high_watermark != log.high_watermark);

@@ -75,3 +75,27 @@ fn an_append_takes_over_only_the_one_that_continues_it() {
     assert!(merged.extend(&append(2, 5, 9)));
     assert_eq!(merged, Append { end: Offset(9), high_watermark: Offset(5), ..first });
 }
+
+#[test]
+fn followers_learn_of_a_discard_once_when_it_begins() {
+    let sent_starts = |actions: Vec<Action>| {
+        let sent = |action| match action {
+            Action::Send { message: Message { body: Body::Append(append), .. }, .. } => {
+                Some(append.log_start.0)
+            }
+            _ => None,
+        };
+        actions.into_iter().filter_map(sent).collect::<Vec<_>>()
+    };
+
+    let mut node = with_news();
+    let mut actions = vec![];
+    node.replica.begin_discard(Offset(7), node.now, &mut actions);
+    assert_eq!(sent_starts(actions), [7]);
+    assert_eq!(node.replica.bounds().start, Offset(0), "the leader still serves the records");
+
+    let mut actions = vec![];
+    node.replica.step(Event::LogStartMoved { start: Offset(7) }, node.now, &mut actions);
+    assert_eq!(sent_starts(actions), [0; 0]);
+    assert!(node.replica.next_deadline().is_some(), "a lost Append is retried");
+}
