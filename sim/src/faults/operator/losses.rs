@@ -135,6 +135,7 @@ impl Operator {
         for host in hosts.iter().filter(|host| voters.contains(&host.node())) {
             self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
         }
+        self.repeat_trims().await;
     }
 }
 

@@ -1,14 +1,20 @@
 //! Changes a topic while clients use it: alters its settings, deletes its records, or recreates it.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use norn_clients::check::{DeclaredLoss, Event, TopicPartition};
 use norn_clients::workload::TopicPlan;
+use norn_env::clock;
 use norn_env::sim::world;
+use norn_protocol::types::PartitionIndex;
 use uuid::Uuid;
 
 use super::{pause, Operator};
 use crate::faults::Fault;
+
+/// How long a deletion is retried after a recovery. A cluster that does not own its object store rejects it.
+const REPEATED_FOR: Duration = Duration::from_secs(30);
 
 impl Operator {
     pub(super) fn plan_of(&self, name: &str) -> Option<TopicPlan> {
@@ -58,6 +64,46 @@ impl Operator {
         self.begin(change);
         self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
         self.tools.delete_records(leader, &tp, before).await;
+    }
+
+    /// Repeats the deletions of records that are not uploaded, as the manual requires after a recovery. One replica alone may
+    /// have applied such a deletion, and a recovered cluster cannot tell that from a loss.
+    pub(super) async fn repeat_trims(&mut self) {
+        let asked = |event: &Event| match event {
+            // A deletion up to the high watermark would now delete later records too.
+            Event::DeleteRecordsAsked { tp, before } if *before < i64::MAX => Some((tp.clone(), *before)),
+            _ => None,
+        };
+        let mut trims = BTreeMap::new();
+        for (tp, before) in self.history.with(|events| events.iter().filter_map(asked).collect::<Vec<_>>()) {
+            let highest = trims.entry(tp).or_insert(before);
+            *highest = before.max(*highest);
+        }
+        for (tp, before) in trims {
+            let _ = clock::timeout_at(clock::now() + REPEATED_FOR, self.repeat_trim(&tp, before)).await;
+        }
+    }
+
+    async fn repeat_trim(&mut self, tp: &TopicPartition, mut before: i64) {
+        let index = PartitionIndex(tp.partition);
+        loop {
+            let image = self.newest.image();
+            let Some(topic) = image.topic_by_name(&tp.topic).filter(|topic| topic.is_tiered()) else {
+                return;
+            };
+            if topic.tier(index).is_none_or(|tier| tier.end.0 >= before) {
+                return;
+            }
+            if let Some(leader) = topic.partition(index).and_then(|partition| partition.leader) {
+                let leader = self.injector.brokers[leader.0 as usize - 1].address();
+                if let Some(end) = self.tools.end_of(leader, tp).await {
+                    before = before.min(end);
+                    self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
+                    self.tools.delete_records(leader, tp, before).await;
+                }
+            }
+            pause().await;
+        }
     }
 
     pub(super) async fn recreate(&mut self, change: &Fault) {
