@@ -246,7 +246,7 @@ impl FaultInjector {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
             if let (Some(first), Some(last)) = (lost.first(), lost.last()) {
-                if self.valid_copies(broker, file, &lost) > 0 {
+                if self.valid_copies(broker, file, &lost) > 0 && !self.may_discard_last_copy(broker, file) {
                     let offsets = first.base_offset.0..=last.last_offset().0;
                     self.count(fault);
                     self.note_corrupted(broker, file, offsets, 0, 0);
@@ -257,6 +257,27 @@ impl FaultInjector {
         }
         self.wait_ms(down_ms).await;
         host.allow_start();
+    }
+
+    /// Returns whether this broker may lead without records that are corrupt on another replica. Its followers then truncate
+    /// their valid copies. If it lost a segment too, the corrupt replica would lead again, and no replica would have them.
+    fn may_discard_last_copy(&self, broker: usize, file: &Candidate) -> bool {
+        let host = &self.brokers[broker];
+        let mut segments = candidates(host.key);
+        segments.retain(|segment| segment.topic == file.topic && segment.partition == file.partition);
+        let batches = segments.iter().flat_map(|segment| segment.batches(host.key));
+        let end = batches.map(|(_, header)| header.next_offset().0).max().unwrap_or(0);
+
+        let fault_log = self.fault_log();
+        let image = fault_log.newest.image();
+        let is_electable = image
+            .topic_by_name(&file.topic)
+            .and_then(|topic| topic.partition(PartitionIndex(file.partition)))
+            .is_some_and(|partition| partition.is_electable(host.node()));
+        let is_lacking = |earlier: &Corrupted| {
+            earlier.topic == file.topic && earlier.partition == file.partition && earlier.last_offset >= end
+        };
+        is_electable && fault_log.corrupted.iter().any(is_lacking)
     }
 
     /// Returns whether all records must stay readable now. Rebuilding or moving a replica needs the records of the other
