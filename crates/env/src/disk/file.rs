@@ -119,6 +119,17 @@ impl File {
         matches!(&self.0, Kind::Cached(file) if file.has_failed_write_back())
     }
 
+    /// Returns whether a sync of this handle has failed, whoever requested it. Earlier writes may then never become durable,
+    /// even if a sync of another handle succeeds.
+    #[doc(hidden)]
+    pub fn has_failed_sync(&self) -> bool {
+        match &self.0 {
+            Kind::Kept(open) => open.check_trusted().is_err(),
+            Kind::Cached(file) => file.has_failed_sync(),
+            Kind::Closed(_) => false,
+        }
+    }
+
     /// The path, relative to its disk's root, that this file was opened with.
     pub fn path(&self) -> &str {
         match &self.0 {

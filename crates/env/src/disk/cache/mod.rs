@@ -264,6 +264,10 @@ impl CachedFile {
         self.cache.table().get(self.id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack))
     }
 
+    pub fn has_failed_sync(&self) -> bool {
+        self.cache.table().get(self.id).is_some_and(|slot| slot.failed.is_some())
+    }
+
     /// Reopens the closed file and runs `operation`. The operation holds the open's permit, so that slow reads throttle new opens.
     pub async fn reopened<T, F>(&self, operation: impl FnOnce(Descriptor) -> F) -> io::Result<T>
     where

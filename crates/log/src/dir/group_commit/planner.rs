@@ -213,6 +213,9 @@ impl Planner {
 
     fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>, now: Instant) {
         for (log, name, submissions) in taken {
+            if submissions.iter().any(|submission| matches!(submission, Submission::Describe(_))) {
+                self.check_before_reopening(&name);
+            }
             let mut commit = LogCommit::new(log, name, submissions, now);
             match self.failed.get(&commit.log) {
                 Some(error) if !commit.deletes => commit.fail(error),
@@ -221,6 +224,17 @@ impl Planner {
                     self.pending.push(commit);
                 }
             }
+        }
+    }
+
+    /// Fails a log that is about to be reopened, if a sync outside the group commits has failed for a segment with ranges in the
+    /// journal. A sync of the new handle could succeed without those ranges, and the journal would drop their only copy.
+    fn check_before_reopening(&mut self, log: &Arc<str>) {
+        if self.failed.contains_key(log) {
+            return;
+        }
+        for key in self.ring.with_failed_sync(log) {
+            self.fail(key, &io::Error::other("an fsync failed before the log was reopened"));
         }
     }
 

@@ -181,3 +181,29 @@ fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
         assert_eq!(driven.planner.logs[index].state.flushed.end, Offset(31));
     });
 }
+
+#[test]
+#[cfg(all(target_os = "linux", not(madsim)))]
+fn a_log_is_not_reopened_after_a_failed_sync_of_ranges_that_only_the_journal_has() {
+    run(|| async {
+        let mut driven = Driven::new().await;
+        // Linux rejects an fsync of this device.
+        std::os::unix::fs::symlink("/dev/null", driven._root.path().join("null")).unwrap();
+        let file = Disk::open(driven._root.path()).unwrap().open_file("null", Open::Write).await.unwrap();
+        let (log, _) = driven.queue.register(driven.name.clone());
+        let write = driven.planner.ring.plan_rotation(None, LogStates::new).unwrap();
+        driven.planner.ring.written(&write);
+        driven.planner.ring.copied(log, &driven.name, Offset(0), &file);
+
+        let mut can_reopen = || {
+            let (reply, mut answer) = oneshot::channel();
+            driven.queue.push(log, Submission::Describe(reply));
+            driven.step(Event::Tick);
+            answer.try_recv().is_ok()
+        };
+        assert!(can_reopen());
+        file.sync_data().await.unwrap_err();
+        assert!(!can_reopen());
+        assert!(driven.planner.has_failed(), "the next startup must replay the journal");
+    });
+}

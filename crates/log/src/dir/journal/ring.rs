@@ -311,6 +311,12 @@ impl Ring {
         self.unsyncable.insert(key);
     }
 
+    /// Returns the segments of a log that have ranges in the ring, and whose handle has failed a sync.
+    pub fn with_failed_sync(&self, log: &Arc<str>) -> BTreeSet<SegmentKey> {
+        let dirty = self.files.iter().flat_map(|file| file.dirty.range(segments_of(log, Offset(i64::MIN))));
+        dirty.filter(|(_, file)| file.has_failed_sync()).map(|(key, _)| key.clone()).collect()
+    }
+
     /// Drops the ranges of a deleted segment, whose disk space is free once nobody has its file open.
     pub fn forget_segment(&mut self, key: &SegmentKey) {
         self.known_dirty.clear();
