@@ -164,6 +164,49 @@ def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluste
     assert_nothing_lost(cluster, acked, [first, second])
 
 
+def corrupt_the_only_copy(cluster, min_isr):
+    """Leaves node 1 alone in the ISR, with a corrupt record after the acknowledged ones, which it returns."""
+    create(cluster, [[1, 2, 3]] * PARTITIONS, **{"min.insync.replicas": min_isr})
+    acked, (first, second, third) = fill(cluster.bootstrap, 1), cluster.nodes
+    stop(third)
+    stop(second)
+    producer = Producer({"bootstrap.servers": first.bootstrap, "acks": 1})
+    for value in ("corrupt", "later"):
+        producer.produce(TOPIC, value, partition=0)
+        assert producer.flush(30) == 0
+    stop(first)
+    segment = max((first.data / f"{TOPIC}-0").glob("*.log"))
+    segment.write_bytes(segment.read_bytes().replace(b"corrupt", b"CORRUPT"))
+    shutil.rmtree(second.data / f"{TOPIC}-0")
+    start(first, second, third)
+    first.wait_for_log("repair-impossible")
+    assert partitions(first)[0].isrs == [1]
+    return acked
+
+
+def test_followers_rejoin_once_a_record_that_they_cannot_copy_is_deleted(cluster):
+    corrupt_offset = max(corrupt_the_only_copy(cluster, "1"))[1] + 1
+    admin = admin_of(cluster.bootstrap)
+    for deleted in admin.delete_records([TopicPartition(TOPIC, 0, corrupt_offset + 1)]).values():
+        deleted.result(30)
+    make_leader(cluster, cluster.nodes[0], 0)
+    assert all(b"later" in records(node, 0) for node in cluster.nodes)
+
+
+def test_an_unclean_election_replaces_a_leader_that_no_follower_can_copy(cluster):
+    acked, (first, second, _) = corrupt_the_only_copy(cluster, "2"), cluster.nodes
+
+    def another_leads():
+        elect(second, ElectionType.UNCLEAN, 0)
+        return any(state.id == 0 and state.leader in (2, 3) for state in partitions(second).values())
+
+    stop(first)
+    wait_for(another_leads)
+    start(first)
+    make_leader(cluster, first, 0)
+    assert_nothing_lost(cluster, acked, cluster.nodes)
+
+
 @pytest.mark.parametrize("flush_mode", ["sync", "async"])
 def test_a_killed_leader_misses_what_was_cut_from_its_segment(cluster, flush_mode):
     """With syncs, the journal restores the segment's last bytes and its length. Without, no offset counts as flushed."""
