@@ -183,9 +183,9 @@ fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
 }
 
 #[test]
-#[cfg(all(target_os = "linux", not(madsim)))]
+#[cfg(target_os = "linux")]
 fn a_log_is_not_reopened_after_a_failed_sync_of_ranges_that_only_the_journal_has() {
-    run(|| async {
+    norn_env::testing::run_on_real_disk(|| async {
         let mut driven = Driven::new().await;
         // Linux rejects an fsync of this device.
         std::os::unix::fs::symlink("/dev/null", driven._root.path().join("null")).unwrap();
