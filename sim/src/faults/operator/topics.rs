@@ -12,6 +12,7 @@ use uuid::Uuid;
 
 use super::{pause, Operator};
 use crate::faults::Fault;
+use crate::world::Scope;
 
 /// How long a deletion is retried after a recovery. A cluster that does not own its object store rejects it.
 const REPEATED_FOR: Duration = Duration::from_secs(30);
@@ -86,6 +87,8 @@ impl Operator {
 
     async fn repeat_trim(&mut self, tp: &TopicPartition, mut before: i64) {
         let index = PartitionIndex(tp.partition);
+        let disruptions = self.injector.fault_log().disruptions.clone();
+        let mut disruption = None;
         loop {
             let image = self.newest.image();
             let Some(topic) = image.topic_by_name(&tp.topic).filter(|topic| topic.is_tiered()) else {
@@ -94,6 +97,9 @@ impl Operator {
             if topic.tier(index).is_none_or(|tier| tier.end.0 >= before) {
                 return;
             }
+            // Until the deletion succeeds, the leader may lack records that the store lacks too.
+            let scopes = [Scope::Partition((topic.id, index))];
+            disruption.get_or_insert_with(|| disruptions.plan("a deletion of records is repeated", &scopes));
             if let Some(leader) = topic.partition(index).and_then(|partition| partition.leader) {
                 let leader = self.injector.brokers[leader.0 as usize - 1].address();
                 if let Some(end) = self.tools.end_of(leader, tp).await {
