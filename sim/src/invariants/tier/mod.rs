@@ -68,6 +68,8 @@ struct PartitionTier {
     exact_from: Offset,
     /// A replica that has not learned of the switch to tiering yet applies retention by itself.
     was_untiered: bool,
+    /// The last local log start offset of each replica, by the key of its node.
+    local_starts: BTreeMap<u64, Offset>,
     /// The producers of the batches below this offset may be unknown for a good reason.
     forgotten_below: Offset,
     /// Whether a manifest may lack its extension fields and producer state, because the partition was tiered below feature
@@ -299,13 +301,18 @@ impl PartitionTier {
         })
     }
 
-    /// Checks that a replica whose log starts at `start` has deleted no record whose remote copy is corrupt.
-    fn check_proven(&self, start: Offset, faults: &FaultLog) -> Checked {
+    /// Checks that a replica whose log starts at `start` has deleted no record whose remote copy is corrupt. It may have
+    /// deleted earlier records on request, before the topic was tiered.
+    fn check_proven(&mut self, start: Offset, faults: &FaultLog) -> Checked {
+        let former = self.local_starts.insert(node::current(), start).unwrap_or(Offset::ZERO);
         let Some((manifest, tier)) = self.committed.as_ref().zip(self.tier) else { return Ok(()) };
-        if faults.tiers.damaged_count() == 0 || start <= tier.start {
+        let first = former.max(tier.start);
+        // Local retention never passes the tier's end.
+        let began_untiered = self.was_untiered && start > tier.end;
+        if faults.tiers.damaged_count() == 0 || start <= first || began_untiered {
             return Ok(());
         }
-        for entry in manifest.objects_from(tier.start).iter().take_while(|entry| entry.first < start) {
+        for entry in manifest.objects_from(first).iter().take_while(|entry| entry.first < start) {
             let name = manifest.name_of(entry);
             let is_intact =
                 faults.tiers.before_damage(&name).is_none_or(|put| store().get(&name) == Some(put));
