@@ -1,6 +1,7 @@
 """Nodes that join through a bootstrap server, vote and leave, and dedicated controllers."""
 
 import base64
+import contextlib
 import os
 import shutil
 import socket
@@ -104,6 +105,23 @@ def test_voters_return_at_other_addresses_and_without_their_logs(tmp_path):
             each.settings["controller.quorum.voters"] = ",".join(f"{place}@{peer}" for place, peer in enumerate(peers, 1))
         start(two, three)
         assert len(create(two, "orders")) == PARTITIONS
+
+
+def test_a_new_node_joins_although_a_bootstrap_server_restarted_while_it_waited(tmp_path):
+    (voter,), (voter_peer,) = founders(tmp_path, 1)
+    observer_peer = f"127.0.0.1:{free_port()}"
+    observer = node(tmp_path, 2, {BOOTSTRAP_SERVERS: voter_peer})
+    observer.settings["listeners"] += f",CONTROLLER://{observer_peer}"
+    new = node(tmp_path, 3, {BOOTSTRAP_SERVERS: observer_peer})
+    with running(voter, observer), contextlib.ExitStack() as stack:
+        voter.kill()
+        stack.push(new).launch()
+        # Only the observer can have named the voter.
+        new.wait_for_log("node 1 has not answered")
+        observer.kill()
+        start(voter, observer)
+        new.wait_until_ready()
+        wait_for(lambda: quorum(new)[1:3] == ({1}, {2, 3}))
 
 
 def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):

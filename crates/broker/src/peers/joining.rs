@@ -1,7 +1,11 @@
 //! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of the bootstrap
 //! state machine, [`Founding`].
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    sync::Arc,
+};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::metadata::Endpoint;
@@ -49,6 +53,8 @@ pub(crate) struct Joining {
     asked: FuturesUnordered<PendingHandshake>,
     /// The targets in `asked`. Each has at most one attempt in flight, so that its responses arrive in order.
     unanswered: BTreeSet<Target>,
+    /// The node that answered each target's last attempt.
+    reached: BTreeMap<Target, u64>,
     /// Voters that had to be asked, and have no known address.
     without_address: BTreeSet<u64>,
     /// A bootstrap server that turned out to be this node itself.
@@ -78,7 +84,7 @@ impl Joining {
         greetings: mpsc::Receiver<Greeted>,
         servers: Vec<Endpoint>,
     ) -> Joining {
-        let (asked, unanswered, without_address, own_server) = Default::default();
+        let (asked, unanswered, reached, without_address, own_server) = Default::default();
         Joining {
             founding,
             context,
@@ -86,6 +92,7 @@ impl Joining {
             servers,
             asked,
             unanswered,
+            reached,
             without_address,
             own_server,
             refusal: None,
@@ -108,6 +115,7 @@ impl Joining {
             for (place, server) in self.servers.clone().into_iter().enumerate() {
                 self.ask(Target::Server(place), server, self.founding.hello());
             }
+            self.forget_unreached();
 
             let next = clock::now() + ASK_PAUSE;
             loop {
@@ -135,6 +143,13 @@ impl Joining {
         }
     }
 
+    /// Forgets the processes that no longer answer, or are no longer asked. Greetings name the processes that this node reaches. If
+    /// they named one that has since been restarted, all other nodes would take this node for part of a clone of the cluster.
+    fn forget_unreached(&mut self) {
+        self.reached.retain(|target, _| self.unanswered.contains(target));
+        self.context.lost(|member| !self.reached.values().any(|node| *node == member.node));
+    }
+
     /// Records an error if it says that the node at `endpoint` rejects this process as an unknown peer. Returns the final outcome
     /// if the rejection must end the startup.
     fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
@@ -152,6 +167,7 @@ impl Joining {
     /// other process has responded.
     fn answered(&mut self, target: Target, endpoint: Endpoint, hello: Option<Hello>) -> Option<Event> {
         self.unanswered.remove(&target);
+        self.reached.remove(&target);
         let own = self.founding.hello();
         let asked = match target {
             Target::Voter(node) => node,
@@ -168,6 +184,7 @@ impl Joining {
             hello.as_ref().filter(|hello| hello.from.node == asked && own.accept(hello).is_ok())
         {
             self.context.admit(hello, Some(endpoint.clone()));
+            self.reached.insert(target, asked);
         }
         self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
 
