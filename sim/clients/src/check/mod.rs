@@ -14,6 +14,7 @@ mod compaction;
 mod context;
 mod event;
 pub mod file;
+mod flips_in_flight;
 mod group_event;
 mod group_handovers;
 mod group_owners;
@@ -127,7 +128,8 @@ const VIOLATIONS_MAX: usize = 5;
 
 /// Runs all checkers over a history, in a fixed order.
 pub fn violations(events: &[Event], ctx: &CheckContext) -> Vec<Violation> {
-    let log = Log::new(events);
+    let events = flips_in_flight::without_misled_reads(events, ctx);
+    let log = Log::new(&events);
     let mut violations = vec![];
     for (checker, check) in CHECKERS {
         let details = check(&log, ctx);
