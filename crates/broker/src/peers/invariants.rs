@@ -20,13 +20,20 @@ pub(super) fn check_senders(
 ) {
     let own = context.hello().from.node;
     let greeted = context.greeted().borrow().clone();
+    let member_of = |id: u64| if id > known.last_raft_id() { greeted.get(&id) } else { known.get(id) };
     for id in known.raft_ids().chain(greeted.keys().copied()).chain(senders.keys().copied()) {
-        let member = if id > known.last_raft_id() { greeted.get(&id) } else { known.get(id) };
-        let is_peer = id != raft_id && member.is_some_and(|member| member.node != own);
+        let is_peer = id != raft_id && member_of(id).is_some_and(|member| member.node != own);
         assert_eq!(
             senders.contains_key(&id),
             is_peer,
             "a sender must exist for exactly the members on other nodes"
+        );
+    }
+
+    for reached in context.processes.borrow().all_reached().keys() {
+        assert!(
+            senders.keys().any(|id| member_of(*id) == Some(reached)),
+            "a process must count as reached only while a sender can notice its end"
         );
     }
 

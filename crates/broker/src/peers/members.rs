@@ -34,9 +34,10 @@ pub(crate) async fn follow_members(
         for gone in senders.keys().copied().filter(|id| !peers.contains_key(id)).collect::<Vec<_>>() {
             queues.remove(gone);
             senders.remove(&gone);
-            context.lost(|member| !peers.values().any(|peer| peer == member));
             context.liveness.removed(gone);
         }
+        // Only a sender notices that a process has ended. A bootstrap server that this node reached while it joined may have none.
+        context.lost(|member| !peers.values().any(|peer| peer == member));
         for (id, member) in peers {
             if senders.contains_key(&id) {
                 continue;
