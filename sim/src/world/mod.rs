@@ -283,7 +283,18 @@ fn is_flawless(
     began: Duration,
 ) -> bool {
     let context = context(tape, brokers, fault_log, began);
-    fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
+    fault_log.findings.is_empty() && violations(history, &context, fault_log, began).is_empty()
+}
+
+fn violations(
+    history: &History,
+    context: &CheckContext,
+    fault_log: &FaultLog,
+    began: Duration,
+) -> Vec<check::Violation> {
+    let in_base_offsets = fault_log.corrupted.iter().filter(|flip| flip.is_in_base_offset);
+    let flips: Vec<_> = in_base_offsets.map(|flip| flip.in_history(began)).collect();
+    history.with(|events| check::violations(&check::without_misled_reads(events, &flips), context))
 }
 
 /// Runs the checkers and the liveness phase, stops the brokers, and combines all findings.
@@ -297,7 +308,7 @@ async fn conclude(
     injector: &FaultInjector,
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
-    let violations = history.with(|events| check::violations(events, &context));
+    let violations = violations(history, &context, &fault_log, began);
     let violations: Vec<Finding> = violations.into_iter().map(Finding::from_violation).collect();
     if !violations.is_empty() {
         waits = waits_at_failure(history, waits).await;

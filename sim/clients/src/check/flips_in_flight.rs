@@ -6,35 +6,34 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use super::{CheckContext, Event, Flip, Seen};
+use super::{Event, Flip, Seen};
 
-/// Returns the history without each misled read, and without the rest of that reader's pass over the partition, whose position may
-/// be wrong from then on.
-pub fn without_misled_reads<'a>(events: &'a [Event], ctx: &CheckContext) -> Cow<'a, [Event]> {
-    if !events.iter().any(|event| is_misled(event, ctx)) {
+/// Returns the history without each read that one of these flips in a base offset misled, and without the rejection of the position
+/// that the reader took from it.
+pub fn without_misled_reads<'a>(events: &'a [Event], flips: &[Flip]) -> Cow<'a, [Event]> {
+    if !events.iter().any(|event| is_misled(event, flips)) {
         return Cow::Borrowed(events);
     }
 
-    let mut misled = BTreeSet::new();
+    let mut wrong_positions = BTreeSet::new();
     let mut kept = vec![];
     for event in events {
-        if let Event::Read { reader, tp, .. } | Event::OutOfRange { reader, tp, .. } = event {
-            if is_misled(event, ctx) {
-                misled.insert((*reader, tp));
+        match event {
+            Event::Read { reader, tp, records, .. } if is_misled(event, flips) => {
+                wrong_positions.extend(records.last().map(|last| (*reader, tp, last.offset + 1)));
             }
-            if misled.contains(&(*reader, tp)) {
-                continue;
-            }
+            Event::OutOfRange { reader, tp, position, .. }
+                if wrong_positions.contains(&(*reader, tp, *position)) => {}
+            _ => kept.push(event.clone()),
         }
-        kept.push(event.clone());
     }
     Cow::Owned(kept)
 }
 
-fn is_misled(event: &Event, ctx: &CheckContext) -> bool {
+fn is_misled(event: &Event, flips: &[Flip]) -> bool {
     let Event::Read { tp, position, records, span, .. } = event else { return false };
     let is_in_flight = |flip: &&Flip| (span.sent..=span.done).contains(&flip.at) && flip.covers(tp);
-    ctx.flips.iter().filter(is_in_flight).any(|flip| has_other_offset(records, *position, flip))
+    flips.iter().filter(is_in_flight).any(|flip| has_other_offset(records, *position, flip))
 }
 
 /// Whether a read from `position` reaches the flipped batch, and finds another offset in its place.
@@ -67,7 +66,7 @@ mod tests {
             Event::OutOfRange { reader, tp: tp(), position: 68, without_epoch_at: None, span: span(8, 9) };
         let events = [topic(true, Trim::Never), read_of(2, 0, 100, records, during), out_of_range];
         let ctx = flipped(2..=3);
-        verdict_in(order::check, &without_misled_reads(&events, &ctx), &ctx)
+        verdict_in(order::check, &without_misled_reads(&events, &ctx.flips), &ctx)
     }
 
     #[test]
@@ -80,5 +79,13 @@ mod tests {
     fn a_flip_during_the_fetch_explains_no_other_batch() {
         assert_eq!(findings(&[0, 65], span(4, 6)), 2);
         assert_eq!(findings(&[0, 1, 2, 3, 67], span(4, 6)), 2);
+    }
+
+    #[test]
+    fn a_later_fetch_of_the_misled_reader_is_checked() {
+        let read = |during| read_of(2, 2, 100, vec![seen(66, 2), seen(67, 3)], during);
+        let events = [topic(true, Trim::Never), read(span(4, 6)), read(span(7, 8))];
+        let ctx = flipped(2..=3);
+        assert_eq!(verdict_in(order::check, &without_misled_reads(&events, &ctx.flips), &ctx), 1);
     }
 }

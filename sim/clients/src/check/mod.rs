@@ -59,6 +59,8 @@ pub(crate) use event::printed_id;
 pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
+#[doc(hidden)]
+pub use flips_in_flight::without_misled_reads;
 pub use group_event::GroupEvent;
 pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};
@@ -128,8 +130,7 @@ const VIOLATIONS_MAX: usize = 5;
 
 /// Runs all checkers over a history, in a fixed order.
 pub fn violations(events: &[Event], ctx: &CheckContext) -> Vec<Violation> {
-    let events = flips_in_flight::without_misled_reads(events, ctx);
-    let log = Log::new(&events);
+    let log = Log::new(events);
     let mut violations = vec![];
     for (checker, check) in CHECKERS {
         let details = check(&log, ctx);
