@@ -292,9 +292,7 @@ fn violations(
     fault_log: &FaultLog,
     began: Duration,
 ) -> Vec<check::Violation> {
-    let in_base_offsets = fault_log.corrupted.iter().filter(|flip| flip.is_in_base_offset);
-    let flips: Vec<_> = in_base_offsets.map(|flip| flip.in_history(began)).collect();
-    history.with(|events| check::violations(&check::without_misled_reads(events, &flips), context))
+    history.with(|events| check::violations(&fault_log.events_to_check(events, began), context))
 }
 
 /// Runs the checkers and the liveness phase, stops the brokers, and combines all findings.
