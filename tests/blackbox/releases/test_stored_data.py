@@ -18,7 +18,7 @@ from waiting import wait_for
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
 # The feature level of each release's data, which no start raises.
-LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7, "d1bc8dec": 7}
+LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7, "d1bc8dec": 7, "ad00b038": 8}
 # This commit shortly precedes version 0.5, and has the same formats.
 PRERELEASE = "f45f816e"
 
@@ -101,7 +101,10 @@ def test_a_cluster_keeps_transactions_compacted_topics_users_acls_and_share_grou
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(("commit", "variable"), [(LAST_RELEASE, "NORN_TEST_LAST_BINARY"), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY")])
+@pytest.mark.parametrize(
+    ("commit", "variable"),
+    [(LAST_RELEASE, "NORN_TEST_LAST_BINARY"), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY"), ("ad00b038", "NORN_TEST_LEVEL_8_BINARY")],
+)
 def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path, commit, variable):
     release = os.environ[variable]
     fixture = Fixture(f"{commit}-features-killed", tmp_path)
@@ -119,6 +122,8 @@ def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_keeps_all_
                 wait_until_healthy(servers)
                 # The node takes its partitions back, also from leaders of the other build.
                 elect_preferred(node, "orders")
+                # Each mix of builds writes metadata that all have to read.
+                create_topics(servers, f"after-start-{node.starts}-of-{node.id}", partitions=1)
                 load.await_ack()
                 features.check()
         features.commands.done("cluster", "upgrade")

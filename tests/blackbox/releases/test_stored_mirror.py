@@ -1,4 +1,4 @@
-"""A mirror that version 0.5 has stored goes on copying, and can be promoted."""
+"""A mirror that a release has stored goes on copying, and can be promoted."""
 
 import os
 
@@ -7,14 +7,14 @@ from broker import NORN, Broker
 from stored_data import Fixture
 from stored_mirror import StoredMirror
 
+# The commit of each release with a stored mirror, and the variable that names its binary.
+RELEASES = {"d1bc8dec": "NORN_TEST_LEVEL_7_BINARY", "ad00b038": "NORN_TEST_LEVEL_8_BINARY"}
 
-@pytest.fixture
-def stored(tmp_path):
-    return Fixture("d1bc8dec-mirror-killed", tmp_path)
+pytestmark = pytest.mark.parametrize("commit", RELEASES)
 
 
-def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(stored):
-    with stored.cluster() as nodes:
+def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(tmp_path, commit):
+    with Fixture(f"{commit}-mirror-killed", tmp_path).cluster() as nodes:
         mirror = StoredMirror(*nodes)
         mirror.check()
         mirror.go_on("after the upgrade")
@@ -22,8 +22,9 @@ def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(st
 
 
 @pytest.mark.full
-def test_a_mirror_goes_on_while_its_node_rolls_forward_and_back(stored):
-    release = os.environ["NORN_TEST_LEVEL_7_BINARY"]
+def test_a_mirror_goes_on_while_its_node_rolls_forward_and_back(tmp_path, commit):
+    release = os.environ[RELEASES[commit]]
+    stored = Fixture(f"{commit}-mirror-killed", tmp_path)
     for node in stored.brokers:
         node.binary = release
     with stored.cluster() as (target, source):

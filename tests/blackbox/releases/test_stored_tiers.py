@@ -1,6 +1,7 @@
 """The nodes and the store of the releases with tiered storage are read, upgraded and restored.
 
-Tests that are marked `full` also run their binaries: NORN_TEST_TIERED_BINARY names that of 0.4, and NORN_TEST_LEVEL_7_BINARY that of 0.5.
+Tests that are marked `full` also run their binaries: NORN_TEST_TIERED_BINARY names that of 0.4, NORN_TEST_LEVEL_7_BINARY that of 0.5,
+and NORN_TEST_LEVEL_8_BINARY that of 0.6.
 """
 
 import os
@@ -30,6 +31,11 @@ def stored(tmp_path):
 def raise_level(tiers, nodes, old, new):
     assert tiers.commands.done("cluster", "upgrade", f"--to={new}") == f"raised the feature level from {old} to {new}\n"
     wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
+
+
+def raise_to_highest_level(tiers, nodes):
+    highest = int(tiers.commands.done("cluster", "upgrade").split()[-1])
+    wait_for(lambda: all(node.metric("norn_feature_level") == highest and node.metric("norn_tier_owner") == 1 for node in nodes))
 
 
 def restore(stored, tiers, cluster, *flags):
@@ -81,21 +87,22 @@ def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_rai
     take_over(stored, tiers, tmp_path / "new")
 
 
-@pytest.mark.parametrize("commit", ["d1bc8dec", pytest.param("f45f816e", marks=pytest.mark.full)])
-def test_the_nodes_of_level_7_own_their_store_again_and_go_on(tmp_path, commit):
+@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038", pytest.param("f45f816e", marks=pytest.mark.full)])
+def test_the_nodes_from_level_7_on_own_their_store_again_and_go_on(tmp_path, commit):
     with Fixture(f"{commit}-tiers-killed", tmp_path).cluster() as nodes:
         wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
         tiers = Tiers(nodes)
         tiers.check()
         tiers.check_group()
         tiers.go_on("after the crash")
-        raise_level(tiers, nodes, 7, 8)
-        tiers.go_on("at level 8")
+        raise_to_highest_level(tiers, nodes)
+        tiers.go_on("at the highest level")
 
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    ("commit", "variable", "level"), [("1b733355", "NORN_TEST_TIERED_BINARY", 6), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY", 7)]
+    ("commit", "variable", "level"),
+    [("1b733355", "NORN_TEST_TIERED_BINARY", 6), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY", 7), ("ad00b038", "NORN_TEST_LEVEL_8_BINARY", 8)],
 )
 def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path, commit, variable, level):
     release = os.environ[variable]
@@ -120,8 +127,8 @@ def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_
                 wait_until_healthy(servers)
                 load.await_ack()
                 tiers.go_on(f"after start {node.starts} of node {node.id}")
-        raise_level(tiers, nodes, level, 8)
-        tiers.go_on("at level 8")
+        raise_to_highest_level(tiers, nodes)
+        tiers.go_on("at the highest level")
         tiers.check_group()
         load.await_ack()
         load.stop()
