@@ -12,7 +12,7 @@ use crate::faults::Fault;
 /// The least time from the last restart to the end of the faults, in which clients use the new level.
 const RAISED_FOR_MS: u64 = 6_000;
 /// The levels of old builds. Those with tiered storage share one sixth, so that a new level changes nothing else in a seed's world.
-const OLD_LEVELS: [u16; 12] = [1, 1, 2, 2, 3, 3, 4, 4, 5, 5, 6, 7];
+const OLD_LEVELS: [u16; 24] = [1, 1, 1, 1, 2, 2, 2, 2, 3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 5, 6, 6, 7, 8];
 const _: () = assert!(OLD_LEVELS[OLD_LEVELS.len() - 1] + 1 == FeatureLevel::HIGHEST.0);
 
 /// Upgrades the world, unless its other changes do.

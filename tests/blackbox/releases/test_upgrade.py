@@ -65,7 +65,7 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         roll(nodes[:2], "new")
         assert_fails(upgrade(nodes[0]), "Node 3 only supports versions 1-1")
         roll(nodes[2:], "new")
-        assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 1 to 8\n")
+        assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 1 to 9\n")
         assert [level(node) for node in nodes] == [1, 1, 1]
         # After a kill the old build also replays the new one's journal.
         roll(nodes[:1], old, Broker.kill)
@@ -73,8 +73,8 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
             roll(nodes[1:], old)
             roll(nodes[1:], "new", Broker.kill)
         roll(nodes[:1], "new")
-        assert upgrade(nodes[1]) == (0, "raised the feature level from 1 to 8\n")
-        wait_for(lambda: [level(node) for node in nodes] == [8, 8, 8])
+        assert upgrade(nodes[1]) == (0, "raised the feature level from 1 to 9\n")
+        wait_for(lambda: [level(node) for node in nodes] == [9, 9, 9])
         load.await_ack()
         load.stop()
         reader = Reader(servers, "orders")
@@ -92,7 +92,7 @@ def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path
         last.kill()
         wait_for(lambda: "norn cluster upgrade --exempt 3" in upgrade(first)[1])
         assert upgrade(first, "--exempt", "3")[0] == 0
-        wait_for(lambda: level(second) == 8)
+        wait_for(lambda: level(second) == 9)
         last.launch()
         first.wait_for_log("node 3 speaks versions 1 to 1 of the protocol between nodes")
         assert not last.answers(2)
@@ -100,7 +100,7 @@ def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path
         install(last, "new")
         last.start()
         wait_until_healthy(first.bootstrap)
-        wait_for(lambda: level(last) == 8)
+        wait_for(lambda: level(last) == 9)
 
 
 def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, old):
@@ -119,11 +119,11 @@ def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, 
         with pytest.raises(errors.InvalidUpdateVersionError, match="downgrade"):
             admin.update_features({"norn.version": 1})
         admin.close()
-        assert upgrade(node) == (0, "raised the feature level from 2 to 8\n")
+        assert upgrade(node) == (0, "raised the feature level from 2 to 9\n")
         assert_fails(upgrade(node, "--to", "1"), "cannot be lowered")
         assert_fails(upgrade(node, "--to", "99"), "only supports versions 1-")
     install(node, old)
     assert node.launch().wait(60) == 1
-    assert re.search("feature level [2-8]|upgrade this node|start a newer Norn", node.log()), node.log()
+    assert re.search("feature level [2-9]|upgrade this node|start a newer Norn", node.log()), node.log()
     with Broker(tmp_path / "new") as fresh:
-        assert level(fresh) == 8
+        assert level(fresh) == 9

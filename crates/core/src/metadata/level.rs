@@ -32,8 +32,10 @@ impl FeatureLevel {
     /// The records, calls and formats that version 0.5 cannot read. `docs/operating/upgrades.md` lists them.
     #[doc(hidden)]
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(8);
+    /// The records, calls and formats that version 0.6 cannot read. `docs/operating/upgrades.md` lists them.
+    pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(9);
     /// The highest level that this build knows.
-    pub const HIGHEST: FeatureLevel = FeatureLevel::SAFEGUARDS;
+    pub const HIGHEST: FeatureLevel = FeatureLevel::SAFE_DEFAULTS;
 
     /// Returns the range of levels that a node supports if this is its highest level.
     pub fn and_below(self) -> FeatureRange {

@@ -13,7 +13,7 @@ pub struct ProtocolVersions {
 
 impl ProtocolVersions {
     /// All versions that this build supports.
-    pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 8 };
+    pub const OF_THIS_BUILD: ProtocolVersions = ProtocolVersions { min: 1, max: 9 };
 }
 
 /// The identity of a node's process.
