@@ -33,6 +33,8 @@ mod batches;
 mod catch_up;
 mod dial;
 mod forwarded;
+#[cfg(test)]
+mod golden_tests;
 mod handle;
 mod isr_batches;
 mod members;

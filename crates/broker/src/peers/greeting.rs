@@ -1,6 +1,9 @@
 //! The handshake (*greeting*) of a quorum connection: its first frames, which identify both nodes and advertise the endpoint of
 //! the connecting one.
 
+#[cfg(test)]
+mod golden_tests;
+
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;

@@ -1,5 +1,8 @@
 //! The frames of a replication connection: messages between replicas with tagged fields, followed by the records of an Append.
 
+#[cfg(test)]
+mod golden_tests;
+
 use std::{io, time::Duration};
 
 use bytes::Bytes;

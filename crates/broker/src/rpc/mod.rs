@@ -9,6 +9,8 @@
 
 mod calls;
 mod client;
+#[cfg(test)]
+mod golden_tests;
 mod invariants;
 mod late;
 mod methods;

@@ -57,7 +57,7 @@ impl<A: 'static, R: 'static> Slot<A, R> {
 
 /// What this node keeps for one method.
 pub(super) struct Route {
-    path: &'static str,
+    pub path: &'static str,
     pub is_of_brokers: bool,
     /// Decodes the call of another node, and encodes its answer.
     pub respond: fn(Arc<Services>, http::Request<Body>, Instant) -> server::Responding,

@@ -26,6 +26,8 @@ mod error;
 mod findings;
 mod follow;
 mod gauges;
+#[cfg(test)]
+mod golden_tests;
 mod group_settings;
 mod groups;
 mod late_commits;

@@ -6,6 +6,7 @@
 
 use super::golden_level_6::tiers_and_mirrors;
 use super::golden_level_7::guarded_store;
+use super::golden_level_8::safeguards;
 use super::*;
 
 /// A log, the snapshot of its state, and the digest of that state.
@@ -29,11 +30,12 @@ macro_rules! golden {
     };
 }
 
-const GOLDEN: [Golden; 4] = [
+const GOLDEN: [Golden; 5] = [
     golden!("v1", story),
     golden!("v1-failover", failover_story),
     golden!("v1-level-6", level_6_story),
     golden!("v1-level-7", level_7_story),
+    golden!("v1-level-8", level_8_story),
 ];
 
 /// The length of a snapshot's chunk, so that there are several.
@@ -78,6 +80,10 @@ fn level_6_story() -> Vec<Batch> {
 
 fn level_7_story() -> Vec<Batch> {
     level_6_story().into_iter().chain([guarded_store()]).collect()
+}
+
+fn level_8_story() -> Vec<Batch> {
+    level_7_story().into_iter().chain([safeguards()]).collect()
 }
 
 /// The partition or change with these eligible leader replicas and this last unclean epoch.

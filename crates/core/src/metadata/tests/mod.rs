@@ -5,6 +5,7 @@ mod encoding;
 mod golden;
 mod golden_level_6;
 mod golden_level_7;
+mod golden_level_8;
 mod histories;
 mod stories;
 

@@ -1,0 +1,23 @@
+//! The JSON that another version may have written: stored documents, and the commands of `norn`.
+
+use norn_core::{acl, mirror::checked::CheckedCommand, nodes, recovery, tier};
+
+use super::Golden;
+
+#[test]
+fn recovery_reports_keep_their_encoding() {
+    let mut golden = Golden::open("recovery-reports");
+    golden.json::<recovery::Report>("Report");
+    golden.check();
+}
+
+#[test]
+fn commands_keep_their_encoding() {
+    let mut golden = Golden::open("commands");
+    golden.json::<acl::Command>("acl");
+    golden.json::<CheckedCommand>("mirror");
+    golden.json::<nodes::Command>("node");
+    golden.json::<tier::api::Command>("tier");
+    golden.json::<tier::api::ExtendedCommand>("tier-extended");
+    golden.check();
+}
