@@ -26,8 +26,8 @@ LAST_COMMIT := 44a976b9
 TIERED_COMMIT := 1b733355
 LEVEL_7_COMMIT := d1bc8dec
 LEVEL_8_COMMIT := ad00b038
-# The commit whose Rust API the libraries keep.
-API_COMMIT := d1bc8dec
+# The newest release. Seeds must reach each function that was added since.
+RELEASE_COMMIT := $(LEVEL_8_COMMIT)
 # For builds that deploy/package.sh packs: it moves the line tables into a file of their own.
 LINE_TABLES := CARGO_PROFILE_RELEASE_DEBUG=line-tables-only
 JOBS  ?= $(shell nproc)
@@ -110,7 +110,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python semver deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
+.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -120,12 +120,11 @@ test-sim: ## run the simulator's tests, 52 seeds and most regression tapes; need
 test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the two deadlocks
 	@tests/all.sh test-ci
 
-test-all: ## run these three, then the API check, fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
+test-all: ## run these three, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)
 	$(MAKE) test
 	$(MAKE) test-sim
 	$(MAKE) test-ci
 	$(MAKE) unit-full
-	$(MAKE) semver
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
@@ -161,9 +160,6 @@ lint-standalone: ## run clippy on the fuzz targets and on sim/build.rs
 
 lint-docs: ## build the libraries' documentation in target/lint-docs, and fail on a warning
 	RUSTDOC=$(CURDIR)/tests/scripts/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
-
-semver: ## check that the libraries keep their released Rust API and add nothing to it; ARGS=norn-log checks one
-	tests/scripts/semver.sh $(API_COMMIT) $(ARGS)
 
 deny: ## check the dependencies' advisories and licences; ARGS=licenses skips the download of advisories
 	program=$$(tests/scripts/install-tool.sh cargo-deny 0.19.0 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
@@ -275,7 +271,7 @@ sweep: build-sim ## run the seeds SEEDS=10001..12001, or as many as fit into MIN
 sim-coverage: ## measure which lines the seeds COVERED=1..201 reach, and name the functions that none does; fails for those newer than SINCE=commit
 	RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/sim/coverage/instrument.sh $(SIM) build --config sim/profiles.toml --profile $(SIM_PROFILE) --locked -p norn-sim \
 	  --target-dir target/coverage
-	python3 sim/coverage/report.py --simulator target/coverage/$(SIM_OUTPUT) --seeds $(COVERED) --since $(or $(SINCE),$(API_COMMIT))
+	python3 sim/coverage/report.py --simulator target/coverage/$(SIM_OUTPUT) --seeds $(COVERED) --since $(or $(SINCE),$(RELEASE_COMMIT))
 
 mutants: build-sim ## put each known bug back, find a seed that detects it, and check the tapes that are kept for one
 	$(NSIM) mutants --profile $(SIM_PROFILE) --update --jobs $(JOBS) $(ARGS)

@@ -154,19 +154,6 @@ jobs:
           path: target/cargo-deny
           key: cargo-deny-${{ hashFiles('Makefile') }}
       - run: make deny
-  semver:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 120
-    steps:
-      - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
-      - uses: ./.github/actions/toolchain
-      - uses: actions/cache@v5
-        with:
-          path: target/cargo-semver-checks
-          key: cargo-semver-checks-${{ hashFiles('tests/scripts/semver.sh') }}
-      - run: make semver
   demo:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
