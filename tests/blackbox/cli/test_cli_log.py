@@ -30,6 +30,30 @@ def journaled_log(cli, data):
     return f"{topics[-1]}-0"
 
 
+def write_interleaved_transactions(cli):
+    """Two producers write one record per batch. Each value says how its transaction ends."""
+    cli.create("interleaved")
+    first, second = (Producer({**cli.settings, "transactional.id": name}) for name in ("first", "second"))
+
+    def send(producer, value):
+        producer.produce("interleaved", value)
+        assert producer.flush(60) == 0
+
+    for producer in (first, second):
+        producer.init_transactions(60)
+        producer.begin_transaction()
+    send(first, "aborted 1")
+    send(second, "committed 1")
+    cli.done("topic", "produce", "interleaved", input="plain")
+    send(first, "aborted 2")
+    first.abort_transaction(60)
+    first.begin_transaction()
+    send(first, "committed 2")
+    first.commit_transaction(60)
+    second.commit_transaction(60)
+    wait_for(lambda: len(cli.consumed("interleaved", "--read-committed")) == 3)
+
+
 @pytest.fixture(scope="module")
 def disks(module_path):
     """The data of one node after a kill and after a clean stop, and what the commands said while it ran."""
@@ -47,6 +71,7 @@ def disks(module_path):
             producer.produce("mixed", "v" * 500, "k", headers=[("h", "x")])
             assert producer.flush(60) == 0
             end(60)
+        write_interleaved_transactions(cli)
         wait_for(lambda: cli.consumed("mixed", "--read-committed") and cli.json("transaction", "list", "--open") == [])
         cli.create("table", cleanup__policy="compact", segment__ms=1, min__cleanable__dirty__ratio=0)
         wait_for(lambda: cli.done("topic", "produce", "table", "-k", "k", input="v") and list(data.glob("table-0/*-*.log")))
@@ -56,6 +81,10 @@ def disks(module_path):
         cli.done("topic", "produce", "deleted", input="v")
         cli.done("topic", "delete", "deleted")
         wait_for(lambda: not list(data.glob("deleted-*")))
+        cli.create("open")
+        producer.begin_transaction()
+        producer.produce("open", "v")
+        assert producer.flush(60) == 0
         journaled = journaled_log(cli, data)
         running = norn("log", "verify", data), norn("log", "dump", data / "plain-0", "--force")
         broker.kill()
@@ -106,6 +135,35 @@ def test_valid_logs_are_verified_and_dumped_without_a_change(disks, state):
     assert batches[0]["compression"] == "gzip"
     assert dumped(data / "mixed-0", "--records")[0]["headers"] == [{"key": "h", "value": "x"}]
     assert fingerprint(data) == before
+
+
+def values(path, *flags):
+    return [record["value"] for record in dumped(path, "--records", *flags)]
+
+
+def test_a_dump_omits_aborted_transactions(data):
+    log = data / "interleaved-0"
+    assert values(log) == ["committed 1", "plain", "committed 2"]
+    assert values(log, "--until", 2) == ["committed 1"]
+    assert values(log, "--from", 3) == ["committed 2"]
+    assert values(log, "--read-uncommitted") == ["aborted 1", "committed 1", "plain", "aborted 2", "committed 2"]
+
+
+@pytest.mark.parametrize("marker", [0, 2], ids=["abort", "last-commit"])
+def test_a_dump_omits_transactions_whose_marker_is_unreadable(data, marker):
+    log = data / "interleaved-0"
+    markers = [batch for batch in dumped(log, "--json") if batch["kind"] in ("abort", "commit")]
+    content = bytearray(segment(data, log.name).read_bytes())
+    content[markers[marker]["position"] + 65] ^= 4
+    segment(data, log.name).write_bytes(content)
+    dump = norn("log", "dump", log, "--records")
+    assert [json.loads(line)["value"] for line in dump.stdout.splitlines()] == ["plain", "committed 2"]
+    assert dump.returncode == 1 and "--read-uncommitted" in dump.stderr
+
+
+def test_a_dump_omits_an_open_transaction(disks):
+    dump = norn("log", "dump", disks["killed"] / "open-0", "--records")
+    assert (dump.returncode, dump.stdout) == (0, "") and "omitted 1 record" in dump.stderr
 
 
 def test_records_that_only_the_journal_has_are_shown(disks, tmp_path):

@@ -13,8 +13,9 @@ use norn_protocol::Offset;
 use serde_json::json;
 
 use super::directory::{describe_loss, describe_unfinished, Directory};
+use super::transactions::{Transactions, Uncommitted};
 use crate::failed::Failed;
-use crate::output::{print_error, warn};
+use crate::output::{note, print_error, warn};
 use crate::record_json;
 
 #[derive(Debug, Args)]
@@ -27,9 +28,12 @@ pub(crate) struct DumpArgs {
     /// Stop before this offset
     #[arg(long, value_name = "OFFSET")]
     until: Option<i64>,
-    /// Print the records in the format of `norn topic consume --json`, including records of aborted transactions
+    /// Print the records in the format of `norn topic consume --json`
     #[arg(long)]
     records: bool,
+    /// Also print the records of aborted and open transactions
+    #[arg(long, requires = "records")]
+    read_uncommitted: bool,
     /// Print each batch as a line of JSON
     #[arg(long)]
     json: bool,
@@ -50,6 +54,13 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
     };
     let log = stored.log(name).await.map_err(Failed::because)?;
     let offsets = asked.from.unwrap_or(log.start.0)..asked.until.unwrap_or(i64::MAX);
+    let transactions = if asked.records && !asked.read_uncommitted {
+        Some(Transactions::read(&log, &offsets).await?)
+    } else {
+        None
+    };
+
+    let mut undecided_records = 0;
     let mut out = BufWriter::new(io::stdout());
     let mut written = Ok(());
     let mut is_valid = true;
@@ -61,6 +72,13 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
             }
             Found::Batch { batch, .. } if batch.header.last_offset().0 < offsets.start => None,
             Found::Batch { file, position, batch } if asked.records => {
+                let uncommitted = transactions.as_ref().and_then(|known| known.uncommitted(&batch.header));
+                if uncommitted == Some(Uncommitted::Undecided) {
+                    undecided_records += i64::from(batch.header.record_count);
+                }
+                if uncommitted.is_some() {
+                    return ControlFlow::Continue(());
+                }
                 let (topic, index) = partition;
                 let decoded = write_records(&mut lines, topic, index, batch, &offsets);
                 decoded
@@ -93,6 +111,11 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
         }
     });
     scanned.await.map_err(Failed::because)?;
+    if undecided_records > 0 {
+        note(&format!(
+            "omitted {undecided_records} record(s) of transactions whose outcome is not in this log; --read-uncommitted prints them"
+        ));
+    }
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
             Err(Failed::because(format!("could not write the output: {error}")))

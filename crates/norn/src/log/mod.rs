@@ -3,6 +3,7 @@
 
 mod directory;
 mod dump;
+mod transactions;
 mod verify;
 
 use clap::Subcommand;
