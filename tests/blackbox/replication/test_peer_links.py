@@ -2,12 +2,15 @@
 
 import pathlib
 import socket
+import struct
 
 import pytest
+from broker import Cluster
 from confluent_kafka.admin import AdminClient, NewTopic
 from peer_links import create, in_sync, linked_cluster, produce, start_all
 from profiles import PRODUCTION
 from raw_requests import fetch_all
+from tls_clients import RPC_PREFACE
 from waiting import wait_for
 
 # The default, which the slow transfers of these tests outlast.
@@ -99,3 +102,26 @@ def test_concurrent_calls_to_a_new_controller_share_a_connection(brokers):
         broker.start()
         wait_for(lambda: all(len(in_sync(brokers[0], f"t{node}")) == 3 for node in (1, 2, 3)))
     assert sum(broker.relay.calls for broker in brokers) <= 18, "three processes of each node, and two others for each"
+
+
+def h2_frame(kind, flags, stream, payload):
+    return struct.pack(">I", len(payload))[1:] + struct.pack(">BBI", kind, flags, stream) + payload
+
+
+def test_many_cancelled_calls_do_not_end_their_connection(tmp_path):
+    """A node that was paused reads all calls that have timed out meanwhile at once, each with its cancellation."""
+    headers, reset, goaway, end_headers, end_stream = 1, 3, 7, 4, 1
+    # POST, http and / in HPACK's static table, and the error code CANCEL.
+    request, cancel = bytes([0x83, 0x86, 0x84]), struct.pack(">I", 8)
+    *cancelled, last = range(1, 1000, 2)
+    calls = [h2_frame(headers, end_headers, stream, request) + h2_frame(reset, 0, stream, cancel) for stream in cancelled]
+    calls.append(h2_frame(headers, end_headers | end_stream, last, request))
+    with Cluster(1, tmp_path) as cluster:
+        host, port = cluster.peers[0].split(":")
+        with socket.create_connection((host, int(port)), 60) as connection, connection.makefile("rb") as frames:
+            connection.sendall(RPC_PREFACE + b"".join(calls))
+            kind = stream = None
+            while kind != goaway and stream != last:
+                length, kind, _, stream = struct.unpack(">IBBI", b"\0" + frames.read(9))
+                frames.read(length)
+            assert kind == headers

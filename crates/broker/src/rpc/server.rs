@@ -37,6 +37,9 @@ use crate::{
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// The maximum number of concurrent calls per connection.
 const CALLS_MAX: u32 = 1024;
+/// How many calls may be cancelled before the server has accepted them. One more ends the connection with all its calls. The calls
+/// that time out while this node is paused all arrive with their cancellations, and do not count towards `CALLS_MAX`.
+const CANCELLED_CALLS_MAX: usize = 16 * CALLS_MAX as usize;
 /// The HTTP/2 flow control windows, in bytes: per call, and per connection. The connection window is larger, so that one unread
 /// call does not block the others. The call window is small, because its updates are the only sign of life that a caller receives
 /// while it sends a large request over a slow link.
@@ -57,6 +60,7 @@ pub(crate) async fn serve(
     http.timer(Clock)
         .auto_date_header(false)
         .max_concurrent_streams(CALLS_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
         .initial_stream_window_size(CALL_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .keep_alive_interval(PING_INTERVAL)
