@@ -18,9 +18,7 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn runs no Java classes",
     is_error: false,
     names: &[
-        ("alter.config.policy.class.name", Class, None),
         ("client.quota.callback.class", Class, None),
-        ("create.topic.policy.class.name", Class, None),
         ("group.share.assignors", List, Some("simple")),
         (
             "group.share.persister.class.name",

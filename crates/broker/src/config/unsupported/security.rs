@@ -46,6 +46,8 @@ pub(super) const CLASSES: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn runs no Java classes for security, and accepts only the names of Kafka's built-in classes",
     is_error: true,
     names: &[
+        ("alter.config.policy.class.name", Class, None),
+        ("create.topic.policy.class.name", Class, None),
         (
             "principal.builder.class",
             Class,
