@@ -23,7 +23,7 @@ impl Config {
                 .value("mirror.config.dir")
                 .filter(|dir| !dir.is_empty())
                 .map(PathBuf::from),
-            sync_interval: Duration::from_millis(number("mirror.sync.interval.ms")),
+            sync_interval: self.values.duration("mirror.sync.interval.ms"),
             buffer_bytes: number("mirror.buffer.bytes"),
         }
     }

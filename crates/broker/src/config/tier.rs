@@ -12,9 +12,9 @@ use super::values::Values;
 
 pub(super) const OPTION_PREFIX: &str = "rsm.config.";
 const URL: &str = "remote.log.storage.url";
-
-/// The maximum interval. A longer one effectively means never, and could overflow an `Instant`.
-const INTERVAL_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
+const ENABLE: &str = "remote.log.storage.system.enable";
+/// The setting that selects Kafka's plug-in for the object store.
+const PLUG_IN: &str = "remote.log.storage.manager.class.name";
 
 const DELETE_DELAY: Duration = Duration::from_secs(86_400);
 
@@ -47,7 +47,6 @@ impl TierSettings {
     fn new(values: &Values) -> TierSettings {
         let number =
             |name: &str| values.number(name).expect("a validated number with a default").unsigned_abs();
-        let millis = |name: &str| Duration::from_millis(number(name)).min(INTERVAL_MAX);
         let in_first_dir = || {
             let dir = values.list("log.dirs").into_iter().next().unwrap_or_default();
             format!(
@@ -66,26 +65,22 @@ impl TierSettings {
             vec![]
         };
         let copy_buffer_bytes = number("remote.log.copy.buffer.bytes");
-        let stated_millis = |name: &str| {
-            let ms = u64::try_from(values.number(name)?).ok()?;
-            Some(Duration::from_millis(ms).min(INTERVAL_MAX))
-        };
         // The default store shares a disk with the logs, where a deletion is expected to free space.
         let default_delay = if stated_url(values).is_some() { DELETE_DELAY } else { Duration::ZERO };
         TierSettings {
-            is_enabled: values.flag("remote.log.storage.system.enable"),
+            is_enabled: values.flag(ENABLE),
             url: stated_url(values).map_or_else(in_first_dir, str::to_owned),
             is_default: stated_url(values).is_none(),
-            request_timeout: millis("remote.log.storage.timeout.ms"),
-            copy_interval: millis("remote.log.copy.interval.ms"),
-            task_interval: millis("remote.log.manager.task.interval.ms"),
+            request_timeout: values.duration("remote.log.storage.timeout.ms"),
+            copy_interval: values.duration("remote.log.copy.interval.ms"),
+            task_interval: values.duration("remote.log.manager.task.interval.ms"),
             cache_bytes: number("remote.log.cache.bytes"),
             copy_buffer_bytes,
             object_bytes: number("internal.remote.log.object.bytes").min(copy_buffer_bytes),
             chunk_bytes: number("internal.remote.log.chunk.bytes"),
-            sweep_interval: millis("internal.remote.log.sweep.interval.ms"),
-            deletion_grace: millis("internal.remote.log.deletion.grace.ms"),
-            delete_delay: stated_millis("remote.log.delete.delay.ms").unwrap_or(default_delay),
+            sweep_interval: values.duration("internal.remote.log.sweep.interval.ms"),
+            deletion_grace: values.duration("internal.remote.log.deletion.grace.ms"),
+            delete_delay: values.optional_duration("remote.log.delete.delay.ms").unwrap_or(default_delay),
             deletes_unfenced: values.flag("remote.log.delete.unfenced.enable"),
             options,
         }
@@ -120,6 +115,16 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     if let Some(Err(cause)) = stated_url(values).map(|_| TierSettings::new(values).store().check()) {
         errors.push(invalid(values, URL, format!("a usable store, but {cause}")));
     }
+    // The plug-in's options name a store that outlives the node's disks. The default store does not.
+    let names_plug_in =
+        warnings.iter().any(|warning| matches!(warning, Warning::Ignored { name, .. } if name == PLUG_IN));
+    if names_plug_in && values.flag(ENABLE) && stated_url(values).is_none() {
+        let allowed = format!(
+            "the object store, such as s3://BUCKET, because Norn does not run the plug-in of {PLUG_IN}; remove that setting to \
+             keep tiered records in the first data directory"
+        );
+        errors.push(invalid(values, URL, allowed));
+    }
     // A configuration file from Kafka may contain the options of its tiered storage plug-in, so unused options only cause a
     // warning.
     let unused =
@@ -152,6 +157,15 @@ mod tests {
             warnings.iter().any(|warning| warning.to_string().contains("rsm.config.chunk.size")),
             "{warnings:?}"
         );
+    }
+
+    #[test]
+    fn kafkas_plug_in_is_not_replaced_by_the_default_store() {
+        let plug_in = [(ENABLE, "true"), (PLUG_IN, "io.aiven.kafka.tieredstorage.RemoteStorageManager")];
+        let error = parsed(&plug_in).unwrap_err()[0].to_string();
+        assert!(error.contains(URL) && error.contains(PLUG_IN), "{error}");
+        assert!(parsed(&[plug_in[0], plug_in[1], (URL, "file:///mnt/shared")]).is_ok());
+        assert!(parsed(&[(ENABLE, "false"), plug_in[1]]).is_ok());
     }
 
     #[test]

@@ -356,12 +356,12 @@ impl Config {
                     Some("async") => FlushMode::Async,
                     _ => FlushMode::Sync,
                 },
-                retention_check_interval: v.millis("log.retention.check.interval.ms"),
+                retention_check_interval: v.0.duration("log.retention.check.interval.ms"),
                 min_free_bytes: v.number("log.dir.min.free.bytes") as u64,
                 reserve_bytes: v.number("internal.reserve.bytes") as u64,
-                stall_timeout: v.millis("log.dir.stall.timeout.ms"),
+                stall_timeout: v.0.duration("log.dir.stall.timeout.ms"),
                 slow_factor: v.number("log.dir.slow.factor") as u32,
-                metadata_stall_timeout: v.millis("metadata.log.stall.timeout.ms"),
+                metadata_stall_timeout: v.0.duration("metadata.log.stall.timeout.ms"),
                 open_files_max: v.0.number("internal.log.dir.open.files.max").map(|max| max as usize),
                 journal_file_bytes: v.number("internal.journal.file.bytes") as u64,
                 metadata_snapshot_entries: v.number("internal.metadata.snapshot.entries") as u64,
@@ -372,13 +372,13 @@ impl Config {
                 topic_num_partitions: v.int("offsets.topic.num.partitions"),
                 topic_replication_factor: v.short("offsets.topic.replication.factor"),
                 topic_segment_bytes: v.int("offsets.topic.segment.bytes"),
-                retention: v.millis("offsets.retention.minutes").saturating_mul(60_000),
-                retention_check_interval: v.millis("offsets.retention.check.interval.ms"),
+                retention: v.0.duration("offsets.retention.minutes"),
+                retention_check_interval: v.0.duration("offsets.retention.check.interval.ms"),
                 metadata_max_bytes: v.size("offset.metadata.max.bytes"),
-                commit_timeout: v.millis("offsets.commit.timeout.ms"),
+                commit_timeout: v.0.duration("offsets.commit.timeout.ms"),
             },
             producers: Producers {
-                id_expiration: v.millis("producer.id.expiration.ms"),
+                id_expiration: v.0.duration("producer.id.expiration.ms"),
                 trust_compressed_batches: values.flag("trust.compressed.batches"),
             },
             transactions: v.transactions(),
@@ -406,18 +406,18 @@ impl ValidValues<'_> {
     }
 
     fn sessions(&self) -> Sessions {
-        let timeout = self.millis("broker.session.timeout.ms");
-        let heartbeat_interval = self.millis("broker.heartbeat.interval.ms").min(timeout / 3);
+        let timeout = self.0.duration("broker.session.timeout.ms");
+        let heartbeat_interval = self.0.duration("broker.heartbeat.interval.ms").min(timeout / 3);
         // An operator who sets the session timeout has also chosen how long a broker may be silent.
         let default = if self.0.is_stated("broker.session.timeout.ms") { timeout } else { SILENCE_TIMEOUT };
-        let stated = self.0.number("broker.silence.timeout.ms").map(|ms| Duration::from_millis(ms as u64));
+        let stated = self.0.optional_duration("broker.silence.timeout.ms");
         Sessions { timeout, silence_timeout: stated.unwrap_or(default).min(timeout), heartbeat_interval }
     }
 
     fn replication(&self) -> Replication {
-        let interval = Duration::from_secs(self.number("leader.imbalance.check.interval.seconds") as u64);
+        let interval = self.0.duration("leader.imbalance.check.interval.seconds");
         Replication {
-            lag_time_max: self.millis("replica.lag.time.max.ms"),
+            lag_time_max: self.0.duration("replica.lag.time.max.ms"),
             leader_imbalance_check_interval: self.0.flag("auto.leader.rebalance.enable").then_some(interval),
             is_rack_aware: self.0.value(consistency::SELECTOR) == Some(consistency::RACK_AWARE_SELECTOR),
         }
@@ -425,26 +425,26 @@ impl ValidValues<'_> {
 
     fn quorum_timeouts(&self) -> QuorumTimeouts {
         QuorumTimeouts {
-            election: self.millis("controller.quorum.election.timeout.ms"),
-            election_backoff_max: self.millis("controller.quorum.election.backoff.max.ms"),
-            fetch: self.millis("controller.quorum.fetch.timeout.ms"),
-            request: self.millis("controller.quorum.request.timeout.ms"),
+            election: self.0.duration("controller.quorum.election.timeout.ms"),
+            election_backoff_max: self.0.duration("controller.quorum.election.backoff.max.ms"),
+            fetch: self.0.duration("controller.quorum.fetch.timeout.ms"),
+            request: self.0.duration("controller.quorum.request.timeout.ms"),
         }
     }
 
     fn groups(&self) -> Groups {
         Groups {
-            initial_rebalance_delay: self.millis("group.initial.rebalance.delay.ms"),
-            min_session_timeout: self.millis("group.min.session.timeout.ms"),
-            max_session_timeout: self.millis("group.max.session.timeout.ms"),
+            initial_rebalance_delay: self.0.duration("group.initial.rebalance.delay.ms"),
+            min_session_timeout: self.0.duration("group.min.session.timeout.ms"),
+            max_session_timeout: self.0.duration("group.max.session.timeout.ms"),
             max_size: self.size("group.max.size"),
         }
     }
 
     fn transactions(&self) -> Transactions {
         Transactions {
-            max_timeout: self.millis("transaction.max.timeout.ms"),
-            id_expiration: self.millis("transactional.id.expiration.ms"),
+            max_timeout: self.0.duration("transaction.max.timeout.ms"),
+            id_expiration: self.0.duration("transactional.id.expiration.ms"),
             first_epoch: self.short("internal.producer.first.epoch"),
             topic_num_partitions: self.int("transaction.state.log.num.partitions"),
             topic_replication_factor: self.short("transaction.state.log.replication.factor"),
@@ -455,7 +455,7 @@ impl ValidValues<'_> {
 
     fn network(&self) -> Network {
         Network {
-            connections_max_idle: self.optional("connections.max.idle.ms").map(Duration::from_millis),
+            connections_max_idle: self.0.optional_duration("connections.max.idle.ms"),
             max_connections: self.size("max.connections"),
             max_connections_per_ip: self.size("max.connections.per.ip"),
             queued_max_requests: self.size("queued.max.requests"),
@@ -480,10 +480,6 @@ impl ValidValues<'_> {
 
     fn size(&self, name: &str) -> usize {
         usize::try_from(self.number(name)).expect("bounded by the table from 0")
-    }
-
-    fn millis(&self, name: &str) -> Duration {
-        Duration::from_millis(u64::try_from(self.number(name)).expect("bounded by the table from 0"))
     }
 
     /// Returns the setting's value as a number, or `None` if it is negative.

@@ -2,6 +2,7 @@
 //! different settings with each other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use norn_core::metadata::{list, ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS};
 
@@ -17,6 +18,9 @@ use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
 
 /// How similar a known name must be (0 to 1) to be suggested instead of an unknown one.
 const SIMILARITY_MIN: f64 = 0.6;
+
+/// The longest duration of any setting. A longer one means never, and could overflow the `Instant` to which it is added.
+const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
 /// A value that one of the layers sets explicitly (a "stated" value), with its source.
 #[derive(Clone, PartialEq, Eq)]
@@ -245,6 +249,23 @@ impl Values {
         let (synonym, value) = self.effective_value(setting)?;
         let number: i64 = value.parse().ok()?;
         Some(if number < 0 { number } else { number.saturating_mul(synonym.factor) })
+    }
+
+    /// Returns the effective value as a duration, in the unit that ends `name`. `None` if the value is null or negative.
+    pub(super) fn optional_duration(&self, name: &str) -> Option<Duration> {
+        let number = u64::try_from(self.number(name)?).ok()?;
+        let duration = match name.rsplit('.').next() {
+            Some("ms") => Duration::from_millis(number),
+            Some("seconds") => Duration::from_secs(number),
+            Some("minutes") => Duration::from_secs(number.saturating_mul(60)),
+            _ => unreachable!("the name of a duration ends with its unit: {name}"),
+        };
+        Some(duration.min(DURATION_MAX))
+    }
+
+    /// Like [`Values::optional_duration`], for a setting that has a default and cannot be negative.
+    pub(super) fn duration(&self, name: &str) -> Duration {
+        self.optional_duration(name).expect("a duration that the table bounds from 0")
     }
 
     pub(super) fn flag(&self, name: &str) -> bool {
