@@ -8,6 +8,13 @@ warn() {
   [ "$command" != serve ] || printf 'warning: %s\n' "$*" >&2
 }
 
+# Ends a node's start with the exit status of invalid settings.
+refuse() {
+  [ "$command" = serve ] && [ -z "$has_help_flag" ] || return 0
+  printf 'error: %s\n' "$*" >&2
+  exit 2
+}
+
 read_arguments() {
   settings_file=$NORN_CONFIG
   is_file_mounted=
@@ -27,26 +34,45 @@ read_arguments() {
   done
 }
 
-# Kafka's images read a file that is mounted here. It may ask for TLS or logins, so it must not go unnoticed.
+# Finds a mounted settings file, in the directories of Kafka's images and in Norn's own. The file may ask for TLS or logins, so a
+# node does not start without it.
 find_settings_file() {
-  for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config; do
-    if [ -e "$directory/server.properties" ]; then
-      settings_file=$directory/server.properties
-      is_file_mounted=yes
+  choice="set NORN_CONFIG to the file to use, or to /dev/null for none"
+  for directory in /mnt/shared/config /bitnami/kafka/config /opt/bitnami/kafka/config /etc/norn; do
+    candidate=$directory/server.properties
+    if [ -n "$settings_file" ]; then
+      [ ! -e "$candidate" ] || cmp -s "$settings_file" "$candidate" || refuse "both $settings_file and $candidate exist: $choice"
+    elif [ -e "$candidate" ]; then
+      settings_file=$candidate
+      # A file in Norn's directory may also serve outside of containers.
+      [ "$directory" = /etc/norn ] || is_file_mounted=yes
       export NORN_CONFIG="$settings_file"
-      return
-    elif [ -L "$directory/server.properties" ]; then
-      warn "$directory/server.properties is not read, since it links to no file: mount its target too"
+    elif [ -L "$candidate" ]; then
+      refuse "$candidate links to no file: mount its target too, or $choice"
     elif [ -d "$directory" ] && [ ! -x "$directory" ]; then
-      warn "$directory may hold settings, but belongs to user $(stat -c %u "$directory"): let user $(id -u) read it"
+      refuse "$directory may hold settings, but belongs to user $(stat -c %u "$directory"): let user $(id -u) read it, or $choice"
     fi
   done
-  for directory in /etc/norn /etc/kafka /etc/kafka/docker /etc/kafka/kraft /opt/kafka/config /opt/kafka/config/kraft \
+  [ -z "$settings_file" ] || return 0
+
+  # Kafka's images overwrite or ignore the files here, so such a file may be a leftover.
+  for directory in /etc/kafka /etc/kafka/docker /etc/kafka/kraft /opt/kafka/config /opt/kafka/config/kraft \
     /opt/bitnami/kafka/config/kraft; do
-    if [ -e "$directory/server.properties" ]; then
-      warn "$directory/server.properties is not read: set NORN_CONFIG to this path to use it"
+    candidate=$directory/server.properties
+    if [ ! -e "$candidate" ]; then
+      continue
+    elif may_ask_for_security "$candidate"; then
+      refuse "$candidate is not read, although it may ask for TLS, logins or ACLs: $choice"
+    else
+      warn "$candidate is not read: set NORN_CONFIG to this path to use it"
     fi
   done
+}
+
+# Whether a file is unreadable, or has a secured listener or another security setting.
+may_ask_for_security() {
+  [ ! -r "$1" ] || tr -d '\000' < "$1" | tr '\r' '\n' |
+    LC_ALL=C grep -aEiq '^[^#!]*((ssl|sasl_plaintext)://|authorizer\.class\.name|sasl\.(enabled|jaas)|ssl\.keystore\.)'
 }
 
 # Prints a setting of the file, which has properties or TOML. Without zeros and byte order marks, UTF-16 reads as ASCII.
@@ -241,7 +267,7 @@ directory_with_own_data() {
 
 # Ends a start whose data directories $1, one on each line, are all new, while this node has data elsewhere.
 refuse_empty_start() {
-  [ "$command" = serve ] && [ -z "$has_help_flag" ] || return 0
+  [ "$command" = serve ] || return 0
   # A placeholder or an escape may stand for the directory with the data.
   case $1 in *[\$\\]*) return 0 ;; esac
   used=$(printf '%s\n' "$1" | while read -r directory; do first_with_data "$directory" || true; done)
@@ -250,10 +276,9 @@ refuse_empty_start() {
   [ -n "$own" ] || return 0
 
   empty=$(printf '%s\n' "$1" | head -n 1)
-  printf 'error: %s %s %s\n' "this node would start without its topics: its data is in $own, and $empty is empty." \
+  refuse "this node would start without its topics: its data is in $own, and $empty is empty." \
     "Set NORN_LOG_DIRS to $own to keep using the data, or move all files of $own, including the hidden ones, to $empty." \
-    "To start empty, set NORN_LOG_DIRS to $empty." >&2
-  exit 2
+    "To start empty, set NORN_LOG_DIRS to $empty."
 }
 
 checked_data_directory() {
@@ -270,13 +295,11 @@ checked_data_directory() {
 # Prints the default for listeners, or nothing if the settings decide.
 default_listeners() {
   if [ -n "$(from_variables KAFKA_LISTENERS KAFKA_CFG_LISTENERS KAFKA_ADVERTISED_LISTENERS KAFKA_CFG_ADVERTISED_LISTENERS)" ] ||
-    [ -n "$(from_file host.name)$(from_file port)" ]; then
+    [ -n "$(from_file listeners)$(from_file host.name)$(from_file port)" ]; then
     return
   fi
-  if [ -n "$(from_file listeners)" ]; then
-    [ -z "$is_file_mounted" ] || return 0
-    warn "the image's default PLAINTEXT://:9092 overrides the listeners of $settings_file: set NORN_LISTENERS to an empty value to use them"
-  fi
+  # Only the node can read a pipe, which may name listeners too.
+  [ ! -p "$settings_file" ] || return 0
   echo PLAINTEXT://:9092
 }
 

@@ -138,12 +138,43 @@ def test_a_named_file_chooses_the_directory_unless_records_would_be_lost(tmp_pat
     assert defaults(tmp_path, volumes, "serve", NORN_CONFIG=file)[0] == USUAL
 
 
-def test_a_named_file_leaves_the_container_reachable(tmp_path):
-    file = tmp_path / "settings"
+def write_settings(root, directory, text):
+    file = root / directory / "server.properties"
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(text)
+    return file
+
+
+@pytest.mark.parametrize("directory", ["etc/norn", "mnt/shared/config"])
+def test_the_default_listener_never_replaces_those_of_a_file(tmp_path, directory):
+    file = write_settings(tmp_path, directory, "num.partitions=2\n")
+    assert defaults(tmp_path, [], "serve") == ["data", "PLAINTEXT://:9092"]
     file.write_text("listeners=PLAINTEXT://127.0.0.1:9092\n")
-    _, listeners, warning = defaults(tmp_path, [], "serve", NORN_CONFIG=file)
-    assert listeners == "PLAINTEXT://:9092" and "set NORN_LISTENERS" in warning
-    assert defaults(tmp_path, [], "serve", NORN_CONFIG=file, NORN_LISTENERS="") == ["data", ""]
+    assert defaults(tmp_path, [], "serve") == ["data", ""]
+    named = file.rename(tmp_path / "named")
+    assert defaults(tmp_path, [], "serve", "--config", named) == defaults(tmp_path, [], "serve", NORN_CONFIG=named) == ["data", ""]
+    os.mkfifo(tmp_path / "pipe")
+    assert defaults(tmp_path, [], "serve", "--config", tmp_path / "pipe") == ["data", ""]
+
+
+def test_a_file_that_may_ask_for_security_is_never_skipped(tmp_path):
+    def refusal():
+        assert defaults(tmp_path, [], "topic", "list") and defaults(tmp_path, [], "serve", NORN_CONFIG=os.devnull)
+        ended = subprocess.run([entry_point(tmp_path, program="true"), "serve"], env={"PATH": os.defpath}, capture_output=True, text=True,
+                               timeout=60, check=False)
+        assert ended.returncode == 2 and "set NORN_CONFIG" in ended.stderr, ended.stderr
+        return ended.stderr
+
+    unread = write_settings(tmp_path, "etc/kafka", "#listeners=SSL://:9092\nlistener.security.protocol.map=A:PLAINTEXT,SSL:SSL\n")
+    assert "is not read" in defaults(tmp_path, [], "serve")[2]
+    unread.write_text("listeners=SASL_PLAINTEXT://:9092\n")
+    assert "may ask for TLS, logins or ACLs" in refusal()
+    own = write_settings(tmp_path, "etc/norn", "listeners=SSL://:9092\n")
+    shared = write_settings(tmp_path, "mnt/shared/config", "num.partitions=2\n")
+    assert f"both {shared} and {own} exist" in refusal()
+    shared.unlink()
+    shared.symlink_to("missing")
+    assert "links to no file" in refusal()
 
 
 def test_each_spelling_of_a_variable_replaces_its_default(tmp_path):

@@ -101,6 +101,7 @@ pub fn review_escapes(variables: &[(String, String)]) -> Vec<String> {
 }
 
 /// Reviews the settings of a file, among the `layers`, that variables of Kafka's images override. Such a variable may be a leftover.
+/// `NORN_LISTENERS` is reviewed too, because Norn's image sets it by default.
 /// Returns a warning for each, or else the errors for lost protection.
 pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String>, Vec<String>> {
     let of_file = layers.iter().filter(|layer| matches!(layer.source, Source::File { .. }));
@@ -109,7 +110,11 @@ pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String
     let dotted = |name: &str| name.to_ascii_lowercase().replace(['_', '-'], ".");
     let mut warnings = vec![];
     let mut errors = vec![];
-    for (name, used) in config.values().all_stated().filter(|(_, used)| used.source.is_of_image()) {
+    for (name, used) in config.values().all_stated() {
+        let is_listeners = name == "listeners" && matches!(used.source, Source::Env { .. });
+        if !is_listeners && !used.source.is_of_image() {
+            continue;
+        }
         let is_overridden =
             |layer: &&&Layer| dotted(&layer.key) == dotted(name) && layer.value.trim() != used.value;
         let Some(Layer { source, key, value }) = of_file.values().find(is_overridden) else { continue };
