@@ -222,6 +222,7 @@ fn registration(broker: &Broker) -> Value {
         "features": broker.features,
         "logsMax": broker.logs_max,
         "minInsyncReplicas": broker.min_insync_replicas,
+        "authorization": broker.authorization.as_ref().map(|registered| &registered.settings),
         "fenced": broker.fenced,
         "inControlledShutdown": broker.shutting_down,
     })

@@ -8,8 +8,8 @@ import time
 import kafka
 import pytest
 from acl_rows import OF_BROKER, fetch, topic
-from acl_server import (ALL, ALTER, ALTER_CONFIGS, CLUSTER_DENIED, DESCRIBE, GROUP, PASSWORD, PREFIXED, READ, SETTINGS, TOPIC, TOPIC_DENIED,
-                        TRANSACTIONAL_ID, WRITE, Acl, Connection, Server, acl_filter, batch, codes)
+from acl_server import (ALL, ALTER, ALTER_CONFIGS, CLUSTER_DENIED, DESCRIBE, GROUP, OPEN_PEER_PORT, PASSWORD, PREFIXED, READ, SETTINGS,
+                        TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, WRITE, Acl, Connection, Server, acl_filter, batch, codes)
 from broker import Broker, Cluster, free_port
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from logins import Login
@@ -17,7 +17,7 @@ from secured_broker import SecuredBroker
 from waiting import wait_for
 
 TIMEOUT_S = 60
-UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION, SECURITY_DISABLED = 35, 42, 44, 54
+UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION = 35, 42, 44
 
 
 @contextlib.contextmanager
@@ -237,7 +237,7 @@ def test_acls_and_the_mode_wait_for_the_feature_level(tmp_path):
 
 @pytest.mark.timed
 def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
-    nodes = Cluster(3, tmp_path, **SETTINGS).nodes
+    nodes = Cluster(3, tmp_path, **SETTINGS, **OPEN_PEER_PORT).nodes
     del nodes[2].settings["authorizer.class.name"]
     with contextlib.ExitStack() as stack:
         for node in nodes:
@@ -250,9 +250,7 @@ def test_a_grant_holds_on_all_brokers_at_once_and_none_stays_open(tmp_path):
         def describes(node, name):
             return TOPIC_DENIED not in codes(users[node].ask("Metadata", 12, topics=[{"name": name}], allow_auto_topic_creation=False))
 
-        assert [describes(node, "t") for node in range(3)] == [False, False, True]
-        assert set_mode(admins[2], "enforce") == {SECURITY_DISABLED} and not set_mode(admins[0], "enforce")
-        wait_for(lambda: not describes(2, "t"))
+        wait_for(lambda: not any(describes(node, "t") for node in range(3)))
         late = 0
         for number in range(30):
             assert not codes(admins[number % 3].ask("CreateAcls", 3, creations=[topic(READ, f"t{number}").creation("u0")]))

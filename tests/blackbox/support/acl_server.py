@@ -40,6 +40,8 @@ SETTINGS = {
     "transaction.state.log.num.partitions": "1",
     "share.coordinator.state.topic.num.partitions": "1",
 }
+# A node with logins opens a plaintext peer port only with this setting.
+OPEN_PEER_PORT = {"listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT"}
 
 MESSAGES = {name: getattr(module, name) for module in (admin, consumer, metadata, producer, sasl) for name in dir(module)}
 # kafka-python lacks these APIs. Their responses begin with a throttle time and an error code, unless they have a reader.

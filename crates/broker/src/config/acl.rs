@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::acl::{Mode, Principal, MODE_SETTING};
+use norn_core::acl::{Authorization, Mode, Policy, Principal, MODE_SETTING};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
@@ -37,6 +37,12 @@ impl AclSettings {
             allow_if_no_acl: values.flag(ALLOW_IF_NO_ACL),
             mode: values.value(MODE_SETTING).map(Mode::of).unwrap_or_default(),
         }
+    }
+
+    /// Returns these settings in the form in which a broker registers them.
+    pub(crate) fn authorization(&self) -> Authorization {
+        let policy = Policy { super_users: self.super_users.clone(), allow_if_no_acl: self.allow_if_no_acl };
+        Authorization { mode: self.enabled.then_some(self.mode), policy }
     }
 }
 

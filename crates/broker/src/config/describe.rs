@@ -9,6 +9,7 @@ use norn_core::metadata::{
 };
 
 use super::listener::Listener;
+use super::principals;
 use super::secret::may_show;
 use super::table::settings;
 use super::typed::Config;
@@ -114,13 +115,17 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
         push(super::table::setting(name).and_then(|def| def.default), ConfigSource::Default);
     }
     let own = places.iter().find(|place| place.name == setting.name);
+    // Kafka hides `super.users`, since it names the accounts that are worth attacking.
+    let names_principals = principals::SETTINGS.contains(&setting.name);
+    let has_secret =
+        setting.is_sensitive() || places.iter().any(|place| !may_show(setting.name, &place.value));
     Described {
         name: setting.name,
         value: own.map(|place| place.value.clone()),
         kind: setting.kind,
         source: own.map_or(ConfigSource::Default, |place| place.source),
         read_only: setting.update == UpdateMode::ReadOnly,
-        sensitive: setting.is_sensitive() || places.iter().any(|place| !may_show(setting.name, &place.value)),
+        sensitive: names_principals || has_secret,
         synonyms: places,
         doc: setting.doc,
     }

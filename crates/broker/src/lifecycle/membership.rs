@@ -162,5 +162,6 @@ fn registration(
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,
+        authorization: config.is_broker().then(|| Box::new(config.acl.authorization())),
     }
 }

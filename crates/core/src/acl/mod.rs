@@ -3,6 +3,7 @@
 //! The metadata image holds all [`Acl`]s in an index, [`Acls`]. A broker's [`Policy`] decides on that index whether a [`Caller`] may
 //! perform an [`Operation`] on a [`Resource`].
 
+mod agreement;
 mod binding;
 mod check;
 mod filter;
@@ -13,6 +14,7 @@ mod principal;
 #[cfg(test)]
 mod tests;
 
+pub use agreement::{Agreement, Authorization, RegisteredAuthorization};
 pub use binding::{Acl, InvalidAcl, Resource, CLUSTER_NAME, TEXT_BYTES_MAX, WILDCARD};
 pub use check::{Answer, Command, Explanation, Question, Reason};
 pub use filter::{Filter, PatternFilter};

@@ -57,7 +57,7 @@ pub struct Caller<'a> {
 }
 
 /// The settings of a broker that take part in its decisions.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Policy {
     /// `super.users`
     pub super_users: BTreeSet<Principal>,

@@ -27,7 +27,9 @@ pub enum AclError {
     #[error("{MODE_SETTING} can be set only for all brokers together.")]
     ModeOfOneBroker,
     #[error(
-        "the cluster enforces ACLs ({MODE_SETTING}=enforce), so broker {node} needs authorizer.class.name"
+        "the cluster enforces ACLs, so broker {node} needs authorizer.class.name=\
+         org.apache.kafka.metadata.authorizer.StandardAuthorizer and the super.users of the other brokers. To turn \
+         ACLs off, first run `norn cluster config {MODE_SETTING}=audit` on a broker with that setting"
     )]
     NoAuthorizer { node: NodeId },
 }
@@ -95,11 +97,24 @@ pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(
     Ok(())
 }
 
-/// Rejects the registration of a broker without an authorizer, if the cluster is set to enforce its ACLs.
+/// Rejects the registration of a broker without an authorizer, if the cluster enforces its ACLs.
 pub(super) fn check_registration(image: &Image, asked: &Registration) -> Result<(), ControllerError> {
-    if asked.lacks_authorizer && image.authorizer_mode() == Some(Mode::Enforce) {
-        Err(AclError::NoAuthorizer { node: asked.node }.into())
-    } else {
-        Ok(())
+    if asked.lacks_authorizer && needs_authorizer(image, asked.node) {
+        return Err(AclError::NoAuthorizer { node: asked.node }.into());
     }
+    Ok(())
+}
+
+/// Returns whether a broker may register only with an authorizer. Its own previous registration counts, so that a cluster does not
+/// open when its only broker loses the setting.
+fn needs_authorizer(image: &Image, node: NodeId) -> bool {
+    if let Some(mode) = image.authorizer_mode() {
+        return mode == Mode::Enforce;
+    }
+
+    // Below feature level 9, brokers do not register their settings. A new broker must assume that they enforce. An existing
+    // broker need not, because its cluster may have turned ACLs off without deleting them.
+    let is_new = image.broker(node).is_none();
+    let may_enforce = is_new && image.brokers().any(|broker| broker.authorization.is_none());
+    !image.acls().is_empty() && (image.authorizer_agreement().is_enforcing() || may_enforce)
 }

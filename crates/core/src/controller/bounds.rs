@@ -34,6 +34,8 @@ const TEXT_BYTES_MAX: usize = 249;
 const DIRECTORIES_MAX: usize = 1_024;
 /// The maximum number of listeners per broker.
 const LISTENERS_MAX: usize = 64;
+/// The maximum length of a broker's `super.users`.
+const SUPER_USERS_BYTES_MAX: usize = 256 << 10;
 
 /// Checks the length of a cluster id.
 pub(super) fn check_cluster_id(cluster_id: &str) -> Result<(), ControllerError> {
@@ -50,6 +52,10 @@ pub(super) fn check_registration(asked: &Registration) -> Result<(), ControllerE
         check_text("a listener's name", name, TEXT_BYTES_MAX)?;
     }
     check_text("broker.rack", asked.rack.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
+    if let Some(authorization) = &asked.authorization {
+        let users: Vec<&str> = authorization.policy.super_users.iter().map(|user| user.as_str()).collect();
+        check_text("super.users", &users.join(";"), SUPER_USERS_BYTES_MAX)?;
+    }
     check_count("the list of listeners", asked.endpoints.len(), LISTENERS_MAX)?;
     check_directories(&asked.directories)
 }

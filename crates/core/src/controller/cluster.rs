@@ -15,6 +15,7 @@ use super::replication::{
     change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
     partition,
 };
+use crate::acl::RegisteredAuthorization;
 use crate::metadata::{Broker, ConfigResource, FlushMode, Image, Partition, Record};
 
 /// Sets the cluster's id and feature level, if they are not set yet.
@@ -69,6 +70,10 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
     if asked.is_broker() && lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
         clear_eligible(draft, ConfigResource::ClusterDefault);
     }
+    let former_authorization = former.as_ref().and_then(|former| former.authorization.as_ref());
+    let settings = asked.authorization.as_deref().cloned();
+    let authorization =
+        settings.map(|settings| RegisteredAuthorization::new(settings, epoch, former_authorization));
     match former {
         Some(former) => end_incarnation(draft, &former, &asked),
         // Norn 0.3 left a node's settings behind when it removed the node.
@@ -87,6 +92,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         features: asked.features,
         logs_max: asked.logs_max,
         min_insync_replicas,
+        authorization,
         fenced: true,
         shutting_down: false,
     }));

@@ -138,6 +138,11 @@ impl Registration {
     pub fn at_level(&self, level: FeatureLevel) -> Registration {
         Registration {
             lacks_authorizer: self.lacks_authorizer && level >= FeatureLevel::SECURITY,
+            authorization: if level >= FeatureLevel::SAFE_DEFAULTS {
+                self.authorization.clone()
+            } else {
+                None
+            },
             ..self.clone()
         }
     }

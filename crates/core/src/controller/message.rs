@@ -19,7 +19,7 @@ use super::reassignment::PartitionMove;
 use super::tiers::TierRequest;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use super::users::UserRequest;
-use crate::acl::Acl;
+use crate::acl::{Acl, Authorization};
 use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State, Tier};
 use crate::quota::{Payer, QuotaChange};
 
@@ -386,6 +386,9 @@ pub struct Registration {
     /// Whether it serves clients without an authorizer. False below the feature level of ACLs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lacks_authorizer: bool,
+    /// Its authorizer settings. `None` for a dedicated controller, and below feature level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub authorization: Option<Box<Authorization>>,
 }
 
 impl Registration {

@@ -6,6 +6,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use crate::acl::RegisteredAuthorization;
+
 /// Where clients reach a broker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Endpoint {
@@ -49,6 +51,8 @@ pub struct Broker {
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` that it applies to topics for which nothing else is set. 0 stands for 1.
     pub min_insync_replicas: u32,
+    /// Its authorizer settings; `None` for a dedicated controller, and for a registration below feature level 9.
+    pub authorization: Option<RegisteredAuthorization>,
     /// A fenced broker leads no partition and joins no ISR. It has not asked to serve yet, or its session has ended, or it has
     /// shut down.
     pub fenced: bool,

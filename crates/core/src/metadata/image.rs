@@ -27,7 +27,7 @@ use super::size::Resize;
 use super::tiers::TiersImage;
 use super::topics::{Topic, TopicsImage};
 use super::users::Users;
-use crate::acl::{Acls, Mode, MODE_SETTING};
+use crate::acl::{Acls, Agreement, Mode, MODE_SETTING};
 use crate::quota::Quotas;
 
 /// The cluster's metadata as of one entry of the metadata log.
@@ -294,6 +294,11 @@ impl Image {
     /// The mode of all authorizers, if it is set for the cluster.
     pub fn authorizer_mode(&self) -> Option<Mode> {
         self.cluster_configs().get(MODE_SETTING).map(|value| Mode::of(value))
+    }
+
+    /// The rules that follow from the authorizer settings of all brokers.
+    pub fn authorizer_agreement(&self) -> &Arc<Agreement> {
+        self.registrations.agreement()
     }
 
     /// The client quotas.

@@ -8,6 +8,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use super::apply::Applied;
 use super::broker::Broker;
 use super::size::{self, Resize};
+use crate::acl::Agreement;
 
 /// All registrations. Clones are cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,12 +16,14 @@ pub(super) struct Registrations {
     by_node: OrdMap<NodeId, Arc<Broker>>,
     /// The newest epoch that any registration was given, even one that has ended since.
     last_epoch: BrokerEpoch,
+    /// Derived from `by_node`. It is kept here because each request reads it.
+    agreement: Arc<Agreement>,
 }
 
 impl Registrations {
     /// Creates an empty set of registrations, as at the start of a snapshot.
     pub fn after_epoch(last_epoch: BrokerEpoch) -> Registrations {
-        Registrations { by_node: OrdMap::new(), last_epoch }
+        Registrations { last_epoch, ..Registrations::default() }
     }
 
     pub fn by_node(&self) -> &OrdMap<NodeId, Arc<Broker>> {
@@ -31,12 +34,17 @@ impl Registrations {
         self.last_epoch
     }
 
+    pub fn agreement(&self) -> &Arc<Agreement> {
+        &self.agreement
+    }
+
     pub fn register(&mut self, broker: &Broker) -> Applied {
         if broker.epoch <= self.by_node.get(&broker.node).map_or(BrokerEpoch(0), |known| known.epoch) {
             return Err("the broker epoch does not increase");
         }
         self.last_epoch = self.last_epoch.max(broker.epoch);
         let before = self.by_node.insert(broker.node, Arc::new(broker.clone()));
+        self.update_agreement();
         Ok(Resize { before: before.map_or(0, |before| size::broker(&before)), after: size::broker(broker) })
     }
 
@@ -50,6 +58,13 @@ impl Registrations {
 
     pub fn unregister(&mut self, node: NodeId) -> Applied {
         let broker = self.by_node.remove(&node).ok_or("the broker is not registered")?;
+        self.update_agreement();
         Ok(Resize::removed(size::broker(&broker)))
+    }
+
+    fn update_agreement(&mut self) {
+        let brokers = self.by_node.values();
+        let registered = brokers.filter_map(|broker| Some((broker.node, broker.authorization.as_ref()?)));
+        self.agreement = Arc::new(Agreement::new(registered));
     }
 }

@@ -73,7 +73,11 @@ pub(super) fn broker(broker: &Broker) -> usize {
     let addresses =
         broker.replication.iter().chain(&broker.rpc).map(|endpoint| ADDRESS + endpoint.host.len());
     let endpoints: usize = listeners.chain(addresses).sum();
-    ENTRY + DIRECTORY * broker.directories.len() + endpoints + rack
+    let authorization = broker.authorization.as_ref().map_or(0, |registered| {
+        let users = registered.settings.policy.super_users.iter();
+        ENTRY + users.map(|user| ADDRESS + user.as_str().len()).sum::<usize>()
+    });
+    ENTRY + DIRECTORY * broker.directories.len() + endpoints + rack + authorization
 }
 
 /// The size of an entity with its client quotas.

@@ -1,7 +1,10 @@
 //! ACLs in the metadata, and the mode of the authorizers.
 
 use super::*;
-use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType, ACLS_MAX, MODE_SETTING};
+use crate::acl::{
+    Acl, Authorization, Mode, Operation, PatternType, Permission, Policy, Principal, ResourceType, ACLS_MAX,
+    MODE_SETTING,
+};
 use crate::metadata::FeatureLevel;
 
 fn acl(name: &str) -> Acl {
@@ -109,4 +112,41 @@ fn a_cluster_that_enforces_admits_no_broker_without_an_authorizer() {
     assert_eq!(codes(cluster.ask(altering(ConfigTarget::ClusterDefault, Wanted::Exactly(vec![])))), [None]);
     assert_eq!(codes(cluster.ask(joining(2, true))), [Some(ErrorCode::InvalidRegistration)]);
     cluster.start(joining(2, false));
+}
+
+/// The registration of a broker's `incarnation` with this mode, or without an authorizer.
+fn with_mode(node: i32, incarnation: u128, mode: Option<Mode>) -> Registration {
+    let policy = Policy { super_users: ["a", "b"].map(Principal::user).into(), allow_if_no_acl: true };
+    Registration {
+        features: FeatureLevel::HIGHEST.and_below(),
+        lacks_authorizer: mode.is_none(),
+        authorization: Some(Box::new(Authorization { mode, policy })),
+        ..registration(node, incarnation, &[])
+    }
+}
+
+#[test]
+fn a_broker_needs_an_authorizer_once_another_may_enforce_acls() {
+    use FeatureLevel as Level;
+    for (level, mode, has_acls, is_new, is_refused) in [
+        (Level::SAFE_DEFAULTS, Some(Mode::Enforce), true, true, true),
+        (Level::SAFE_DEFAULTS, Some(Mode::Enforce), true, false, true),
+        (Level::SAFE_DEFAULTS, Some(Mode::Enforce), false, true, false),
+        (Level::SAFE_DEFAULTS, Some(Mode::Audit), true, true, false),
+        (Level::SAFE_DEFAULTS, None, true, true, false),
+        (Level::SAFEGUARDS, Some(Mode::Enforce), true, true, true),
+        (Level::SAFEGUARDS, None, true, false, false),
+    ] {
+        let mut cluster = at_level(level);
+        cluster.start(Request::RegisterBroker(with_mode(1, 1, mode).at_level(level)));
+        if has_acls {
+            assert_eq!(cluster.ask(Request::CreateAcls { acls: vec![acl("a")] }), Response::Done);
+        }
+        assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
+
+        let asked = with_mode(if is_new { 2 } else { 1 }, 2, None).at_level(level);
+        assert_eq!(asked.authorization.is_some(), level == Level::SAFE_DEFAULTS);
+        let checked = crate::controller::acls::check_registration(cluster.state.image(), &asked);
+        assert_eq!(checked.is_err(), is_refused, "level {level}, {mode:?}, {has_acls}, {is_new}");
+    }
 }

@@ -376,6 +376,7 @@ fn registration(node: i32, incarnation: u128, directories: &[u128]) -> Registrat
         min_insync_replicas: 0,
         lost_unsynced: None,
         lacks_authorizer: false,
+        authorization: None,
     }
 }
 

@@ -1,8 +1,13 @@
 //! The fields of the records about ACLs. Enumerations have the codes of Kafka's protocol.
 
+use norn_protocol::types::BrokerEpoch;
+
 use super::fields::Invalid;
 use super::Record;
-use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use crate::acl::{
+    Acl, Authorization, Mode, Operation, PatternType, Permission, Policy, Principal, RegisteredAuthorization,
+    ResourceType,
+};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct AclFields {
@@ -56,6 +61,48 @@ impl TryFrom<AclFields> for Record {
             permission: known(fields.permission, Permission::from_code)?,
         };
         Ok(Record::Acl { acl, is_removed: fields.is_removed })
+    }
+}
+
+/// The authorizer settings in a broker's registration, from feature level 9 on.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct AuthorizationFields {
+    /// Absent if the broker has no authorizer.
+    #[prost(bool, optional, tag = "1")]
+    is_enforcing: Option<bool>,
+    #[prost(string, repeated, tag = "2")]
+    super_users: Vec<String>,
+    #[prost(bool, tag = "3")]
+    allow_if_no_acl: bool,
+    #[prost(int64, tag = "4")]
+    since: i64,
+}
+
+impl From<&RegisteredAuthorization> for AuthorizationFields {
+    fn from(registered: &RegisteredAuthorization) -> Self {
+        let Authorization { mode, policy } = &registered.settings;
+        AuthorizationFields {
+            is_enforcing: mode.map(|mode| mode == Mode::Enforce),
+            super_users: policy.super_users.iter().map(Principal::to_string).collect(),
+            allow_if_no_acl: policy.allow_if_no_acl,
+            since: registered.since.0,
+        }
+    }
+}
+
+impl AuthorizationFields {
+    pub(super) fn decode_settings(self) -> Result<RegisteredAuthorization, Invalid> {
+        if !self.super_users.is_sorted_by(|one, next| one < next) {
+            return Err(Invalid("its super users are not in order".to_owned()));
+        }
+        let users: Result<_, &str> = self.super_users.into_iter().map(Principal::try_from).collect();
+        let super_users = users.map_err(|reason| Invalid(reason.to_owned()))?;
+        let policy = Policy { super_users, allow_if_no_acl: self.allow_if_no_acl };
+        let mode = self.is_enforcing.map(|enforces| if enforces { Mode::Enforce } else { Mode::Audit });
+        Ok(RegisteredAuthorization {
+            settings: Authorization { mode, policy },
+            since: BrokerEpoch(self.since),
+        })
     }
 }
 

@@ -8,7 +8,7 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, Pro
 use super::super::broker::{Broker, FeatureRange};
 use super::super::mirrors::MirrorRecord;
 use super::super::partition::{PartitionChange, PartitionEpoch};
-use super::acl_fields::AclFields;
+use super::acl_fields::{AclFields, AuthorizationFields};
 use super::copied_setting_fields::CopiedSettingsFields;
 use super::encoding::{put_fields, take_fields};
 use super::mirror_fields::{
@@ -164,6 +164,8 @@ fields! {
         shutting_down: bool,
         #[prost(uint32, tag = "15")]
         min_insync_replicas: u32,
+        #[prost(message, optional, tag = "16")]
+        authorization: Option<AuthorizationFields>,
     }
     Record::RegisterBroker(broker) => BrokerFields {
         node: broker.node.0,
@@ -180,6 +182,7 @@ fields! {
         logs_max: broker.logs_max,
         shutting_down: broker.shutting_down,
         min_insync_replicas: broker.min_insync_replicas,
+        authorization: broker.authorization.as_ref().map(AuthorizationFields::from),
     },
     |fields| Record::RegisterBroker(Broker {
         node: NodeId(fields.node),
@@ -198,6 +201,7 @@ fields! {
         fenced: fields.fenced,
         shutting_down: fields.shutting_down,
         min_insync_replicas: fields.min_insync_replicas,
+        authorization: fields.authorization.map(AuthorizationFields::decode_settings).transpose()?,
     });
 
     BrokerChangeFields {

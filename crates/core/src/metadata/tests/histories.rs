@@ -65,6 +65,7 @@ fn any_broker() -> impl Strategy<Value = Record> {
                 features,
                 logs_max,
                 min_insync_replicas,
+                authorization: None,
                 fenced,
                 shutting_down,
             })

@@ -56,6 +56,7 @@ fn broker(node: i32, epoch: i64) -> Record {
         features: FeatureRange { min: 1, max: 3 },
         logs_max: None,
         min_insync_replicas: 0,
+        authorization: None,
         fenced: false,
         shutting_down: false,
     })

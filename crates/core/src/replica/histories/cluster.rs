@@ -174,6 +174,7 @@ impl Cluster {
             min_insync_replicas: 0,
             lost_unsynced: None,
             lacks_authorizer: false,
+            authorization: None,
         }
     }
 

@@ -69,6 +69,7 @@ impl Metadata {
             min_insync_replicas: 0,
             lost_unsynced: None,
             lacks_authorizer: false,
+            authorization: None,
         }));
         let broker_epoch = self.state.image().broker(NODE).unwrap().epoch;
         self.ask(Request::UnfenceBroker { node: NODE, broker_epoch });

@@ -14,7 +14,10 @@ use std::{
 
 use kafka_protocol::{messages::ApiKey, protocol::StrBytes};
 use norn_core::{
-    acl::{Acls, Caller, Decision, Mode, Operation, Principal, Resource, ResourceType, OPERATIONS_NOT_ASKED},
+    acl::{
+        Acls, Agreement, Caller, Decision, Mode, Operation, Principal, Resource, ResourceType,
+        OPERATIONS_NOT_ASKED,
+    },
     controller::Failure,
     metadata::Image,
 };
@@ -128,16 +131,17 @@ impl Denied {
     }
 }
 
-/// The ACLs and the authorizer mode of one metadata image. Equal rules give equal authorization decisions.
+/// The ACLs and the authorizer settings of one metadata image. Equal rules give equal authorization decisions.
 #[derive(Clone, Debug)]
 pub(crate) struct Rules {
     acls: Arc<Acls>,
     mode: Option<Mode>,
+    agreement: Arc<Agreement>,
 }
 
 impl PartialEq for Rules {
     fn eq(&self, other: &Rules) -> bool {
-        Arc::ptr_eq(&self.acls, &other.acls) && self.mode == other.mode
+        Arc::ptr_eq(&self.acls, &other.acls) && self.mode == other.mode && self.agreement == other.agreement
     }
 }
 
@@ -264,7 +268,8 @@ impl Access {
     pub(in crate::api) fn rules(&self) -> Option<Rules> {
         let authorizer = &self.0.as_ref()?.authorizer;
         let image = authorizer.controller.image();
-        Some(Rules { acls: image.acls().clone(), mode: authorizer.mode(&image) })
+        let agreement = image.authorizer_agreement().clone();
+        Some(Rules { acls: image.acls().clone(), mode: authorizer.mode(&image), agreement })
     }
 
     /// Waits until the ACLs or the authorizer mode differ from `rules`.
@@ -304,7 +309,7 @@ impl Restricted {
     }
 
     fn decide<'a>(&self, image: &'a Image, operation: Operation, resource: Resource<'_>) -> Decision<'a> {
-        self.authorizer.policy.decide(image.acls(), self.caller(), operation, resource)
+        self.authorizer.policy(image).decide(image.acls(), self.caller(), operation, resource)
     }
 
     fn is_enforced(&self, image: &Image) -> bool {
@@ -323,7 +328,7 @@ impl Restricted {
                     self.decide(image, operation, Resource::CLUSTER).is_allowed()
                 }
                 Alternative::WriteAnyTopic => {
-                    self.authorizer.policy.may_write_any_topic(image.acls(), self.caller())
+                    self.authorizer.policy(image).may_write_any_topic(image.acls(), self.caller())
                 }
             }
     }
