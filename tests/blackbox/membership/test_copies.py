@@ -6,6 +6,7 @@ import socket
 from contextlib import ExitStack
 
 import pytest
+from acl_server import OPEN_PEER_PORT
 from broker import admin_of, norn, running, start, wait_until_healthy
 from cluster import free_port
 from confluent_kafka.admin import AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
@@ -239,6 +240,7 @@ def test_a_new_node_with_the_id_of_a_removed_one_has_none_of_its_settings(tmp_pa
 def test_a_broker_opens_no_port_for_nodes_beside_its_listener_with_logins(tmp_path):
     (one,), (peer,) = founders(tmp_path, 1)
     two = node(tmp_path, 2, {BOOTSTRAP_SERVERS: peer, "process.roles": "broker", "sasl.enabled.mechanisms": "SCRAM-SHA-512"})
+    two.settings |= OPEN_PEER_PORT
     two.settings["listeners"] = f"SASL_PLAINTEXT://127.0.0.2:{free_port()},{two.settings['listeners']}"
     with running(one), two:
         wait_for(lambda: 2 in quorum(one)[3])

@@ -7,7 +7,7 @@ import struct
 import pytest
 import share_group_wire
 from acl_rows import ROWS, produce
-from acl_server import READ, SETTINGS, TOPIC, Acl, Connection, Server, acl_filter, batch, codes, key_of
+from acl_server import OPEN_PEER_PORT, READ, SETTINGS, TOPIC, Acl, Connection, Server, acl_filter, batch, codes, key_of
 from broker import Broker, running
 from cluster import free_port
 from voters import BOOTSTRAP_SERVERS, directory_id, founders, node
@@ -87,7 +87,7 @@ def with_logins(broker):
     """Returns the port on which users log in."""
     port = free_port()
     listeners = f"PLAINTEXT://{broker.bootstrap},SASL_PLAINTEXT://127.0.0.1:{port}"
-    broker.settings |= {**SETTINGS, "super.users": "User:admin", "listeners": listeners}
+    broker.settings |= {**SETTINGS, **OPEN_PEER_PORT, "super.users": "User:admin", "listeners": listeners}
     return port
 
 

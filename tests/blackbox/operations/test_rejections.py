@@ -2,7 +2,7 @@
 
 from contextlib import ExitStack
 
-from acl_server import Connection, codes
+from acl_server import OPEN_PEER_PORT, Connection, codes
 from broker import Broker, norn, running, wait_until_healthy
 from cluster import free_port
 from commands import Commands
@@ -32,6 +32,7 @@ def factors(client, topic):
 def test_the_full_disk_and_the_missing_token_keys_of_another_node(tmp_path):
     (asked, affected), _ = founders(tmp_path, 2)
     affected.settings |= {
+        **OPEN_PEER_PORT,
         "log.dir.min.free.bytes": 1 << 60,
         "listeners": f"PLAINTEXT://{affected.bootstrap},SASL_PLAINTEXT://127.0.0.1:{free_port()}",
         "sasl.enabled.mechanisms": "OAUTHBEARER",

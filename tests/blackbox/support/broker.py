@@ -128,8 +128,9 @@ class Broker:
 
         # The settings may come from files or variables, and may switch the HTTP port off.
         if address := wait_for(printed_addresses).get("http"):
-            for path in ("/readyz", "/metrics"):
-                wait_for(lambda: self.get_at(address, path), lambda response: response[0] == 200)
+            wait_for(lambda: self.get_at(address, "/readyz"), lambda response: response[0] == 200)
+            # A secured node serves its metrics only at 127.0.0.1.
+            wait_for(lambda: self.get_at(address, "/metrics"), lambda response: response[0] in (200, 403))
         return self
 
     def get_at(self, address, path):

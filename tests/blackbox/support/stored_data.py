@@ -170,6 +170,10 @@ def node_of(directory, node, profile=TIMEOUTS):
     """A broker with the settings of a fixture's node, and its data directories below `directory`/data."""
     broker = Broker(directory, profile=profile, **node["settings"])
     broker.settings["log.dirs"] = ",".join(str(broker.directory / "data" / name) for name in node["dirs"])
+    # The upgrade step for a node with logins and a plaintext peer port.
+    protocols = broker.settings.get("listener.security.protocol.map")
+    if protocols and "CONTROLLER:" not in protocols:
+        broker.settings["listener.security.protocol.map"] += ",CONTROLLER:PLAINTEXT"
     broker.port = int(broker.settings["listeners"].partition(",")[0].rpartition(":")[2])
     return broker
 

@@ -15,7 +15,7 @@ from waiting import wait_for
 # The user exists only on the loopback ports of these tests.
 PASSWORD = "of-a-test"
 SETTINGS = {
-    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT",
+    "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,USERS:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT",
     "sasl.enabled.mechanisms": "SCRAM-SHA-256",
     "authorizer.class.name": AUTHORIZER,
     "super.users": "User:ANONYMOUS",

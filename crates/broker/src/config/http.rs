@@ -1,9 +1,13 @@
 //! The `http.ssl.*` settings. The HTTP port has its own stores, and shares protocols, cipher suites and revocation lists with listeners.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use super::error::ConfigError;
 use super::findings::invalid;
+use super::posture::is_secured;
 use super::table::settings;
 use super::tls::TlsSettings;
+use super::typed::Config;
 use super::values::Values;
 
 const PREFIX: &str = "http.";
@@ -11,21 +15,52 @@ const KEY_STORE: &str = "http.ssl.keystore.location";
 const TRUST_STORE: &str = "http.ssl.truststore.location";
 const CLIENT_AUTH: &str = "http.ssl.client.auth";
 
-/// TLS on the HTTP port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HttpTls {
-    pub tls: TlsSettings,
-    /// Whether `/metrics` and `/debug` need a client certificate. The handshake only asks for one, since health checks have none.
-    pub needs_certificate: bool,
+/// The clients that may read all pages of the HTTP port. Other clients get only health checks, without details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HttpAccess {
+    Everyone,
+    /// The clients on this machine. This is the default of a secured node.
+    Localhost,
+    /// The clients with a trusted certificate. The handshake only asks for one, since health checks have none.
+    Certificate,
 }
 
-impl HttpTls {
-    /// Returns `None` if the port speaks plaintext.
-    pub fn of(values: &Values) -> Result<Option<HttpTls>, Box<ConfigError>> {
+impl HttpAccess {
+    /// Returns the access that the settings of a node allow.
+    pub fn of(config: &Config) -> HttpAccess {
+        let values = config.values();
+        if needs_certificate(values) {
+            HttpAccess::Certificate
+        } else if is_secured(values, &config.listeners) && !values.is_stated(CLIENT_AUTH) {
+            HttpAccess::Localhost
+        } else {
+            HttpAccess::Everyone
+        }
+    }
+
+    /// Returns whether a client that has connected from `peer` to the address `local` may read all pages.
+    pub fn admits(self, peer: IpAddr, local: IpAddr, has_certificate: bool) -> bool {
+        // A proxy on this machine, such as a sidecar, may use other loopback addresses to forward remote clients.
+        let is_localhost = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
+        match self {
+            HttpAccess::Everyone => true,
+            HttpAccess::Localhost => is_localhost(peer) && is_localhost(local),
+            HttpAccess::Certificate => has_certificate,
+        }
+    }
+}
+
+fn needs_certificate(values: &Values) -> bool {
+    values.value(CLIENT_AUTH) == Some("required")
+}
+
+impl TlsSettings {
+    /// Returns the settings of the HTTP port, or `None` if the port speaks plaintext.
+    pub fn for_http(values: &Values) -> Result<Option<TlsSettings>, Box<ConfigError>> {
         let is_set = |name: &str| values.value(name).is_some_and(|value| !value.is_empty());
         let missing =
             |name: &str, reason: &str| Err(Box::new(invalid(values, name, format!("set, since {reason}"))));
-        let needs_certificate = values.value(CLIENT_AUTH) == Some("required");
+        let needs_certificate = needs_certificate(values);
         if !is_set(KEY_STORE) {
             return if values.changes_any(&["http.ssl."]) {
                 missing(KEY_STORE, "other http.ssl settings are set")
@@ -46,13 +81,13 @@ impl HttpTls {
         }
         view.replace("ssl.client.auth", "");
         view.set_default("ssl.client.auth", if needs_certificate { "requested" } else { "none" });
-        Ok(TlsSettings::of(&view)?.map(|tls| HttpTls { tls, needs_certificate }))
+        TlsSettings::of(&view)
     }
 }
 
 pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
     // An invalid shared setting has been reported for the listeners.
-    if let Err(error) = HttpTls::of(values) {
+    if let Err(error) = TlsSettings::for_http(values) {
         if !errors.contains(&*error) {
             errors.push(*error);
         }
@@ -64,12 +99,12 @@ mod tests {
     use norn_env::tls::ClientAuth;
 
     use super::*;
-    use crate::config::{Config, Layer, Source};
+    use crate::config::{Layer, Source};
 
-    fn parse(lines: &[(&str, &str)]) -> Result<Option<HttpTls>, String> {
+    fn parse(lines: &[(&str, &str)]) -> Result<Option<TlsSettings>, String> {
         let layers = lines.iter().map(|(key, value)| Layer::new(Source::Default, *key, *value)).collect();
         let (config, _) = Config::from_layers(layers).map_err(|errors| errors[0].to_string())?;
-        Ok(HttpTls::of(config.values()).unwrap())
+        Ok(TlsSettings::for_http(config.values()).unwrap())
     }
 
     #[test]
@@ -81,10 +116,9 @@ mod tests {
             ("ssl.client.auth", "required"),
         ];
         assert_eq!(parse(&listeners), Ok(None));
-        let HttpTls { tls, needs_certificate } =
-            parse(&[&listeners[..], &[(KEY_STORE, "/h")]].concat()).unwrap().unwrap();
+        let tls = parse(&[&listeners[..], &[(KEY_STORE, "/h")]].concat()).unwrap().unwrap();
         assert_eq!((tls.key_store.to_string(), tls.trust_store), ("/h".to_owned(), None));
-        assert!(!needs_certificate && tls.client_auth == ClientAuth::None);
+        assert_eq!(tls.client_auth, ClientAuth::None);
         let error = parse(&[(KEY_STORE, "/h"), ("http.ssl.keystore.type", "PKCS11")]).unwrap_err();
         assert!(error.contains("http.ssl.keystore.type = \"PKCS11\""), "{error}");
     }

@@ -11,6 +11,7 @@ use norn_env::tls::ClientAuth;
 use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
 use super::listener::{Listener, SecurityProtocol};
+use super::posture::{asks_for_security, is_secured};
 use super::principals::{entries, user_of};
 use super::quorum::Quorum;
 use super::tls::{TlsSettings, KEY_STORE, TRUST_STORE};
@@ -68,9 +69,14 @@ pub(crate) fn peer_tls(
         return Ok(None);
     }
 
-    let protocol = values.protocol_of(name).unwrap_or(SecurityProtocol::Plaintext);
+    let mapped = values.protocol_of(name);
+    let protocol = mapped.unwrap_or(SecurityProtocol::Plaintext);
     if !protocol.has_tls() {
-        return check_without_tls(values, name, protocol).map(|()| None);
+        check_without_tls(values, name, protocol)?;
+        if mapped.is_none() && is_secured(values, listeners) {
+            return Err(Box::new(open_by_default(values, name)));
+        }
+        return Ok(None);
     }
 
     let own = values.of_listener(name);
@@ -103,14 +109,14 @@ fn check_without_tls(
     protocol: SecurityProtocol,
 ) -> Result<(), Box<ConfigError>> {
     let of_listener = values.value(BROKER_LISTENER).and_then(|name| values.protocol_of(name));
-    let is_secured = |protocol: Option<SecurityProtocol>| {
+    let is_protected = |protocol: Option<SecurityProtocol>| {
         protocol.is_some_and(|protocol| protocol != SecurityProtocol::Plaintext)
     };
     let (setting, why) = if protocol.has_sasl() {
         (PROTOCOL_MAP, "nodes do not log in with SASL")
-    } else if is_secured(of_listener) {
+    } else if is_protected(of_listener) {
         (BROKER_LISTENER, "brokers replicate through the listener for other nodes")
-    } else if is_secured(values.value(BROKER_PROTOCOL).and_then(SecurityProtocol::parse)) {
+    } else if is_protected(values.value(BROKER_PROTOCOL).and_then(SecurityProtocol::parse)) {
         (BROKER_PROTOCOL, "brokers replicate through the listener for other nodes")
     } else if stated_principals(values).is_some() {
         (PRINCIPALS, "it needs TLS")
@@ -126,12 +132,15 @@ fn check_without_tls(
     Err(Box::new(unsupported(values, setting, reason)))
 }
 
-/// Returns whether any setting, other than the peer listener's protocol, requests encryption, authentication or ACLs.
-pub(crate) fn asks_for_security(values: &Values, listeners: &[Listener]) -> bool {
-    let is_secured =
-        |listener: &Listener| values.protocol_of(&listener.name) != Some(SecurityProtocol::Plaintext);
-    listeners.iter().any(is_secured)
-        || values.changes_any(&["ssl.", "sasl.", "security.", "authorizer.", "peer."])
+/// Returns the error for a secured node whose peer listener is plaintext only by default.
+fn open_by_default(values: &Values, listener: &str) -> ConfigError {
+    let map = values.value(PROTOCOL_MAP).unwrap_or_default();
+    let allowed = format!(
+        "a list that names {listener}, the listener for other nodes. This node is secured, but anyone who reaches a \
+         plaintext peer port can read and change everything. Add {listener}:SSL, with a key store and a trust store. \
+         If only nodes can reach the port, set {PROTOCOL_MAP}={map},{listener}:PLAINTEXT"
+    );
+    invalid(values, PROTOCOL_MAP, allowed)
 }
 
 /// Returns whether any `peer.*` setting is changed. The settings were then written for a Norn cluster, so the node must open the

@@ -98,6 +98,14 @@ impl TlsSettings {
         if ignores_client_auth(&values, protocol) {
             settings.client_auth = ClientAuth::None;
         }
+        // Kafka falls back to the system's CAs, which would accept the certificate of any public web site from a client.
+        if settings.client_auth != ClientAuth::None && settings.trust_store.is_none() {
+            let asking = values.stated_name(CLIENT_AUTH);
+            let allowed = format!(
+                "set to a file with the CAs of your clients, since {asking} asks them for certificates"
+            );
+            return Err(Box::new(invalid(&values, TRUST_STORE, allowed)));
+        }
         Ok(Some(settings))
     }
 }

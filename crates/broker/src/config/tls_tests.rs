@@ -130,6 +130,8 @@ fn a_setting_that_cannot_be_honoured_is_an_error() {
         ("peer.principals=CN=a", "a list such as User:CN=node-1"),
         ("security.inter.broker.protocol=TLS", "one of PLAINTEXT, SSL"),
         ("listeners=PLAINTEXT://a:1", "nothing is encrypted"),
+        ("ssl.client.auth=required ssl.truststore.location=", "the CAs of your clients"),
+        ("listener.name.ssl.ssl.client.auth=requested ssl.truststore.location=", "the CAs of your clients"),
     ] {
         let errors = parse(&format!("listeners=SSL://a:1 {STORES} {setting}")).unwrap_err();
         assert_eq!(errors.matches(message).count(), 1, "{errors}");
@@ -168,4 +170,53 @@ fn nodes_are_the_listed_principals_or_else_the_super_users_and_the_own_subject()
     assert_eq!(admitted(""), [true, true, false, false]);
     assert_eq!(admitted("peer.principals=User:two"), [false, false, true, false]);
     assert_eq!(admitted("peer.principals=User:CN=own;User:CN=two,O=nodes"), [true, false, true, false]);
+}
+
+#[test]
+fn a_secured_node_opens_its_other_ports_only_if_a_setting_says_so() {
+    let broker = |listeners: &str, more: &str| format!("listeners={listeners} {STORES} {more}");
+    let login = "sasl.enabled.mechanisms=SCRAM-SHA-256";
+    let controller = "process.roles=controller";
+    for (settings, is_secured) in [
+        (String::new(), false),
+        (broker("SSL://a:2", ""), false),
+        (broker("SSL://a:2", "ssl.client.auth=requested"), false),
+        (broker("SSL://a:2", "ssl.client.auth=required"), true),
+        (broker("SASL_SSL://a:2", login), true),
+        (broker("SASL_SSL://127.0.0.1:2", login), true),
+        (broker("SASL_SSL://a:2,PLAINTEXT://localhost:3", login), true),
+        (broker("SASL_SSL://a:2,PLAINTEXT://:3", login), false),
+        (broker("SASL_SSL://a:2,SSL://a:3", login), false),
+        (controller.to_owned(), false),
+        (format!("{controller} authorizer.class.name=kafka.security.authorizer.AclAuthorizer"), true),
+    ] {
+        let ports = |more: &str| {
+            let (config, _) =
+                parse(&format!("controller.quorum.voters=1@a:1,2@b:1 {settings} {more}")).unwrap();
+            let peers = peer_tls(config.values(), config.quorum.as_ref().unwrap(), &config.listeners);
+            (peers.err().map(|error| error.to_string()), HttpAccess::of(&config))
+        };
+        let (refusal, http) = ports("");
+        assert_eq!(refusal.is_some(), is_secured, "{settings}");
+        assert_eq!(http == HttpAccess::Localhost, is_secured, "{settings}");
+
+        let Some(refusal) = refusal else { continue };
+        let advised = refusal.rsplit(' ').next().unwrap();
+        assert_eq!(ports(&format!("{advised} http.ssl.client.auth=none")), (None, HttpAccess::Everyone));
+    }
+}
+
+#[test]
+fn a_client_is_local_only_between_the_addresses_of_localhost() {
+    for (peer, local, is_admitted) in [
+        ("127.0.0.1", "127.0.0.1", true),
+        ("::1", "::1", true),
+        ("127.0.0.6", "127.0.0.1", false),
+        ("127.0.0.1", "192.0.2.1", false),
+        ("192.0.2.1", "192.0.2.1", false),
+    ] {
+        let admits = |access: HttpAccess| access.admits(peer.parse().unwrap(), local.parse().unwrap(), false);
+        assert_eq!(admits(HttpAccess::Localhost), is_admitted, "{peer} to {local}");
+        assert!(admits(HttpAccess::Everyone) && !admits(HttpAccess::Certificate));
+    }
 }

@@ -14,6 +14,7 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
+use norn_broker::config::HttpAccess;
 use norn_broker::security::pending::PendingLogins;
 use norn_broker::StartStep;
 use norn_core::health::Obstacle;
@@ -22,7 +23,7 @@ use norn_env::net::Listener;
 use norn_env::{task, wait_report};
 use tokio::sync::watch;
 
-use super::http_listener::{self, Access, Https};
+use super::http_listener::{self, Access, Protection};
 use super::status_page::{self, Selection, StatusPage};
 
 /// Reads the state of a running broker.
@@ -96,8 +97,8 @@ impl HttpServer {
     }
 
     /// Serves requests until the process ends.
-    pub async fn run(self, stage: watch::Receiver<Stage>, pending: PendingLogins, https: Option<Https>) {
-        http_listener::serve(self.listener, pending, https, router(stage)).await;
+    pub async fn run(self, stage: watch::Receiver<Stage>, pending: PendingLogins, protection: Protection) {
+        http_listener::serve(self.listener, pending, protection, router(stage)).await;
     }
 }
 
@@ -118,10 +119,27 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
 async fn restrict(access: Extension<Access>, request: Request, next: Next) -> Response {
     match access.0 {
         Access::All => next.run(request).await,
-        Access::HealthOnly => {
-            (StatusCode::FORBIDDEN, "this needs a client certificate (http.ssl.client.auth)\n")
-                .into_response()
+        Access::HealthOnly(rule) => {
+            (StatusCode::FORBIDDEN, format!("this {}\n", requirement(rule))).into_response()
         }
+    }
+}
+
+/// Returns what a client lacks to read more than health checks, as the end of a sentence.
+pub(super) fn requirement(rule: HttpAccess) -> &'static str {
+    if rule == HttpAccess::Certificate {
+        "needs a client certificate (http.ssl.client.auth)"
+    } else {
+        "is served only at 127.0.0.1 and ::1, since the node is secured: set http.ssl.client.auth=required with the \
+         http.ssl.* stores, or http.ssl.client.auth=none to open the HTTP port to everyone"
+    }
+}
+
+/// Returns the `details` of a health check, or only its `summary` if the client may not read names.
+fn details_for(access: Access, details: String, summary: &str) -> String {
+    match access {
+        Access::All => details,
+        Access::HealthOnly(_) => format!("{summary}; `norn cluster health` has the details"),
     }
 }
 
@@ -161,14 +179,16 @@ async fn waits() -> String {
 
 /// Reports that the process is alive, with any problems in the text. The status stays 200, since a supervisor would restart
 /// the process otherwise, and a restart does not repair a disk.
-async fn healthz(stage: CurrentStage) -> Response {
+async fn healthz(stage: CurrentStage, access: Extension<Access>) -> Response {
     let stage = stage.borrow().clone();
     let health = match &stage {
         Stage::Starting(step) => match *step.borrow() {
             step if step.needs_quorum() => Err(format!("still starting: {step}")),
             _ => Ok(()),
         },
-        Stage::Serving(monitor) | Stage::Stopping(monitor) => monitor.health(),
+        Stage::Serving(monitor) | Stage::Stopping(monitor) => {
+            monitor.health().map_err(|issues| details_for(access.0, issues, "this node has health issues"))
+        }
     };
     match health {
         Ok(()) => "ok\n".into_response(),
@@ -178,14 +198,16 @@ async fn healthz(stage: CurrentStage) -> Response {
 
 /// Reports whether clients should connect. A broker stays ready while it has problems or replicas that are catching up, because
 /// it still serves its other partitions. A rolling restart should use `/stoppablez` instead.
-async fn readyz(stage: CurrentStage) -> Response {
+async fn readyz(stage: CurrentStage, access: Extension<Access>) -> Response {
     let stage = stage.borrow().clone();
     let ready: Result<(), String> = match &stage {
         Stage::Starting(step) => match *step.borrow() {
             StartStep::Done => Ok(()),
             step => Err(format!("starting: {step}")),
         },
-        Stage::Serving(monitor) => monitor.readiness(),
+        Stage::Serving(monitor) => {
+            monitor.readiness().map_err(|reason| details_for(access.0, reason, "not ready"))
+        }
         Stage::Stopping(_) => Err("stopping".to_owned()),
     };
     match ready {
@@ -196,7 +218,7 @@ async fn readyz(stage: CurrentStage) -> Response {
 
 /// Reports whether the node can be stopped safely now, or else each reason on a line. `?ignore=permanent`
 /// leaves out the reasons that waiting cannot remove, such as a partition with one replica.
-async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
+async fn stoppablez(stage: CurrentStage, access: Extension<Access>, uri: Uri) -> Response {
     let ignores_permanent = match uri.query() {
         None | Some("") => false,
         Some("ignore=permanent") => true,
@@ -212,6 +234,7 @@ async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
     };
     let line = |obstacle: Obstacle| {
         let Obstacle { text, is_permanent } = obstacle;
+        let text = details_for(access.0, text, "not stoppable");
         if !is_permanent {
             Some(text + "\n")
         } else if ignores_permanent {
@@ -220,9 +243,13 @@ async fn stoppablez(stage: CurrentStage, uri: Uri) -> Response {
             Some(format!("{text} (permanent: add ?ignore=permanent to accept this)\n"))
         }
     };
-    match obstacles.into_iter().filter_map(line).collect::<String>() {
-        reasons if reasons.is_empty() => "stoppable\n".into_response(),
-        reasons => (StatusCode::SERVICE_UNAVAILABLE, reasons).into_response(),
+    let mut reasons: Vec<String> = obstacles.into_iter().filter_map(line).collect();
+    // Without their details, most lines are equal.
+    reasons.dedup();
+    if reasons.is_empty() {
+        "stoppable\n".into_response()
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, reasons.concat()).into_response()
     }
 }
 
@@ -262,7 +289,8 @@ mod tests {
         let (progress, step) = watch::channel(StartStep::OpenDirectories);
         let (change, stage) = watch::channel(Stage::Starting(step));
         let (config, _) = norn_broker::config::Config::from_layers(vec![]).unwrap();
-        let task = tokio::spawn(http.run(stage, PendingLogins::of(&config), None));
+        let protection = Protection { keys: None, access: HttpAccess::of(&config) };
+        let task = tokio::spawn(http.run(stage, PendingLogins::of(&config), protection));
         assert_eq!(ask(address, "/healthz").await, (200, "ok\n".to_owned()));
         for (step, reason) in [
             (StartStep::OpenDirectories, "opening the data directories"),

@@ -14,6 +14,7 @@ use axum::response::Response;
 use axum::Router;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
+use norn_broker::config::HttpAccess;
 use norn_broker::security::pending::{LoginSlot, PendingLogins};
 use norn_broker::security::tls::ReloadingTls;
 use norn_env::budget::Permit;
@@ -42,30 +43,33 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two log messages about failed accepts, or about failed handshakes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The HTTP port's TLS keys, and whether clients need a certificate.
+/// How the HTTP port is protected.
 #[derive(Clone)]
-pub struct Https {
-    pub keys: ReloadingTls,
-    pub needs_certificate: bool,
+pub struct Protection {
+    /// The TLS keys, or `None` if the port speaks plaintext.
+    pub keys: Option<ReloadingTls>,
+    pub access: HttpAccess,
 }
 
 /// The endpoints that a connection's client may read. The value is attached to each request as an extension.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    HealthOnly,
+    /// Health checks without their details, which name topics, groups and directories. The value says who may read more.
+    HealthOnly(HttpAccess),
     All,
 }
 
 /// The state that all connections share.
 struct Port {
     router: Router,
-    https: Option<Https>,
+    protection: Protection,
     handshake_warnings: Mutex<LogLimit>,
 }
 
 /// Serves requests until it is dropped.
-pub async fn serve(listener: Listener, pending: PendingLogins, https: Option<Https>, router: Router) {
-    let port = Arc::new(Port { router, https, handshake_warnings: Mutex::new(LogLimit::new(LOG_INTERVAL)) });
+pub async fn serve(listener: Listener, pending: PendingLogins, protection: Protection, router: Router) {
+    let port =
+        Arc::new(Port { router, protection, handshake_warnings: Mutex::new(LogLimit::new(LOG_INTERVAL)) });
     let mut connections = Tasks::<()>::new();
     let mut accept_warnings = LogLimit::new(LOG_INTERVAL);
     loop {
@@ -107,14 +111,22 @@ impl Port {
 
     /// Performs the TLS handshake, if the port uses TLS.
     async fn open(&self, stream: Stream) -> Option<(Io, Access)> {
-        let Some(https) = &self.https else { return Some((stream.into_io(), Access::All)) };
         let peer = stream.peer_addr();
-        match stream.accept_tls(&https.keys.server()).await {
+        let local = stream.local_addr();
+        let rule = self.protection.access;
+        let access_of = |has_certificate| {
+            if rule.admits(peer.ip(), local.ip(), has_certificate) {
+                Access::All
+            } else {
+                Access::HealthOnly(rule)
+            }
+        };
+        let Some(keys) = &self.protection.keys else { return Some((stream.into_io(), access_of(false))) };
+        match stream.accept_tls(&keys.server()).await {
             Ok(stream) => {
-                let is_restricted = https.needs_certificate && stream.peer_certificates().is_empty();
+                let access = access_of(!stream.peer_certificates().is_empty());
                 let (mut reader, writer) = stream.split();
-                reader.fail_after(https.keys.until_refused(reader.peer_certificates()));
-                let access = if is_restricted { Access::HealthOnly } else { Access::All };
+                reader.fail_after(keys.until_refused(reader.peer_certificates()));
                 return Some((Io::new(bytes::Bytes::new(), reader, writer), access));
             }
             // A TCP health probe closes its connection without sending any data.

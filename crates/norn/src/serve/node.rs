@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use norn_broker::config::{Config, HttpTls};
+use norn_broker::config::{Config, HttpAccess, TlsSettings};
 use norn_broker::security::pending::PendingLogins;
 use norn_broker::security::tls::{KeysError, ReloadingTls};
 use norn_broker::{Broker, BrokerError, Loggers, StartStep};
@@ -12,8 +12,8 @@ use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
-use super::http::{HttpError, HttpServer, Measurement, Monitor, Obstacles, Stage};
-use super::http_listener::Https;
+use super::http::{requirement, HttpError, HttpServer, Measurement, Monitor, Obstacles, Stage};
+use super::http_listener::Protection;
 use super::signals::Signals;
 use super::topics::Creation;
 use crate::client::host_port;
@@ -45,7 +45,8 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
         resolved = host::resolve(&mut config) => resolved?,
         _ = shutdown.signaled() => return Ok(()),
     }
-    let https = load_https(&config).await.map_err(NodeError::HttpKeys)?;
+    let keys = load_http_keys(&config).await.map_err(NodeError::HttpKeys)?;
+    let protection = Protection { keys, access: HttpAccess::of(&config) };
     let http = match http_address(&config) {
         Some(address) => Some(HttpServer::bind(address).await?),
         None => None,
@@ -54,7 +55,7 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
     let (progress, step) = watch::channel(StartStep::default());
     let (stages, stage) = watch::channel(Stage::Starting(step));
     let pending = PendingLogins::of(&config);
-    let _http = http.map(|http| task::spawn("http", serve_http(http, stage, pending, https.clone())));
+    let _http = http.map(|http| task::spawn("http", serve_http(http, stage, pending, protection.clone())));
 
     let data: Vec<String> = config.storage.log_dirs.iter().map(|dir| dir.display().to_string()).collect();
     tracing::info!(
@@ -80,12 +81,12 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
     }
 
     let monitor = Arc::new(broker.monitor());
-    if let Some(https) = &https {
-        monitor.report_http_keys(https.keys.clone());
+    if let Some(keys) = &protection.keys {
+        monitor.report_http_keys(keys.clone());
     }
     // Switch the stage before printing the addresses, because a script that waits for them may request metrics immediately.
     stages.send_replace(Stage::Serving(monitor.clone()));
-    print_addresses(&broker, http_address, if https.is_some() { "https" } else { "http" });
+    print_addresses(&broker, http_address, &protection);
     let _stages = task::spawn("stages", publish_stop(stages, monitor, shutdown));
     Ok(broker.run().await?)
 }
@@ -126,19 +127,19 @@ fn http_address(config: &Config) -> Option<SocketAddr> {
 
 /// Loads the HTTP port's TLS keys, if the port is enabled and uses TLS. Their metrics label is lower case, so it cannot collide
 /// with a listener name.
-async fn load_https(config: &Config) -> Result<Option<Https>, KeysError> {
-    let settings = HttpTls::of(config.values()).expect("the settings are validated");
+async fn load_http_keys(config: &Config) -> Result<Option<ReloadingTls>, KeysError> {
+    let settings = TlsSettings::for_http(config.values()).expect("the settings are validated");
     if config.http_port.is_none() {
         return Ok(None);
     }
-    let Some(HttpTls { tls, needs_certificate }) = settings else {
+    let Some(tls) = settings else {
         return Ok(None);
     };
-    Ok(Some(Https { keys: ReloadingTls::load("http", tls, config.platform()).await?, needs_certificate }))
+    Ok(Some(ReloadingTls::load("http", tls, config.platform()).await?))
 }
 
 /// Prints the addresses of this node to standard output, for programs that started it.
-fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
+fn print_addresses(broker: &Broker, http: Option<SocketAddr>, protection: &Protection) {
     let mut lines = String::new();
     for (_, address) in broker.listeners() {
         lines.push_str(&format!("kafka {address}\n"));
@@ -149,7 +150,11 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, scheme: &str) {
         }
     }
     if let Some(address) = http {
+        let scheme = if protection.keys.is_some() { "https" } else { "http" };
         tracing::info!("status page, metrics and health on {scheme}://{address}");
+        if protection.access != HttpAccess::Everyone {
+            tracing::info!("everything but health checks {}", requirement(protection.access));
+        }
         lines.push_str(&format!("http {address}\n"));
     }
     // Write on a separate thread, because the write blocks if nobody reads the output. Write errors are ignored.
@@ -163,11 +168,11 @@ async fn serve_http(
     http: HttpServer,
     stage: watch::Receiver<Stage>,
     pending: PendingLogins,
-    https: Option<Https>,
+    protection: Protection,
 ) {
     let _reloads =
-        https.as_ref().map(|https| task::spawn("keys of the HTTP port", https.keys.clone().keep_current()));
-    http.run(stage, pending, https).await;
+        protection.keys.clone().map(|keys| task::spawn("keys of the HTTP port", keys.keep_current()));
+    http.run(stage, pending, protection).await;
 }
 
 async fn publish_stop(stages: watch::Sender<Stage>, monitor: Arc<dyn Monitor>, mut shutdown: Shutdown) {

@@ -99,7 +99,8 @@ pub(super) const HTTP_TLS: [ConfigDef; 8] = [
         String,
         "none",
         Allowed::OneOf(&["none", "required"]),
-        "With required, /metrics and /debug need a client certificate. Health checks never do. Not a setting of Kafka.",
+        "With required, the status page, /metrics and /debug need a client certificate. With an explicit none, they are open to \
+         everyone. If this is not set, a secured node serves them only at 127.0.0.1 and ::1. Not a setting of Kafka.",
     ),
     nullable(
         "http.ssl.truststore.location",

@@ -21,8 +21,8 @@ pub(super) const STORES: [ConfigDef; 14] = [
         "ssl.truststore.location",
         String,
         Allowed::Any,
-        "File with the trusted certificates: PEM, PKCS12 or JKS. Without one, a client listener trusts \
-         the system's CAs. A change of its content takes effect within 5 s.",
+        "File with the trusted certificates: PEM, PKCS12 or JKS. A listener that asks for certificates \
+         needs a trust store. A change of its content takes effect within 5 s.",
     ),
     with_default("ssl.truststore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The format is detected from the file's content."),
     nullable("ssl.truststore.password", Password, Allowed::Any, "Password of the trust store."),

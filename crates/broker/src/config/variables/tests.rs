@@ -63,7 +63,10 @@ fn other_variables_are_only_named() {
         ("", "KAFKA_ALLOW_EVERYONE_IF_NO_ACL_FOUND=true"),
         ("", "KAFKA_SSL_CLIENT_AUTH=none"),
         (TLS, "KAFKA_LISTENERS=SSL://:9092"),
-        (&format!("{TLS} listener.name.ssl.ssl.client.auth=required"), "KAFKA_SSL_CLIENT_AUTH=required"),
+        (
+            &format!("{TLS} ssl.truststore.location=/t listener.name.ssl.ssl.client.auth=required"),
+            "KAFKA_SSL_CLIENT_AUTH=required",
+        ),
         (TLS, "KAFKA_SSL_KEYSTORE_LOCATION=/other"),
         (TLS, "KAFKA_SSL_KEYSTORE_PASSWORD=hunter"),
         (SASL, "KAFKA_SASL_ENABLED_MECHANISMS=PLAIN,SCRAM-SHA-512"),

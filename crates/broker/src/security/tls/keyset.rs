@@ -1,7 +1,7 @@
 //! One valid set of a listener's key, certificates, trust and revocation lists.
 
 use bytes::Bytes;
-use norn_env::tls::{CertificateDer, ClientAuth, ClientTls, Identity, ServerTls, TlsError, TlsOptions};
+use norn_env::tls::{CertificateDer, ClientTls, Identity, ServerTls, TlsError, TlsOptions};
 use norn_env::{clock, files};
 
 use crate::config::{PeerRules, TlsSettings};
@@ -140,7 +140,7 @@ fn own_certificate(identity: &Identity) -> Result<Certificate, String> {
     Ok(certificate)
 }
 
-/// The trusted CAs. As in Java, the system's CAs stand in for a missing trust store.
+/// The trusted CAs. A port without a trust store asks for no certificates.
 fn roots(
     contents: &Contents,
     settings: &TlsSettings,
@@ -148,8 +148,7 @@ fn roots(
 ) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     match settings.trust_store.as_ref().zip(contents.trust_store.as_ref()) {
         Some((store, content)) => store.decode(content, platform),
-        None if settings.client_auth == ClientAuth::None => Ok(vec![]),
-        None => Ok(platform.system_roots()),
+        None => Ok(vec![]),
     }
 }
 
