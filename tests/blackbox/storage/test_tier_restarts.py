@@ -1,8 +1,9 @@
 """A start of all brokers may be that of a clone, and may find the store full or down."""
 
 import pytest
+from broker import norn
 from bucket import KEY
-from tiered import EARLIEST, KEPT_LOCALLY, NOT_LEADER_OR_FOLLOWER, TASK_INTERVAL, TieredCluster
+from tiered import EARLIEST, EARLIEST_LOCAL, KEPT_LOCALLY, NOT_LEADER_OR_FOLLOWER, TASK_INTERVAL, TieredCluster
 from waiting import wait_for
 
 # In so many checks a cluster would have taken a silent store over.
@@ -105,21 +106,54 @@ def test_a_cluster_with_records_of_its_own_keeps_those_that_a_clone_trimmed_befo
         assert values_after_outage(bucket, original) == ["first", "second", "third"]
 
 
-def test_a_backup_adopts_the_trim_and_the_later_records_of_its_original(bucket, original, clone):
+@pytest.mark.parametrize("is_recovered", [False, True], ids=["restarted", "recovered"])
+def test_a_stopped_cluster_keeps_the_local_records_that_a_clone_trims(bucket, original, clone, is_recovered):
+    with original:
+        original.create("t", **KEPT_LOCALLY)
+        original.upload("t", "first", "second")
+        original.stop()
+    original.clone_into(clone)
+    trim_on_clone(bucket, clone)
+    if is_recovered:
+        recovered = norn("metadata", "recover", "--force", *(f"--set={name}={value}" for name, value in original.nodes[0].settings.items()))
+        assert recovered.returncode == 0, recovered.stderr
+
+    with original.reclaimed():
+        original.upload("t", "third")
+        original.drop_local("t")
+        assert original.cli.values("t") == ["first", "second", "third"]
+
+
+@pytest.mark.parametrize(
+    "command",
+    [("trim", "t", "--before=1"), ("config", "t", "retention.ms=1"), ("delete", "t")],
+    ids=["trim", "retention", "deletion"],
+)
+def test_a_backup_keeps_the_local_records_that_its_original_has_deleted(bucket, original, clone, command):
+    original.nodes[0].settings["remote.log.delete.delay.ms"] = "86400000"
     with original:
         original.create("t", **KEPT_LOCALLY)
         original.upload("t", "first", "second")
         original.stop()
     original.clone_into(clone)
     with original:
-        wait_for(original.is_owner)
-        original.cli.done("topic", "trim", "t", "--before=1")
         original.upload("t", "third")
+        manifests = set(bucket.names(".manifest"))
+        original.cli.done("topic", *command)
+        wait_for(lambda: set(bucket.names(".manifest")) - manifests)
         original.stop()
 
     with clone.reclaimed():
         clone.upload("t", "fourth")
-        assert clone.cli.values("t") == ["second", "third", "fourth"]
+        assert clone.offset("t", EARLIEST_LOCAL) == 0
+        clone.drop_local("t")
+        assert clone.cli.values("t") == ["first", "second", "fourth"]
+        if command[0] != "config":
+            clone.nodes[0].wait_for_log("kept as the fork")
+            assert bucket.has_record("third")
+
+        clone.cli.done("topic", "trim", "t", "--before=1")
+        assert clone.cli.values("t") == ["second", "fourth"]
 
 
 def test_a_cluster_that_waits_after_a_crash_cannot_be_taken_over(tmp_path, bucket):

@@ -18,27 +18,19 @@
 //! A write that was in progress can extend the log during the comparison. `find_manifest` therefore checks
 //! the log end again before it commits, and otherwise leaves the decision to the next attempt.
 //!
-//! A clone's trim or retention must not delete records that this cluster still has on disk, unless this
-//! cluster's own `retention.ms` has expired them. A restored backup, however, must adopt the log start of its
-//! original, or it could not continue with the original's later records. A restart looks like a restore, so
-//! the first comparison after any startup adopts a higher log start, on two conditions:
-//!
-//! - The deletion precedes the startup. A process that cannot reach the store still serves its local records.
-//! - The manifest covers the whole local log. Otherwise this cluster may have run beside the writer.
-//!
-//! A cluster that restarts after the deletion, with no records of its own, has the disks of a backup. It
-//! therefore adopts the deletion too.
+//! A cluster never drops local records for a deletion that its own metadata lacks, unless its own `retention.ms`
+//! has expired them. An original that restarts after its clone has the same disks as a backup that starts after
+//! its original, so the rule applies to both. A log has no gaps, so the other writer's later records then become
+//! a fork. Only the store of a recovered cluster wins over a log that does not continue it.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::Tier,
-    tier::{
-        newest_manifest, Adoption, DropCause, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange,
-    },
+    tier::{newest_manifest, Adoption, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange},
 };
-use norn_env::clock::{self, Duration};
+use norn_env::clock;
 use norn_log::LogView;
 use norn_protocol::{batch::BatchIter, types::Offset};
 use tracing::{error, info, warn};
@@ -52,11 +44,6 @@ use super::{
 };
 use crate::controller::RequestError;
 
-/// How far the clock of a manifest's writer may be behind this broker's clock.
-const CLOCK_SKEW_MAX_MS: i64 = 60_000;
-/// Up to this uptime, clock skew is ignored, so that a backup adopts even the last deletions of its original.
-const STARTUP_PERIOD: Duration = Duration::from_secs(10);
-
 /// The store's newest manifest, which may contain commits that the tier in the metadata lacks.
 enum Newest {
     Absent,
@@ -64,19 +51,6 @@ enum Newest {
     /// From this offset of the tier onward, the manifest has a clone's records, and no fork preserves the tier's own records.
     Diverged(Box<Ledger>, Offset),
     Corrupt(ObjectId),
-}
-
-impl Newest {
-    /// Returns a time by which the writer had deleted the records below `end`, or `None` without a readable manifest.
-    fn deleted_by_ms(&self, end: Offset) -> Option<i64> {
-        let (Newest::Read(ledger) | Newest::Diverged(ledger, _)) = self else { return None };
-        let manifest = &ledger.manifest;
-        // The list lacks purged objects, and an object that a trim has only shortened.
-        let deleted = ledger.annex.dropped.iter().filter(|dropped| {
-            dropped.cause == DropCause::Deleted && (end..=manifest.start).contains(&dropped.object.next)
-        });
-        Some(deleted.map(|dropped| dropped.at_ms).fold(manifest.written_ms, i64::min))
-    }
 }
 
 /// Commits the store's newest manifest, if the metadata does not know it.
@@ -109,7 +83,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
             tier
         }
     };
-    let newest = spare_local_records(led, snapshot, &stored, newest).await?;
+    let newest = spare_local_records(led, snapshot, newest).await?;
 
     if tier.is_outdated {
         // A write in progress has added records. The next check compares them.
@@ -129,48 +103,31 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     Ok(())
 }
 
-/// Returns `found`, unless its start offset results from a clone trimming records that are still on the local disk. In that
-/// case the tier restarts at the local log start offset, and this cluster uploads those records again if it becomes the owner.
+/// Returns `found`, unless its start offset results from a trim that this metadata lacks, of records that are still on the local
+/// disk. In that case the tier restarts at the local log start offset, and this cluster uploads those records again as the owner.
 async fn spare_local_records(
     led: &LedPartition,
     snapshot: &Snapshot,
-    stored: &Newest,
     found: Tier,
 ) -> Result<Tier, TierError> {
     let Snapshot { tier, view, image, .. } = snapshot;
     let log = &view.log;
     let first = tier.start.max(log.start);
     let end = found.start.min(log.end);
-    let is_of_clone = image.tier_owner().has_yielded && (tier.is_outdated || snapshot.is_superseded());
-    if end <= first || !is_of_clone {
-        return Ok(found);
-    }
-
-    // A cluster that was started from a backup adopts everything that its original did before that startup.
-    let owner_status = &led.context.owner_status;
-    let may_be_backup =
-        tier.is_outdated && snapshot.is_superseded() && !owner_status.has_served() && log.end <= found.end;
-    let is_catching_up =
-        may_be_backup && precedes_startup(stored.deleted_by_ms(end), clock::wall_ms(), owner_status.uptime());
-    if is_catching_up || has_expired(led, log, first, end).await? {
+    let may_lack_commits = tier.is_outdated || snapshot.is_superseded();
+    // Without a clone, the store has records that this cluster has acknowledged, and whose offsets it must not reuse.
+    let needs_store = !image.tier_owner().has_yielded && !continues(log, &found);
+    if end <= first || !may_lack_commits || needs_store || has_expired(led, log, first, end).await? {
         return Ok(found);
     }
 
     warn!(
         log = %led.name, local_start = %first, trimmed_start = %found.start,
-        "a clone of this cluster has deleted records in the remote storage: the partition keeps those that its disks have"
+        "the remote storage has a deletion of records that this cluster's metadata lacks: the partition keeps those that \
+         its disks have. To repeat the deletion, run `norn topic trim {} --partition {} --before {end}`",
+        snapshot.topic.name, led.index
     );
     Ok(Tier { start: first, end: first, manifest: found.manifest, ..Tier::default() })
-}
-
-/// Whether another cluster's deletion happened before this process started. `deleted_ms` comes from that cluster's clock.
-fn precedes_startup(deleted_ms: Option<i64>, now_ms: i64, uptime: Duration) -> bool {
-    let is_starting = uptime < STARTUP_PERIOD;
-    let Some(deleted_ms) = deleted_ms else { return is_starting };
-    // The wall clock may have been corrected since the startup.
-    let started_ms = now_ms.saturating_sub(uptime.as_millis() as i64);
-    let skew_ms = if is_starting { 0 } else { CLOCK_SKEW_MAX_MS };
-    deleted_ms.saturating_add(skew_ms) < started_ms
 }
 
 /// Whether this cluster's own `retention.ms` has expired the local records from `first` up to `end`.
@@ -301,6 +258,12 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
         answers.insert(offset, comparison);
     }
     let adopted = adoption.decide(&answers);
+    // Adopting later records empties the log, and the writer of a tombstone may delete its objects at any time.
+    let is_deleted_by_clone = newest.annex.deleted_ms.is_some() && image.tier_owner().has_yielded;
+    let has_local_records = view.log.start < view.log.end;
+    if is_deleted_by_clone && has_local_records && adopted.end > tier.end && !continues(&view.log, &adopted) {
+        return Ok(manifest.tier_up_to(tier.end));
+    }
     if adopted.end < manifest.end {
         warn!(
             log = %led.name, from = %adopted.end,
@@ -419,27 +382,4 @@ pub(super) async fn find_forgotten(led: &LedPartition, now: &Snapshot) -> Result
 pub(super) fn continues(log: &LogView, tier: &Tier) -> bool {
     let last_epoch = if log.start < tier.end { log.epoch_at(tier.end.plus(-1)) } else { None };
     tier.is_continued_by(log.end, last_epoch)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_deletion_precedes_the_startup_only_if_clock_skew_cannot_explain_its_time() {
-        let started_ms = 1_000_000;
-        for (deleted_after_ms, uptime_ms, expected) in [
-            (Some(-1), 1_000, true),
-            (Some(500), 1_000, false),
-            (Some(-59_000), 30_000, false),
-            (Some(-61_000), 30_000, true),
-            (None, 1_000, true),
-            (None, 30_000, false),
-        ] {
-            let deleted_ms = deleted_after_ms.map(|after_ms| started_ms + after_ms);
-            let uptime = Duration::from_millis(uptime_ms as u64);
-            let precedes = precedes_startup(deleted_ms, started_ms + uptime_ms, uptime);
-            assert_eq!(precedes, expected, "{deleted_after_ms:?} at an uptime of {uptime:?}");
-        }
-    }
 }

@@ -207,7 +207,9 @@ impl PartitionTier {
     fn check_commit(&self, topic: &Topic, former: &Tier, next: &Tier) -> Checked {
         // A node may apply a switch off and on at once.
         let has_risen = (next.start >= former.start && next.end >= former.end) || next.manifest.is_none();
-        ensure(has_risen, COMPLETE, || {
+        // A recovered cluster uploads its local records again if an uncommitted manifest has deleted some of them.
+        let begins_anew = former.is_outdated && next.start >= former.start && !next.has_records();
+        ensure(has_risen || begins_anew, COMPLETE, || {
             format!("the tiered offset range moved backwards, from {former:?} to {next:?}")
         })?;
         let limit = topic.configs.get("retention.bytes").and_then(|bytes| bytes.parse().ok());

@@ -484,7 +484,7 @@ impl Keeper {
     /// Records that this is the cluster's store, and that the metadata now shows whether it is older than the store.
     fn found_store(&self) {
         self.context.verified.send_replace(Some(self.id));
-        self.context.accept_records();
+        self.context.board.tier.end_wait();
     }
 
     fn step_down(&mut self) {

@@ -57,10 +57,7 @@ pub(super) struct Confirmation {
 pub(in crate::tier) struct OwnerStatus {
     /// The store and the owner epoch that were in the metadata when this process started.
     at_start: Option<(Uuid, OwnerEpoch)>,
-    started_at: Instant,
     is_vouched: AtomicBool,
-    /// Whether this process has accepted records before its cluster resigned.
-    has_served: AtomicBool,
     is_used: AtomicBool,
     wanted_until: Mutex<Option<Instant>>,
     /// Makes the keeper check the store at once.
@@ -82,9 +79,7 @@ impl OwnerStatus {
     pub fn new(image: &Image) -> OwnerStatus {
         OwnerStatus {
             at_start: epoch_of(image),
-            started_at: clock::now(),
             is_vouched: AtomicBool::new(false),
-            has_served: AtomicBool::new(false),
             is_used: AtomicBool::new(false),
             wanted_until: Mutex::default(),
             changed: Notify::new(),
@@ -106,17 +101,6 @@ impl OwnerStatus {
     /// level 6.
     pub fn set_vouched(&self, is_vouched: bool) {
         self.is_vouched.store(is_vouched, SeqCst);
-    }
-
-    /// Returns whether this process has run in a cluster that had not resigned. A cluster from an outdated backup resigns
-    /// before that happens.
-    pub fn has_served(&self) -> bool {
-        self.has_served.load(SeqCst)
-    }
-
-    /// Returns the time since this process registered.
-    pub fn uptime(&self) -> Duration {
-        clock::now().saturating_duration_since(self.started_at)
     }
 
     pub fn set_used(&self, is_used: bool) {
@@ -164,14 +148,6 @@ impl TierContext {
             return Err(self.not_owner());
         }
         Ok(())
-    }
-
-    /// Ends the period after startup in which tiered partitions reject records.
-    pub(super) fn accept_records(&self) {
-        if self.controller.image().tier_store().is_some_and(|store| !store.is_superseded) {
-            self.owner_status.has_served.store(true, SeqCst);
-        }
-        self.board.tier.end_wait();
     }
 
     /// Whether the objects of this topic belong to a topic that was restored from it.

@@ -77,7 +77,7 @@ async fn ask_peers(context: &TierContext) {
         if controller.current_image(clock::now() + ASK_TIMEOUT).await.is_err() {
             return;
         }
-        context.accept_records();
+        context.board.tier.end_wait();
         if answer.is_member {
             context.board.tier.end_wait_for_owner();
             context.owner_status.set_vouched(true);
@@ -98,7 +98,7 @@ async fn limit_wait(context: &TierContext) {
                 "tiered partitions accept records without the remote storage, because \
                  remote.log.startup.wait.ms has elapsed"
             );
-            context.accept_records();
+            context.board.tier.end_wait();
             break;
         }
         if waited >= REPORTED_AFTER {
