@@ -79,8 +79,9 @@ pub enum ReadError {
     /// all others remain readable.
     #[error("{file} is corrupt at byte {position}: offsets {first} up to {next} cannot be read")]
     Corrupt { file: String, position: u64, first: Offset, next: Offset },
-    /// The log was truncated after the reader got its view, so the same positions may now hold different data.
-    #[error("the log was truncated while it was read")]
+    /// The log was truncated after the reader got its view, so the same positions may now hold different data. The file of a
+    /// range to send also fails with this error if its bytes have changed for another reason.
+    #[error("the log was truncated or changed while it was read")]
     Truncated,
     /// The disk failed to read.
     #[error("read {path}: {source}")]
@@ -95,8 +96,9 @@ impl From<CorruptRange> for ReadError {
 }
 
 impl ReadError {
-    pub(crate) fn io(path: &str) -> impl FnOnce(io::Error) -> ReadError + '_ {
-        move |source| ReadError::Io { path: path.to_owned(), source }
+    /// Converts the error of a read from `path`. The file of a range to send may also report that its bytes have changed.
+    pub fn io(path: &str) -> impl FnOnce(io::Error) -> ReadError + '_ {
+        move |error| error.downcast().unwrap_or_else(|source| ReadError::Io { path: path.to_owned(), source })
     }
 }
 

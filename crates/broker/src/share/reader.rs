@@ -153,7 +153,8 @@ impl Reader {
         let len = (len + READ_BYTES_MIN).min(READ_BYTES_MAX);
         let limit = view.committed_limit(offset).await.map_err(|cause| self.failed(cause))?;
         let at_least_one_batch = true;
-        let located = view.log.locate(offset, len, limit, at_least_one_batch).await;
+        let located_bytes = 0;
+        let located = view.log.locate_to_send(offset, len, limit, at_least_one_batch, located_bytes).await;
         let Some(range) = located.map_err(|cause| self.failed(cause))? else { return Ok(None) };
         let budget = self.led.context.budgets.fetch_conversion(partition.dir());
         let _memory = budget.ok_or(ErrorCode::KafkaStorageError)?.acquire(range.len as usize).await;

@@ -122,11 +122,26 @@ impl Descriptor {
     }
 
     pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
-        let read = self.back.read_cached(pos, len);
+        self.if_trusted(self.back.read_cached(pos, len))
+    }
+
+    pub fn read_probed(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
+        self.if_trusted(self.back.read_probed(pos, len))
+    }
+
+    fn if_trusted(&self, read: Option<io::Result<Bytes>>) -> Option<io::Result<Bytes>> {
         match self.check_trusted() {
             Ok(()) => read,
             Err(error) => Some(Err(error)),
         }
+    }
+
+    pub fn take_loaded_from(&self) -> Option<u64> {
+        self.back.take_loaded_from()
+    }
+
+    pub fn probe(&self, pos: u64, len: u64) {
+        self.back.probe(pos, len);
     }
 
     /// Fails if a sync has failed, since the file may show older content than was written.

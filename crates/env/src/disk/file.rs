@@ -3,9 +3,11 @@
 use std::fmt;
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use super::cache::{for_reader, removed, CachedFile};
 use super::descriptor::Descriptor;
@@ -13,7 +15,16 @@ use super::descriptor::Descriptor;
 /// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed; but see
 /// [`Disk::open_cached`](super::Disk::open_cached).
 #[derive(Clone)]
-pub struct File(pub(super) Kind);
+pub struct File(pub(super) Kind, pub(super) Option<Arc<dyn Verifier>>);
+
+/// Knows the content of a file; see [`File::with_verifier`].
+pub trait Verifier: Send + Sync {
+    /// Returns whether these bytes were written or verified since they last [came from the device](File::take_loaded_from).
+    fn is_verified(&self, bytes: Range<u64>) -> bool;
+
+    /// Fails if these bytes have changed.
+    fn verify(&self, bytes: Range<u64>) -> BoxFuture<'_, io::Result<()>>;
+}
 
 #[derive(Clone)]
 pub(super) enum Kind {
@@ -26,7 +37,35 @@ pub(super) enum Kind {
 impl File {
     /// A handle with the same path that keeps no file open, and fails each operation.
     pub fn closed(&self) -> File {
-        File(Kind::Closed(self.path().into()))
+        File(Kind::Closed(self.path().into()), None)
+    }
+
+    /// Returns a handle that reads and sends only bytes that `verifier` accepts.
+    pub fn with_verifier(self, verifier: Arc<dyn Verifier>) -> File {
+        File(self.0, Some(verifier))
+    }
+
+    /// Lets the handle's [`Verifier`] check a range, even if no page of it has come from the device.
+    pub async fn verify(&self, pos: u64, len: u64) -> io::Result<()> {
+        let Some(verifier) = &self.1 else { return Ok(()) };
+        verifier.verify(pos..pos + len).await
+    }
+
+    /// Returns the position from which pages may have come from the device since the last call, through this handle or a clone.
+    /// That includes read-ahead, but not the reads of other processes.
+    pub fn take_loaded_from(&self) -> Option<u64> {
+        match self.if_open() {
+            Ok(Some(open)) => open.take_loaded_from(),
+            // The record of loads ends with the descriptor.
+            Ok(None) | Err(_) => Some(0),
+        }
+    }
+
+    /// Makes [`File::take_loaded_from`] report the pages of a range that the page cache lacks. Never blocks.
+    pub fn probe(&self, pos: u64, len: u64) {
+        if let Ok(Some(open)) = self.if_open() {
+            open.probe(pos, len);
+        }
     }
 
     /// Returns whether both handles stem from the same opening of a file, and are not [closed](File::closed).
@@ -41,7 +80,19 @@ impl File {
     /// Reads `len` bytes at `pos`; fewer only at the end of the file. Fails after a failed sync, see
     /// [`File::sync_data`].
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {
-        self.read(move |open| async move { open.read_at(pos, len).await }).await
+        let read = move |open: Descriptor| async move { open.read_at(pos, len).await };
+        let unverified = self.read(read).await?;
+        if self.is_verified(pos, len as u64) {
+            return Ok(unverified);
+        }
+
+        // The verifier makes its own read, which vouches for the bytes only if they are the same before and after it.
+        self.verify(pos, len as u64).await?;
+        let bytes = self.read(read).await?;
+        if bytes != unverified {
+            self.verify(pos, len as u64).await?;
+        }
+        Ok(bytes)
     }
 
     /// Writes the buffers one after the other at `pos`. After an error, any part of them may have been written. A gap
@@ -108,8 +159,20 @@ impl File {
     /// Like [`File::read_at`], but never blocks: `None` if the file is closed, or the page cache does not have the bytes. The
     /// real disk also gives `None` for a range beyond the end of the file.
     pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
+        let read = match self.if_open() {
+            Ok(open) => open?.read_cached(pos, len)?,
+            Err(error) => Err(error),
+        };
+        if read.is_ok() && !self.is_verified(pos, len as u64) {
+            return None;
+        }
+        Some(read)
+    }
+
+    /// Like [`File::read_cached`], but cheaper, for bytes that the caller has just [probed](File::probe). Ignores the verifier.
+    pub fn read_probed(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
         match self.if_open() {
-            Ok(open) => open?.read_cached(pos, len),
+            Ok(open) => open?.read_probed(pos, len),
             Err(error) => Some(Err(error)),
         }
     }
@@ -143,7 +206,11 @@ impl File {
     /// thread. The cache may evict them at any time. Returns the descriptor, which must not be kept while a peer is slow.
     #[cfg(not(madsim))]
     pub(crate) async fn bring_in(&self, pos: u64, len: u64) -> io::Result<Descriptor> {
-        self.read(move |open| async move { open.bring_in(pos, len).await.map(|()| open) }).await
+        let open = self.read(move |open| async move { open.bring_in(pos, len).await.map(|()| open) }).await?;
+        if !self.is_verified(pos, len) {
+            self.verify(pos, len).await?;
+        }
+        Ok(open)
     }
 
     pub(crate) fn if_open(&self) -> io::Result<Option<Descriptor>> {
@@ -152,6 +219,10 @@ impl File {
             Kind::Cached(file) => file.if_open(),
             Kind::Closed(_) => Ok(None),
         }
+    }
+
+    fn is_verified(&self, pos: u64, len: u64) -> bool {
+        self.1.as_ref().is_none_or(|verifier| verifier.is_verified(pos..pos + len))
     }
 
     async fn read<T, F>(&self, operation: impl FnOnce(Descriptor) -> F + Send + 'static) -> io::Result<T>

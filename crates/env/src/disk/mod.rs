@@ -32,6 +32,8 @@ pub(crate) mod calls;
 #[cfg(not(madsim))]
 mod open_file;
 #[cfg(not(madsim))]
+mod page_cache;
+#[cfg(not(madsim))]
 mod pool;
 #[cfg(not(madsim))]
 mod readers;
@@ -44,8 +46,8 @@ use cache::{Cache, CachedFile};
 pub use cache::{CacheSize, CacheStats};
 pub use cached_range::CachedRange;
 use descriptor::{CacheNote, Opener};
-pub use file::File;
 use file::Kind;
+pub use file::{File, Verifier};
 #[cfg(not(madsim))]
 use real as back;
 use root_sync::RootSync;
@@ -182,7 +184,7 @@ impl Disk {
     /// Opens the file at `path`. A power loss removes a new file until [`Disk::sync_dir`] of its directory, even if
     /// its data was synced.
     pub async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
-        Ok(File(Kind::Kept(Arc::new(self.opener().open(relative(path)?, how).await?))))
+        Ok(File(Kind::Kept(Arc::new(self.opener().open(relative(path)?, how).await?)), None))
     }
 
     /// Like [`Disk::open_file`], for files that may outnumber the available descriptors. The disk's cache may close the file,
@@ -191,7 +193,7 @@ impl Disk {
     pub async fn open_cached(&self, path: &str, how: Open) -> io::Result<File> {
         let open = Box::pin(CachedFile::open(self.cache.clone(), self.opener(), relative(path)?.into(), how));
         let opened = if how == Open::Read { cache::for_reader(open).await } else { open.await };
-        Ok(File(Kind::Cached(Arc::new(opened?))))
+        Ok(File(Kind::Cached(Arc::new(opened?)), None))
     }
 
     pub fn cache_stats(&self) -> CacheStats {

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::calls::{allocate, pread, pread_nowait, space, start_write_back, touch, write_all};
+use super::calls::{allocate, space, start_write_back, write_all};
 use super::open_file::OpenFile;
+use super::page_cache::PageCache;
 use super::pending_reads::PendingReads;
 use super::pool::{Lane, Pool};
 use super::readers::Readers;
@@ -28,12 +29,6 @@ use crate::{clock, descriptors, sync::Mutex};
 const INLINE_READ_MAX: usize = 256 << 10;
 /// The largest write that is batched with others. A longer write takes more time than a thread switch, and would delay the batch.
 const ROUND_WRITE_MAX: usize = 64 << 10;
-/// Reads above this length first get the file's length, so that a wrong length from a corrupt index causes no large
-/// allocation.
-const UNCHECKED_READ_MAX: usize = 1 << 20;
-/// Distance between the samples that tell whether the page cache has a range. The kernel reads and evicts in runs of
-/// about this length.
-const SAMPLE_STEP: usize = 64 << 10;
 /// How long an operation waits for a free descriptor. Waiting is worthwhile, because a failure may take a partition offline and
 /// connections close all the time. The wait is bounded, because pending requests have deadlines.
 const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 5000 });
@@ -61,6 +56,7 @@ struct Opened {
     disk: Disk,
     path: Box<str>,
     file: OpenFile,
+    pages: PageCache,
     sync_failed: AtomicBool,
     /// Serialises fsyncs. Linux reports an error to only one of two concurrent calls, and the other must not return before
     /// `sync_failed` is set.
@@ -68,6 +64,10 @@ struct Opened {
 }
 
 impl Opened {
+    fn write(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        self.pages.watch(pos, || write_all(&self.file, pos, bufs))
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         let _alone = self.syncing.lock();
         let synced = self.file.sync_data();
@@ -166,8 +166,16 @@ impl Disk {
             })
             .await?;
         let file = OpenFile::new(file, &self.0.pool);
+        let pages = PageCache::new();
         let (sync_failed, syncing) = Default::default();
-        Ok(File(Arc::new(Opened { disk: self.clone(), path: path.into(), file, sync_failed, syncing })))
+        Ok(File(Arc::new(Opened {
+            disk: self.clone(),
+            path: path.into(),
+            file,
+            pages,
+            sync_failed,
+            syncing,
+        })))
     }
 
     pub(super) async fn create_dir_all(&self, path: &str) -> io::Result<()> {
@@ -317,49 +325,34 @@ impl File {
                 return read;
             }
         }
-        self.run_read(move |file| {
-            let mut len = len;
-            if len > UNCHECKED_READ_MAX {
-                let rest = file.metadata()?.len().saturating_sub(pos);
-                len = usize::try_from(rest).map_or(len, |rest| rest.min(len));
-            }
-            let mut bytes = Vec::with_capacity(len);
-            while bytes.len() < len {
-                let want = len - bytes.len();
-                if pread(file, &mut bytes, want, pos)? == 0 {
-                    break;
-                }
-            }
-            Ok(bytes.into())
-        })
-        .await
+        self.run_read(move |opened| opened.pages.read(&opened.file, pos, len)).await
     }
 
     pub(super) fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
+        self.0.pages.watch(pos, || self.read_probed(pos, len))
+    }
+
+    pub(super) fn read_probed(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
         let refused = &self.0.disk.0.only_blocking_reads;
         if len == 0 || refused.load(Ordering::Relaxed) {
             return (len == 0).then(|| Ok(Bytes::new()));
         }
-        let mut bytes = Vec::with_capacity(len);
-        loop {
-            let want = len - bytes.len();
-            match pread_nowait(&self.0.file, &mut bytes, want, pos) {
-                // Linux 5.9 and 5.10 may return 0 before the end of the file (readv(2)). Only a blocking read can confirm the end.
-                Ok(0) => return None,
-                Ok(_) if bytes.len() == len => return Some(Ok(bytes.into())),
-                Ok(_) => {}
-                Err(error) => {
-                    return match error.raw_os_error() {
-                        Some(libc::EAGAIN) => None,
-                        Some(libc::EOPNOTSUPP | libc::ENOSYS) => {
-                            refused.store(true, Ordering::Relaxed);
-                            None
-                        }
-                        _ => Some(Err(error)),
-                    }
-                }
+        match self.0.pages.read_nowait(&self.0.file, pos, len) {
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EOPNOTSUPP | libc::ENOSYS)) => {
+                refused.store(true, Ordering::Relaxed);
+                None
             }
+            read => read.transpose(),
         }
+    }
+
+    pub(super) fn take_loaded_from(&self) -> Option<u64> {
+        self.0.pages.take_loaded_from()
+    }
+
+    /// Returns whether the page cache has the whole range.
+    pub(super) fn probe(&self, pos: u64, len: u64) -> bool {
+        self.0.pages.probe(&self.0.file, pos, len)
     }
 
     /// Brings the range into the page cache. A thread of the disk reads it, unless it is there already.
@@ -367,17 +360,19 @@ impl File {
         if self.is_cached(pos, len) {
             Ok(())
         } else {
-            self.run_read(move |file| touch(file, pos, len)).await
+            self.run_read(move |opened| opened.pages.bring_in(&opened.file, pos, len)).await
         }
     }
 
     fn is_cached(&self, pos: u64, len: u64) -> bool {
-        let mut samples = (pos..pos + len).step_by(SAMPLE_STEP).chain([(pos + len).saturating_sub(1)]);
-        samples.all(|at| matches!(self.read_cached(at, 1), Some(Ok(_))))
+        // A file system without non-blocking reads may block even if it has the pages.
+        let last = (pos + len).saturating_sub(1);
+        self.probe(pos, len) && matches!(self.read_probed(last, 1), Some(Ok(_)))
     }
 
     pub(super) async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        self.run(Lane::Write, move |file| write_all(file, pos, bufs)).await
+        let opened = self.0.clone();
+        self.0.disk.run(Lane::Write, move || opened.write(pos, bufs)).await
     }
 
     pub(super) async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
@@ -386,7 +381,7 @@ impl File {
         }
         let opened = self.0.clone();
         let Shared { pool, rounds, .. } = &*self.0.disk.0;
-        rounds.write(pool, Box::new(move || write_all(&opened.file, pos, bufs))).await
+        rounds.write(pool, Box::new(move || opened.write(pos, bufs))).await
     }
 
     /// Writes, then syncs on the same thread. Returns the outcome of the sync as a future.
@@ -397,13 +392,13 @@ impl File {
     ) -> io::Result<impl Future<Output = io::Result<()>>> {
         let written = self.0.clone();
         let sync = self.0.clone();
-        let write = move || write_all(&written.file, pos, bufs);
+        let write = move || written.write(pos, bufs);
         self.0.disk.0.pool.run_then(Lane::Write, write, move || sync.sync_data()).await
     }
 
     pub(super) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let opened = self.0.clone();
-        let both = move || write_all(&opened.file, pos, bufs).and_then(|()| opened.sync_data());
+        let both = move || opened.write(pos, bufs).and_then(|()| opened.sync_data());
         self.0.disk.run(Lane::Write, both).await
     }
 
@@ -455,10 +450,11 @@ impl File {
 
     async fn run_read<T: Send + 'static>(
         &self,
-        op: impl FnOnce(&fs::File) -> io::Result<T> + Send + 'static,
+        op: impl FnOnce(&Opened) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let pending = self.0.disk.0.reads.add(&self.0.path);
-        self.run(Lane::Read, move |file| pending.run(|| op(file))).await
+        let opened = self.0.clone();
+        self.0.disk.run(Lane::Read, move || pending.run(|| op(&opened))).await
     }
 
     async fn run<T: Send + 'static>(

@@ -28,6 +28,15 @@ pub(crate) fn lower_thread_priority(increment: i32) {
     }
 }
 
+/// The number of blocks that this thread has requested from storage devices, including read-ahead.
+pub(crate) fn device_reads_of_thread() -> u64 {
+    // SAFETY: zeros are a valid value.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the only pointer is to a local.
+    unsafe { libc::getrusage(libc::RUSAGE_THREAD, &mut usage) };
+    usage.ru_inblock as u64
+}
+
 /// Sends up to `count` bytes of a file to a socket, and returns their number.
 pub(crate) fn send_file(socket: RawFd, file: RawFd, mut at: libc::off_t, count: u64) -> io::Result<u64> {
     // SAFETY: the only pointer is to a local.

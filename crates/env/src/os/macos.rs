@@ -27,6 +27,11 @@ pub(crate) fn signal_thread(thread: ThreadId, signal: libc::c_int) {
 /// Does nothing, because a nice value applies to the whole process.
 pub(crate) fn lower_thread_priority(_increment: i32) {}
 
+/// Returns 0, because macOS has no such count per thread.
+pub(crate) fn device_reads_of_thread() -> u64 {
+    0
+}
+
 /// Sends up to `count` bytes of a file to a socket, and returns their number.
 pub(crate) fn send_file(socket: RawFd, file: RawFd, at: libc::off_t, count: u64) -> io::Result<u64> {
     assert!(count > 0, "a count of 0 would send the whole file");

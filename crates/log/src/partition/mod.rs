@@ -32,6 +32,7 @@ mod repair;
 mod retention;
 mod rolling;
 mod segment_recovery;
+mod sent_range;
 mod truncation;
 mod truncation_history;
 pub(crate) mod view;

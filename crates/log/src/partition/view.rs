@@ -9,6 +9,7 @@ use norn_env::task;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use super::sent_range::SentRange;
 use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
@@ -77,7 +78,8 @@ impl LogView {
         self.locate_range(offset, max_bytes, limit, min_one, None).await
     }
 
-    /// Like [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed on disk.
+    /// Like [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed, and pages
+    /// that came from the disk again were verified. Reads through the range's file fail if the disk returns other bytes later.
     ///
     /// A request that waits for more records locates a growing range again and again. It passes the length of its last one as
     /// `located_bytes`, whose headers are not read again.
@@ -117,7 +119,8 @@ impl LogView {
             let end_min = if self.is_truncated() { None } else { segment.end_min(&range, wanted) };
             Located { range: range.clone(), end_min: end_min.unwrap_or(0) }
         });
-        Ok(Some(range))
+        let is_sent = compare_after.is_some();
+        Ok(Some(if is_sent { SentRange::protect(range, segment, &self.epochs) } else { range }))
     }
 
     /// Reads the batches that [`LogView::locate`] finds, at least one, and verifies them again: their CRCs, and also their offsets

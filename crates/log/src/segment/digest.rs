@@ -8,9 +8,12 @@
 //! avoid. The digests cost 4 bytes per loaded index entry, and a Fetch of batches of 8 KiB or more reads only
 //! their headers. A Fetch of shorter batches reads the range once, 64 KiB at a time.
 //!
-//! Invariant: a digest is computed only from batches that this process has written or fully verified. Digests
-//! are not stored, so the first Fetch after a restart, a cleaning or the unloading of an idle index verifies
-//! its whole range. A bit that flips after the check, before sendfile reads the page, goes unnoticed.
+//! Invariant: a digest exists only for batches that this process has written or fully verified since their pages last came from
+//! the disk. A bit that flips on the disk reaches a reader only through such a load, which drops the digests from its position
+//! to the end of the segment. That covers read-ahead. Digests are not stored, so the first Fetch after a restart, a cleaning
+//! or the unloading of an idle index also verifies its whole range.
+//!
+//! Pages that another process has loaded or changed look like recent ones. Only their headers are checked.
 
 use std::io;
 use std::num::NonZeroU32;
@@ -26,6 +29,9 @@ use super::Interval;
 const LONG_BATCH: usize = 8 << 10;
 /// Bytes per read among shorter batches.
 const CHUNK_OF_HEADERS: usize = 64 << 10;
+
+/// Up to this length, reading all bytes costs less than probing the page cache for them.
+const WHOLE_READ_MAX: usize = 32 << 10;
 
 /// Bytes per read of what the page cache lacks. A Fetch of the default size takes one such read.
 const COLD_READ_MAX: usize = 2 << 20;
@@ -75,23 +81,34 @@ pub(super) struct HeaderReader<'a> {
     chunk_position: u64,
     /// The length of the next read, which depends on the length of the last batch.
     read_len: usize,
+    /// Whether the page cache was probed for the remaining bytes.
+    is_probed: bool,
 }
 
 impl<'a> HeaderReader<'a> {
     pub fn new(file: &'a File, end: u64) -> Self {
-        HeaderReader { file, end, chunk: Bytes::new(), chunk_position: 0, read_len: CHUNK_SHORT }
+        HeaderReader {
+            file,
+            end,
+            chunk: Bytes::new(),
+            chunk_position: 0,
+            read_len: CHUNK_SHORT,
+            is_probed: false,
+        }
     }
 
     /// How many intervals, from the first on, have a digest that matches their headers. Intervals before byte `compared_to` only
-    /// need to have one.
+    /// need to have one. Afterwards the file [reports](File::take_loaded_from) the compared pages that the page cache lacked.
     pub async fn count_unchanged(mut self, run: &[Interval], compared_to: u64) -> io::Result<usize> {
-        for (count, interval) in run.iter().enumerate() {
-            let Some(known) = interval.digest else { return Ok(count) };
+        let mut count = 0;
+        for interval in run {
+            let Some(known) = interval.digest else { break };
             if interval.end > compared_to && self.digest_of(interval).await? != Some(known) {
-                return Ok(count);
+                break;
             }
+            count += 1;
         }
-        Ok(run.len())
+        Ok(count)
     }
 
     /// The digest of an interval as it is on disk. `None` if its headers do not lead to its end.
@@ -117,7 +134,17 @@ impl<'a> HeaderReader<'a> {
 
     async fn fill(&mut self, position: u64) -> io::Result<()> {
         let remaining = (self.end - position) as usize;
-        self.chunk = match self.file.read_cached(position, remaining.min(self.read_len)) {
+        if !self.is_probed && remaining > WHOLE_READ_MAX {
+            // The pages between the headers may be missing too.
+            self.file.probe(position, remaining as u64);
+            self.is_probed = true;
+        }
+        let cached = if self.is_probed {
+            self.file.read_probed(position, remaining.min(self.read_len))
+        } else {
+            self.file.read_cached(position, remaining)
+        };
+        self.chunk = match cached {
             Some(read) => read?,
             // The disk has to read the records anyway, and one long read takes the fewest operations.
             None => self.file.read_at(position, remaining.min(COLD_READ_MAX)).await?,

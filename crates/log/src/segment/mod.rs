@@ -17,6 +17,7 @@ pub(crate) mod writer;
 
 use std::fmt;
 use std::io;
+use std::ops::Range;
 
 use norn_env::disk::{Disk, File, Open};
 use norn_env::sync::{Mutex, MutexGuard};
@@ -27,7 +28,7 @@ use crate::error::none_if_missing;
 use crate::numbered_name;
 use age::Arrivals;
 use digest::Digest;
-use index::{Entry, Seal};
+use index::{floor_by_position, Entry, Seal};
 use recovery_scan::{recovery_scan, KnownState};
 
 pub use name::{Rewritten, SegmentName};
@@ -81,6 +82,8 @@ struct State {
     opened: Arrivals,
     /// Whether a reader has used the index since the last [`Segment::unload_idle_index`].
     used: bool,
+    /// How often digests were dropped because pages came from the disk.
+    loads: u64,
 }
 
 #[derive(Default)]
@@ -146,8 +149,20 @@ impl Segment {
         let index = entries.map(|entries| Index { entries, ..Index::default() });
         let untimed = None;
         let opened = Arrivals::now();
-        let state =
-            State { size, next, max_ts, has_empty, verified_from, index, untimed, opened, used: false };
+        // Earlier loads must not drop the digests of later appends.
+        file.take_loaded_from();
+        let state = State {
+            size,
+            next,
+            max_ts,
+            has_empty,
+            verified_from,
+            index,
+            untimed,
+            opened,
+            used: false,
+            loads: 0,
+        };
         Segment { base, file, disk, interval, state: Mutex::new(state) }
     }
 
@@ -376,8 +391,32 @@ impl Segment {
         self.state().index.is_some()
     }
 
-    fn mark_verified(&self, intervals: &[Interval]) {
+    /// Returns whether all intervals with these bytes have a digest.
+    pub(crate) fn has_digests(&self, bytes: Range<u64>) -> bool {
+        let state = self.state_after_loads();
+        let Some(Index { entries, digests, .. }) = &state.index else { return false };
+        let first = floor_by_position(entries, bytes.start).unwrap_or(0);
+        let end = entries.partition_point(|entry| u64::from(entry.position) < bytes.end);
+        digests.get(first..end).is_some_and(|digests| digests.iter().all(Option::is_some))
+    }
+
+    /// Locks the state, and drops the digests of the bytes that may have come from the disk since the last call.
+    fn state_after_loads(&self) -> MutexGuard<'_, State> {
         let mut state = self.state();
+        if let Some(position) = self.file.take_loaded_from() {
+            state.loads += 1;
+            if let Some(index) = &mut state.index {
+                index.digests.truncate(floor_by_position(&index.entries, position).unwrap_or(0));
+            }
+        }
+        state
+    }
+
+    /// `loads` is the value of [`State::loads`] after the intervals were read.
+    fn mark_verified(&self, intervals: &[Interval], loads: u64) {
+        let mut state = self.state();
+        let is_current = state.loads == loads;
+        let size = state.size;
         let Some(index) = &mut state.index else { return };
         for interval in intervals {
             // The index may have been reloaded or truncated since the bytes were read.
@@ -389,7 +428,11 @@ impl Segment {
                     index.verified.resize(word + 1, 0);
                 }
                 index.verified[word] |= 1 << (interval.slot % 64);
-                *index.digest_mut(interval.slot) = interval.digest;
+                // A digest vouches for the whole interval, which may have grown since.
+                let end = index.entries.get(interval.slot + 1).map_or(size, |next| u64::from(next.position));
+                if is_current && end == interval.end {
+                    *index.digest_mut(interval.slot) = interval.digest;
+                }
             }
         }
     }

@@ -2,8 +2,10 @@
 //!
 //! Those bytes may be sent with `sendfile`. All others are first read and verified, one index interval at a time, and a bit per
 //! interval records that. Corruption makes only the affected offsets unreadable: the batches around it are located one by one.
-//! Before bytes are sent without being read, their headers are also compared with the interval's [`Digest`].
+//! Before bytes are sent without being read, their headers are also compared with the interval's [`Digest`]. An interval
+//! without one is verified again.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use norn_env::disk::File;
@@ -169,7 +171,8 @@ impl Segment {
             let run = self.run_from(from, to, |_| true);
             let last = run.last().copied().unwrap_or(from);
             let unchanged = HeaderReader::new(&self.file, last.end).count_unchanged(&run, compared_to).await;
-            let doubtful = &run[unchanged.map_err(ReadError::io(self.file.path()))?..];
+            let unchanged = &run[..unchanged.map_err(ReadError::io(self.file.path()))?];
+            let doubtful = &run[self.count_with_digests(unchanged)..];
             let valid = self.verify_run(doubtful, epochs).await?;
             if let Some(corrupt) = doubtful.get(valid) {
                 return Ok(corrupt.start);
@@ -180,6 +183,43 @@ impl Segment {
             // Reads from the page cache never yield.
             tokio::task::yield_now().await;
         }
+    }
+
+    /// How many of these intervals, from the first on, still have a digest. Reading their headers may have loaded pages.
+    fn count_with_digests(&self, run: &[Interval]) -> usize {
+        let state = self.state_after_loads();
+        let has_digest = |interval: &&Interval| {
+            state.interval_of(interval.slot, self.base).is_some_and(|current| current.digest.is_some())
+        };
+        run.iter().take_while(has_digest).count()
+    }
+
+    /// Returns whether these bytes are still valid. They belong to a range that [`Segment::locate`] has found for `offset`.
+    pub(crate) async fn is_unchanged(
+        &self,
+        bytes: Range<u64>,
+        offset: Offset,
+        epochs: &Arc<EpochCache>,
+    ) -> Result<bool, ReadError> {
+        let first = self.interval_at(bytes.start).await?;
+        let verified_to = self.compare_headers(first, bytes.end, 0, epochs).await?;
+        if verified_to >= bytes.end {
+            return Ok(true);
+        }
+
+        // The invalid batches of an interval may lie outside the range.
+        let home = self.interval_at(verified_to).await?;
+        let offset = offset.max(home.first);
+        let wanted =
+            Wanted { offset, max_bytes: u64::MAX, end: bytes.end, min_one: true, compare_after: None };
+        let valid = self.locate_among_corrupt(home, wanted, epochs).await?;
+        Ok(valid.is_some_and(|valid| valid.pos + valid.len >= bytes.end))
+    }
+
+    /// The interval that contains the byte at `position`.
+    async fn interval_at(&self, position: u64) -> Result<Interval, ReadError> {
+        let found = self.loaded_interval(|entries| floor_by_position(entries, position)).await?;
+        found.ok_or(ReadError::Truncated)
     }
 
     /// `first` and the intervals that follow it while they `belong`, until one ends at or after byte `to`, or they fill one read.
@@ -203,6 +243,7 @@ impl Segment {
         let start = first.start;
         let len = (last.end - start) as usize;
         let bytes = self.file.read_at(start, len).await.map_err(ReadError::io(self.file.path()))?;
+        let loads = self.state_after_loads().loads;
 
         let run = run.to_vec();
         let epochs = epochs.clone();
@@ -217,7 +258,7 @@ impl Segment {
         };
         let valid =
             if len > CHECK_INLINE_MAX { task::blocking("check records", check).await } else { check() };
-        self.mark_verified(&valid);
+        self.mark_verified(&valid, loads);
         Ok(valid.len())
     }
 

@@ -16,7 +16,7 @@ use norn_env::{
     disk::File,
 };
 use norn_protocol::{
-    fetch::FetchedPartition,
+    fetch::{FetchedPartition, Part},
     types::{Offset, PartitionIndex},
     ErrorCode,
 };
@@ -114,6 +114,31 @@ impl Collector {
         }
         self.has_waited = true;
         is_ready
+    }
+
+    /// Verifies the file ranges after a wait, and reads a partition again if its bytes have changed meanwhile. The client then gets
+    /// the valid batches or an error, and the repair begins.
+    pub async fn verify_again(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) {
+        let until = limits.deadline + READS_TIMEOUT;
+        let mut changed = vec![];
+        for (slot, (_, read)) in &self.partitions {
+            let Some(Part::File { file, pos, len }) = read.records.first() else { continue };
+            self.yielder.tick().await;
+            let verified = clock::timeout_at(until, file.verify(*pos, *len)).await;
+            if !matches!(verified, Ok(Ok(()))) {
+                changed.push(*slot);
+            }
+        }
+
+        let mut round = Round { is_partial: true, ..Round::default() };
+        for slot in changed {
+            let current = active.session.lock().subscriptions.current(slot);
+            if let Some(subscription) = current {
+                // Otherwise the read would skip the headers of the earlier range.
+                self.remove(slot);
+                self.collect_one(replicas, active, limits, slot, subscription, &mut round).await;
+            }
+        }
     }
 
     /// Returns whether the response has no records yet, and tiered records are being loaded.

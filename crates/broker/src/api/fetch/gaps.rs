@@ -220,7 +220,7 @@ pub(super) fn end_marker(log: &LogView) -> Bytes {
 /// The first `len` bytes of a range.
 async fn read_start(range: &FileRange, len: u64) -> Result<Bytes, ReadError> {
     let read = range.file.read_at(range.pos, len as usize).await;
-    read.map_err(|source| ReadError::Io { path: range.file.path().to_owned(), source })
+    read.map_err(ReadError::io(range.file.path()))
 }
 
 /// Concatenates `runs` of `bytes`. The result counts towards `budget` until it is written to the socket.

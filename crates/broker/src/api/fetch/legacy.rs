@@ -322,7 +322,11 @@ impl Stored<'_> {
             Part::File { file, .. } => file.path(),
             Part::Bytes(_) => "the object store",
         };
-        self.partition.log_read_error(&ReadError::Io { path: path.to_owned(), source });
+        match ReadError::io(path)(source) {
+            // The client asks again, and that read finds the cause.
+            ReadError::Truncated => {}
+            cause => self.partition.log_read_error(&cause),
+        }
     }
 }
 

@@ -291,6 +291,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
     let mut collector = Collector::default();
     let mut tiered_until = None;
+    let mut has_waited_with_records = false;
     collector.loads.ready = Some(wakeup.ready.clone());
 
     let mut yielder = Yielder::default();
@@ -307,6 +308,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
             break;
         }
 
+        has_waited_with_records |= collector.bytes > collector.copied;
         let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
         let is_woken = wakeup.wait(has_unresolved, rules_changed, deadline).await;
@@ -324,6 +326,10 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
             yielder.tick().await;
             active.session.lock().subscriptions.resolve(slot);
         }
+    }
+    if has_waited_with_records {
+        // Boxed, so that the futures of all other requests stay small.
+        Box::pin(collector.verify_again(replicas, active, limits)).await;
     }
     collector
 }

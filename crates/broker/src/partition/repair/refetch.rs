@@ -1,5 +1,5 @@
 //! Detects that a consumer fetches the same records repeatedly, which suggests that it finds them corrupt. The broker might not
-//! notice otherwise, because a Fetch checks only the headers of batches that this process has written or verified.
+//! notice otherwise, because a Fetch checks only the headers of pages that another process has loaded or changed.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 

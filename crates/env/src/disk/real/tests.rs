@@ -1,6 +1,7 @@
 use std::sync::atomic::AtomicUsize;
 
 use super::*;
+use crate::disk::calls::pread_nowait;
 use crate::testing::run;
 
 #[test]
@@ -57,6 +58,49 @@ async fn assert_reads_block(file: &File, len: u64) {
     assert_eq!(file.read_at(len - 1, 2).await.unwrap(), [7][..]);
 }
 
+/// Drops the clean pages from `pos` on from the page cache.
+fn evict(file: &File, pos: u64) {
+    let is_evicted = (0..1000).any(|_| {
+        // SAFETY: a call without pointers.
+        let advised = unsafe { libc::posix_fadvise(file.raw_fd(), pos as i64, 0, libc::POSIX_FADV_DONTNEED) };
+        assert_eq!(advised, 0);
+        // The kernel skips pages that are busy.
+        std::thread::yield_now();
+        !PageCache::new().probe(&file.0.file, pos, 1)
+    });
+    assert!(is_evicted);
+}
+
+#[test]
+fn each_way_to_load_a_page_is_reported() {
+    let beside = std::env::current_exe().unwrap();
+    let dir = tempfile::tempdir_in(beside.parent().unwrap()).unwrap();
+    let disk = Disk::open(dir.path()).unwrap();
+    run(|| async move {
+        for way in ["probe", "short read", "long read", "send", "write"] {
+            let file = disk.open_file(way, Open::CreateNew).await.unwrap();
+            let len = 2 * INLINE_READ_MAX + 1;
+            file.write_and_sync(0, vec![vec![7; len].into()]).await.unwrap();
+            if !has_nonblocking_reads(&file) {
+                return;
+            }
+            assert_eq!(file.take_loaded_from(), Some(0), "a new handle knows nothing of earlier loads");
+            assert!(file.probe(0, len as u64));
+            assert_eq!(file.take_loaded_from(), None);
+
+            evict(&file, 0);
+            match way {
+                "probe" => assert!(!file.probe(1, 1)),
+                "short read" => assert_eq!(file.read_at(1, 1).await.unwrap().len(), 1),
+                "long read" => assert_eq!(file.read_at(0, len).await.unwrap().len(), len),
+                "send" => file.bring_in(1, 1).await.unwrap(),
+                _ => file.write_at(1, vec![vec![8].into()]).await.unwrap(),
+            }
+            assert_eq!(file.take_loaded_from(), Some(0), "{way}");
+        }
+    });
+}
+
 #[test]
 fn a_range_that_is_not_cached_is_detected() {
     // Beside this program, since what is below the temporary directory may have no disk under it.
@@ -65,7 +109,7 @@ fn a_range_that_is_not_cached_is_detected() {
     let disk = Disk::open(dir.path()).unwrap();
     run(|| async move {
         let file = disk.open_file("cold", Open::CreateNew).await.unwrap();
-        let len = 10 * SAMPLE_STEP as u64 + 1;
+        let len = (640 << 10) + 1;
         file.write_at(0, vec![vec![7; len as usize].into()]).await.unwrap();
         file.sync_data().await.unwrap();
         if !has_nonblocking_reads(&file) {
@@ -73,17 +117,9 @@ fn a_range_that_is_not_cached_is_detected() {
         }
         assert!(file.is_cached(0, len));
 
-        // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
-        let known = (0..1000).any(|_| {
-            // SAFETY: a call without pointers.
-            let dropped = unsafe { libc::posix_fadvise(file.raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
-            assert_eq!(dropped, 0);
-            !file.is_cached(0, len)
-        });
-        assert!(known);
-        touch(&file.0.file, 0, SAMPLE_STEP as u64).unwrap();
-        assert!(file.is_cached(0, SAMPLE_STEP as u64));
-        touch(&file.0.file, 0, 2 * len).unwrap();
+        evict(&file, 0);
+        assert!(!file.is_cached(0, len));
+        file.bring_in(0, len).await.unwrap();
         assert!(file.is_cached(0, len));
         assert!(file.read_cached(len - 1, 2).is_none(), "only a blocking read finds the end");
     });

@@ -1,5 +1,6 @@
 //! The content of a simulated file: as the page cache has it, as the disk has it, and the changes in between.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -46,21 +47,49 @@ pub(super) struct Content {
     pub(super) flipped: Vec<u64>,
     /// How many reads of processes have returned such a byte.
     pub(super) flipped_reads: u64,
+    /// The positions of the pages that have left the page cache. `cache` has the bytes that their next load will return.
+    evicted: BTreeSet<u64>,
+    /// The lowest position of a page that was loaded since a process last asked.
+    pub(super) loaded_from: Option<u64>,
 }
 
 impl Content {
     /// Serves a read by a simulated process.
     pub(super) fn serve(&mut self, pos: u64, len: usize) -> Bytes {
+        self.load(pos, len as u64);
         let bytes: Bytes = self.cache.read(pos, len).into();
         let is_flipped = self.flipped.iter().any(|at| (pos..pos + bytes.len() as u64).contains(at));
         self.flipped_reads += u64::from(is_flipped);
         bytes
     }
 
+    /// Flips a bit on the disk. A cached page would hide the flip, so the page is evicted too, as the kernel may do at any time.
+    pub(super) fn flip_bit(&mut self, pos: u64, bit: u8) {
+        self.durable.flip_bit(pos, bit);
+        self.cache.flip_bit(pos, bit);
+        self.flipped.push(pos);
+        self.evicted.insert(pos - pos % PAGE);
+    }
+
+    /// Returns the first page of a range that has left the page cache, and reports it as loaded.
+    pub(super) fn probe(&mut self, pos: u64, len: u64) -> Option<u64> {
+        let missing = *self.evicted.range(pos - pos % PAGE..pos.saturating_add(len)).next()?;
+        self.loaded_from = Some(self.loaded_from.map_or(missing, |earlier| earlier.min(missing)));
+        Some(missing)
+    }
+
+    /// Loads the missing pages of a range, and reads ahead to the end of the file. Returns whether any page was missing.
+    pub(super) fn load(&mut self, pos: u64, len: u64) -> bool {
+        let Some(missing) = self.probe(pos, len) else { return false };
+        self.evicted.retain(|page| *page < missing);
+        true
+    }
+
     pub(super) fn write(&mut self, pos: u64, bytes: Bytes) {
         if bytes.is_empty() {
             return;
         }
+        self.load(pos, bytes.len() as u64);
         self.flipped.retain(|at| !(pos..pos + bytes.len() as u64).contains(at));
         self.note(self.kind_of_write(pos));
         self.cache.write(pos, &bytes);

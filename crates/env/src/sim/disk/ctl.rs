@@ -312,15 +312,13 @@ impl DiskCtl {
         self.content(node, path, |content| content.cache.read(pos, len).into()).unwrap_or_default()
     }
 
-    /// Flips a bit (0 to 7) of a durable byte, on the disk and in the page cache. Returns false if the byte is not
+    /// Flips a bit (0 to 7) of a durable byte, and evicts its page from the page cache. Returns false if the byte is not
     /// durable yet.
     pub fn flip_bit(&self, node: u64, path: &str, pos: u64, bit: u8) -> bool {
         let flipped = self.content(node, path, |content| {
             let durable = pos < content.durable_len();
             if durable {
-                content.durable.flip_bit(pos, bit);
-                content.cache.flip_bit(pos, bit);
-                content.flipped.push(pos);
+                content.flip_bit(pos, bit);
             }
             durable
         });

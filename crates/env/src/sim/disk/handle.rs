@@ -268,9 +268,22 @@ impl File {
                 return Err(errno(code));
             }
             let content = node.volume(&this.root).tree.content(this.ino)?;
-            Ok(Some(content.serve(pos, len)))
+            let was_missing = content.load(pos, len as u64);
+            Ok((!was_missing).then(|| content.serve(pos, len)))
         });
         read.transpose()
+    }
+
+    pub(crate) fn read_probed(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
+        self.read_cached(pos, len)
+    }
+
+    pub(crate) fn take_loaded_from(&self) -> Option<u64> {
+        self.on_cache(|content| content.loaded_from.take()).unwrap_or(Some(0))
+    }
+
+    pub(crate) fn probe(&self, pos: u64, len: u64) {
+        let _gone_with_its_disk = self.on_cache(|content| content.probe(pos, len));
     }
 
     pub(crate) async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {

@@ -367,6 +367,25 @@ fn flipped_bits_affect_durable_bytes_only_and_are_read() {
 }
 
 #[test]
+fn a_flipped_bit_reaches_a_process_only_with_a_load_of_its_page() {
+    simulate(16, || async {
+        let host = Host::new();
+        let key = host.key;
+        host.run(move |disk| async move {
+            let file = put_durably(&disk, "f", vec![0; 10_000]).await;
+            assert!(DiskCtl::current().flip_bit(key, "/data/f", 5000, 3));
+            file.read_at(0, 4096).await.unwrap();
+            assert_eq!(file.take_loaded_from(), None);
+            assert_eq!(file.read_at(5000, 1).await.unwrap()[0], 8);
+            assert_eq!(file.take_loaded_from(), Some(4096));
+            file.read_at(5000, 1).await.unwrap();
+            assert_eq!(file.take_loaded_from(), None);
+        })
+        .await;
+    });
+}
+
+#[test]
 fn a_wiped_disk_is_empty() {
     simulate(17, || async {
         let host = Host::new();

@@ -143,6 +143,27 @@ fn a_growing_range_ends_before_a_changed_header() {
 }
 
 #[test]
+fn a_range_notices_a_change_of_its_own_batches_only() {
+    run(|root| async move {
+        let log = filled(&root).await;
+        let range = log.view().locate_to_send(Offset(2), 1, limit(&log), true, 0).await.unwrap().unwrap();
+        let file = open_raw(&root, &segment_name(0)).await;
+        for (position, is_inside) in [(0, false), (range.pos, true), (range.pos + range.len, false)] {
+            // The bit is in the attributes.
+            flip(&file, position, 8 * 22).await;
+            let verified = range.file.verify(range.pos, range.len).await.map_err(ReadError::io("segment"));
+            match verified {
+                Ok(()) => assert!(!is_inside),
+                Err(error) => {
+                    assert!(is_inside && matches!(error, ReadError::Truncated), "{position}: {error}")
+                }
+            }
+            flip(&file, position, 8 * 22).await;
+        }
+    });
+}
+
+#[test]
 fn a_search_by_timestamp_skips_only_lost_batches() {
     run(|root| async move {
         let log = filled(&root).await;
