@@ -70,8 +70,6 @@ pub struct Corrupted {
     pub position: u64,
     /// The batch's CRC, which identifies it in all replicas.
     pub crc: u32,
-    /// Whether the wrong byte belongs to the batch's base offset.
-    pub is_in_base_offset: bool,
 }
 
 impl Corrupted {
@@ -224,14 +222,7 @@ impl FaultInjector {
         if DiskCtl::current().flip_bit(key, &file.path, position, (bit % 8) as u8) {
             self.note(fault);
             let offsets = header.base_offset.0..=header.last_offset().0;
-            self.note_corrupted(
-                broker,
-                file,
-                offsets,
-                position,
-                header.crc,
-                within < size_of::<i64>() as u64,
-            );
+            self.note_corrupted(broker, file, offsets, position, header.crc);
         }
     }
 
@@ -258,7 +249,7 @@ impl FaultInjector {
                 if self.valid_copies(broker, file, &lost) > 0 && !self.may_discard_last_copy(broker, file) {
                     let offsets = first.base_offset.0..=last.last_offset().0;
                     self.count(fault);
-                    self.note_corrupted(broker, file, offsets, 0, 0, false);
+                    self.note_corrupted(broker, file, offsets, 0, 0);
                     disks.remove(host.key, &file.path);
                     disks.sync_all(host.key);
                 }
@@ -316,7 +307,6 @@ impl FaultInjector {
         offsets: RangeInclusive<i64>,
         position: u64,
         crc: u32,
-        is_in_base_offset: bool,
     ) {
         let dir = file.path.rsplit_once('/').map_or("", |(dir, _)| dir);
         let corrupted = Corrupted {
@@ -330,7 +320,6 @@ impl FaultInjector {
             path: file.path.clone(),
             position,
             crc,
-            is_in_base_offset,
         };
         tracing::info!(target: "norn_sim::fault", "{corrupted:?}");
         self.log(|log| log.corrupted.push(corrupted));

@@ -1,12 +1,11 @@
 //! Injects the faults of a tape at their scheduled times, and ends them.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use norn_clients::check::{without_misled_reads, DeclaredLoss, Event};
+use norn_clients::check::DeclaredLoss;
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_env::{clock, sim};
@@ -81,13 +80,6 @@ pub struct FaultLog {
 }
 
 impl FaultLog {
-    /// Returns the events that the checkers get, of a history that `began` at this virtual time.
-    pub fn events_to_check<'a>(&self, events: &'a [Event], began: Duration) -> Cow<'a, [Event]> {
-        let in_base_offsets = self.corrupted.iter().filter(|flip| flip.is_in_base_offset);
-        let flips: Vec<_> = in_base_offsets.map(|flip| flip.in_history(began)).collect();
-        without_misled_reads(events, &flips)
-    }
-
     /// Whether a replica of the partition got a flipped bit, or lost a segment.
     pub fn has_flipped(&self, topic: &str, partition: i32) -> bool {
         self.corrupted.iter().any(|flip| flip.topic == topic && flip.partition == partition)

@@ -1,5 +1,5 @@
-//! Tests of disks after failed syncs, where the operating system still returns bytes that it will not write; of overlapping
-//! faults; and of the reads that a bit flip excuses.
+//! Tests of disks after failed syncs, where the operating system still returns bytes that it will not write; and of
+//! overlapping faults.
 
 use std::future::Future;
 use std::path::Path;
@@ -363,39 +363,4 @@ fn a_blocked_partition_does_not_prevent_the_markers_of_other_directories() {
     let error = error.expect("what hung while it was closed is no clean end");
     assert!(error.contains("partition t0-1: its disk did not respond"), "{error}");
     assert_eq!(unmarked, [hung]);
-}
-
-#[test]
-fn only_a_flip_in_a_base_offset_removes_a_read_from_the_history() {
-    use norn_clients::check::{Content, Event, Reader, Seen, Span, TopicPartition};
-
-    let secs = Duration::from_secs;
-    let content = Content { client: 1, stream: 1, counter: 0 };
-    let seen = Seen { offset: 64, epoch: 0, content, timestamp: 0, appended: false, created: 0, odd: None };
-    let events = [Event::Read {
-        reader: Reader { client: 2, pass: 0 },
-        tp: TopicPartition::new(&"t0".into(), 0),
-        position: 0,
-        hw: 100,
-        records: vec![seen],
-        span: Span { sent: secs(4), done: secs(6) },
-    }];
-    let kept = [true, false].map(|is_in_base_offset| {
-        let flip = super::bit_flip::Corrupted {
-            broker: 0,
-            at: secs(15),
-            topic: "t0".to_owned(),
-            topic_id: String::new(),
-            partition: 0,
-            first_offset: 0,
-            last_offset: 0,
-            path: String::new(),
-            position: 0,
-            crc: 0,
-            is_in_base_offset,
-        };
-        let fault_log = super::injector::FaultLog { corrupted: vec![flip], ..Default::default() };
-        fault_log.events_to_check(&events, secs(10)).len()
-    });
-    assert_eq!(kept, [0, 1]);
 }

@@ -212,9 +212,7 @@ impl Started {
             span: since(span.start())..=since(span.end()),
         });
         let run = Run { seed, end: since(&self.world.elapsed()), context: outcome.context.clone() };
-        let events = self
-            .history
-            .with(|events| outcome.fault_log.events_to_check(events, self.history_began).into_owned());
+        let events = self.history.with(|events| events.to_vec());
         Box::new(HistoryFile { run, events, faults: faults.collect(), log: vec![] })
     }
 

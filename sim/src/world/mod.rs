@@ -283,16 +283,7 @@ fn is_flawless(
     began: Duration,
 ) -> bool {
     let context = context(tape, brokers, fault_log, began);
-    fault_log.findings.is_empty() && violations(history, &context, fault_log, began).is_empty()
-}
-
-fn violations(
-    history: &History,
-    context: &CheckContext,
-    fault_log: &FaultLog,
-    began: Duration,
-) -> Vec<check::Violation> {
-    history.with(|events| check::violations(&fault_log.events_to_check(events, began), context))
+    fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
 }
 
 /// Runs the checkers and the liveness phase, stops the brokers, and combines all findings.
@@ -306,7 +297,7 @@ async fn conclude(
     injector: &FaultInjector,
 ) -> Outcome {
     let context = context(tape, brokers, &fault_log, began);
-    let violations = violations(history, &context, &fault_log, began);
+    let violations = history.with(|events| check::violations(events, &context));
     let violations: Vec<Finding> = violations.into_iter().map(Finding::from_violation).collect();
     if !violations.is_empty() {
         waits = waits_at_failure(history, waits).await;

@@ -190,12 +190,6 @@ impl CheckContext {
         }
     }
 
-    /// Whether this offset's batch got its bit flip while the responding broker process was running. A process does not verify
-    /// bytes again that it has already written or verified.
-    pub fn flipped_under(&self, tp: &TopicPartition, offset: i64, span: Span) -> bool {
-        self.flips(tp, offset, span.done).any(|flip| !self.restarted_between(flip.broker, flip.at, span.sent))
-    }
-
     /// Returns the time up to which acknowledged metadata changes must be visible to a request sent at `sent`.
     ///
     /// With a single broker, changes are visible at once. In a cluster, brokers learn of changes with a short delay. Returns

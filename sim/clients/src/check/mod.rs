@@ -14,7 +14,6 @@ mod compaction;
 mod context;
 mod event;
 pub mod file;
-mod flips_in_flight;
 mod group_event;
 mod group_handovers;
 mod group_owners;
@@ -59,8 +58,6 @@ pub(crate) use event::printed_id;
 pub use event::{
     AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
 };
-#[doc(hidden)]
-pub use flips_in_flight::without_misled_reads;
 pub use group_event::GroupEvent;
 pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};

@@ -76,9 +76,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                     see(known, tp, base + i as i64, -1, content, who)
                 }));
             }
-            Event::BadBytes { reader, tp, offset, detail, span }
-                if !ctx.flipped_under(tp, *offset, *span) =>
-            {
+            Event::BadBytes { reader, tp, offset, detail, .. } => {
                 let who = format!("reader {}/{}", reader.client, reader.pass);
                 found
                     .push(format!("{tp}: {who} got bytes at offset {offset} that no client wrote: {detail}"));
@@ -167,9 +165,7 @@ mod tests {
         let reader = Reader { client: 1, pass: 0 };
         let bad = Event::BadBytes { reader, tp: tp(), offset: 3, detail: "crc".to_owned(), span: span(8, 9) };
         let found = |event: &Event, ctx| verdict_in(check, std::slice::from_ref(event), &ctx);
-        let verified_anew = CheckContext { restarts: vec![(0, secs(7))], ..flipped(2..=3) };
-        assert_eq!([ctx(), flipped(2..=3), flipped(4..=5)].map(|ctx| found(&bad, ctx)), [1, 0, 1]);
-        assert_eq!(found(&bad, verified_anew), 1);
+        assert_eq!([ctx(), flipped(2..=3), flipped(4..=5)].map(|ctx| found(&bad, ctx)), [1, 1, 1]);
         assert_eq!([ctx(), flipped(4..=5), flipped(5..=6)].map(|ctx| found(&corrupt(4), ctx)), [1, 0, 1]);
         let torn = CheckContext { losses: vec![secs(50)..=secs(50)], ..flipped(3..=3) };
         assert_eq!(verdict_in(check, &[topic(false, Trim::Never), corrupt(4)], &torn), 0);

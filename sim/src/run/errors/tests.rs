@@ -126,7 +126,6 @@ fn a_flipped_bit_explains_only_later_corruption_of_its_partition() {
         path: "/data/0/t0-1/00.log".to_owned(),
         position: 70,
         crc: 0,
-        is_in_base_offset: false,
     };
     let fault_log = FaultLog { corrupted: vec![flip], ..FaultLog::default() };
     assert!(is_explained(&error("read-corrupt", 11), &fault_log));

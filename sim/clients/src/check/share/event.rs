@@ -59,7 +59,14 @@ pub enum ShareEvent {
     /// A ShareFetch succeeded, and acquired these offsets for the time `lock`.
     Fetched { call: ShareCall, deliveries: Vec<Delivery>, lock: Duration },
     /// A ShareFetch got CORRUPT_MESSAGE or invalid bytes.
-    Unreadable { client: u32, detail: String, at: Duration },
+    Unreadable {
+        client: u32,
+        detail: String,
+        /// Whether the broker has sent invalid bytes, which no fault explains.
+        #[serde(default)]
+        has_bad_bytes: bool,
+        at: Duration,
+    },
     /// The acknowledgements of one request were sent.
     AckSent { ack: u64, session: u64, types: Vec<(i64, AckType)>, at: Duration },
     /// The acknowledgements were answered with this error code. Without this event, they may have taken effect or not.

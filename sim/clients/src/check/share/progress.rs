@@ -23,7 +23,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     for (partition, ledger) in ledger::collect(log) {
         let tp = &partition.tp;
         let problem = |event: &&ShareEvent| match **event {
-            ShareEvent::Unreadable { client, ref detail, at } if !ctx.has_flip(tp, at) => {
+            ShareEvent::Unreadable { client, ref detail, has_bad_bytes, at }
+                if has_bad_bytes || !ctx.has_flip(tp, at) =>
+            {
                 Some(format!("client {client} got {detail} at {:.3} s", at.as_secs_f64()))
             }
             // No consumer can read past corrupt records.
@@ -168,10 +170,18 @@ mod tests {
     }
 
     #[test]
-    fn only_a_flip_explains_a_start_offset_before_the_end_or_unreadable_records() {
-        let unreadable = ShareEvent::Unreadable { client: 1, detail: "a wrong CRC".to_owned(), at: secs(9) };
-        for events in [[drained(2, false)], [unreadable]] {
-            assert_eq!([ctx(), flipped(2..=2)].map(|ctx| verdict(check, &[], &ctx, &events)), [1, 0]);
+    fn a_flip_explains_a_start_offset_before_the_end_and_an_error_but_no_invalid_bytes() {
+        let unreadable = |has_bad_bytes| ShareEvent::Unreadable {
+            client: 1,
+            detail: "x".to_owned(),
+            has_bad_bytes,
+            at: secs(9),
+        };
+        for (event, expected) in
+            [(drained(2, false), [1, 0]), (unreadable(false), [1, 0]), (unreadable(true), [1, 1])]
+        {
+            let events = [event];
+            assert_eq!([ctx(), flipped(2..=2)].map(|ctx| verdict(check, &[], &ctx, &events)), expected);
         }
     }
 

@@ -67,7 +67,16 @@ pub enum TxnEvent {
     /// ListOffsets with `read_committed` returned the latest offset.
     LastStable { client: u32, tp: TopicPartition, offset: i64, span: Span },
     /// A reader got CORRUPT_MESSAGE or invalid bytes.
-    Unreadable { client: u32, tp: TopicPartition, offset: i64, detail: String, at: Duration },
+    Unreadable {
+        client: u32,
+        tp: TopicPartition,
+        offset: i64,
+        detail: String,
+        /// Whether the broker has sent invalid bytes, which no fault explains.
+        #[serde(default)]
+        has_bad_bytes: bool,
+        at: Duration,
+    },
     /// An OffsetFetch returned. `found` has the offset, and the transaction named in the offset's metadata. `is_stable` is set if
     /// the request had `require_stable`.
     OffsetFetched {

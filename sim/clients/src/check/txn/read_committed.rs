@@ -52,7 +52,9 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let stable = log.trimmed_below(tp)..*offset;
                 (client, tp, span.done, passes_open(at(tp, span)?, stable, span.done)?)
             }
-            TxnEvent::Unreadable { client, tp, offset, detail, at } if !ctx.has_flip(tp, *at) => {
+            TxnEvent::Unreadable { client, tp, offset, detail, has_bad_bytes, at }
+                if *has_bad_bytes || !ctx.has_flip(tp, *at) =>
+            {
                 (client, tp, *at, format!("got {detail} at offset {offset}"))
             }
             _ => return None,
@@ -157,13 +159,20 @@ mod tests {
     }
 
     #[test]
-    fn only_an_earlier_flip_explains_unreadable_bytes() {
-        let problems = |ctx: &CheckContext, at| {
-            let event =
-                TxnEvent::Unreadable { client: 3, tp: tp(), offset: 0, detail: "x".into(), at: secs(at) };
+    fn an_earlier_flip_explains_an_error_but_no_invalid_bytes() {
+        let problems = |ctx: &CheckContext, at, has_bad_bytes| {
+            let event = TxnEvent::Unreadable {
+                client: 3,
+                tp: tp(),
+                offset: 0,
+                detail: "x".into(),
+                has_bad_bytes,
+                at: secs(at),
+            };
             verdict(check, true, ctx, &[event])
         };
-        assert_eq!(problems(&ctx(), 9), 1);
-        assert_eq!([4, 9].map(|at| problems(&flipped(2..=3), at)), [1, 0]);
+        assert_eq!(problems(&ctx(), 9, false), 1);
+        assert_eq!([4, 9].map(|at| problems(&flipped(2..=3), at, false)), [1, 0]);
+        assert_eq!(problems(&flipped(2..=3), 9, true), 1);
     }
 }

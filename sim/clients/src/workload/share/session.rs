@@ -178,7 +178,8 @@ impl Session {
         let mut batches = decode_shared(part.records.unwrap_or_default());
         let corrupt = (part.error_code == CORRUPT_MESSAGE).then(|| "CORRUPT_MESSAGE".to_owned());
         if let Some(detail) = batches.bad.clone().or(corrupt) {
-            group.record(actor, tp, ShareEvent::Unreadable { client, detail, at });
+            let has_bad_bytes = batches.bad.is_some();
+            group.record(actor, tp, ShareEvent::Unreadable { client, detail, has_bad_bytes, at });
         }
         if part.error_code != 0 {
             note_error(actor, group, ShareFetchRequest::KEY, part.error_code, tp);

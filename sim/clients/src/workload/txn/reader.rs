@@ -193,7 +193,15 @@ impl Reader {
                 return false;
             }
         };
-        actor.record_txn(TxnEvent::Unreadable { client, tp, offset: *position, detail, at: span.done });
+        let has_bad_bytes = part.error == 0;
+        actor.record_txn(TxnEvent::Unreadable {
+            client,
+            tp,
+            offset: *position,
+            detail,
+            has_bad_bytes,
+            at: span.done,
+        });
         false
     }
 }
