@@ -65,7 +65,6 @@ fn evict(file: &File, pos: u64) {
         let advised = unsafe { libc::posix_fadvise(file.raw_fd(), pos as i64, 0, libc::POSIX_FADV_DONTNEED) };
         assert_eq!(advised, 0);
         // The kernel skips pages that are busy.
-        std::thread::yield_now();
         !PageCache::new().probe(&file.0.file, pos, 1)
     });
     assert!(is_evicted);
