@@ -98,12 +98,20 @@ from_variables() {
   done
 }
 
+# Prints metadata.log.dir if this node is a dedicated controller.
+controller_directory() {
+  roles=$(from_variables NORN_PROCESS_ROLES KAFKA_CFG_PROCESS_ROLES KAFKA_PROCESS_ROLES)
+  case ${roles:-$(from_file process.roles)} in '' | *broker*) return ;; esac
+  from_variables NORN_METADATA_LOG_DIR KAFKA_CFG_METADATA_LOG_DIR KAFKA_METADATA_LOG_DIR | grep . || from_file metadata.log.dir
+}
+
 # Prints the data directories that the settings name, one on each line.
 stated_directories() {
   list=${NORN_LOG_DIR:-$(from_variables KAFKA_CFG_LOG_DIRS KAFKA_LOG_DIRS)}
   list=${list:-$(from_file log.dirs)}
   list=${list:-$(from_variables KAFKA_CFG_LOG_DIR KAFKA_LOG_DIR)}
   list=${list:-$(from_file log.dir)}
+  list=${list:-$(controller_directory)}
   printf '%s\n' "$list" | tr , '\n' | sed 's/^[[:space:]]*//; s/[[:space:]/\\]*$//; /^$/d'
 }
 

@@ -58,6 +58,12 @@ def test_an_added_volume_is_named_and_the_advised_move_saves_the_records(tmp_pat
         assert Commands(node.bootstrap).values("orders") == ["one", "two"]
 
 
+@pytest.mark.parametrize(("roles", "directory"), [("controller", ""), ("broker,controller", "data")])
+def test_the_default_directory_does_not_override_the_metadata_log_dir_of_a_controller(tmp_path, roles, directory):
+    variables = {"KAFKA_PROCESS_ROLES": roles, "KAFKA_METADATA_LOG_DIR": f"{tmp_path}/disk/metadata"}
+    assert defaults(tmp_path, ["disk"], "serve", **variables)[0] == directory
+
+
 def add_data(root, directories):
     for directory in directories:
         (root / directory).mkdir(parents=True)

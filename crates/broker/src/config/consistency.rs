@@ -3,7 +3,7 @@
 use norn_core::metadata::list;
 
 use super::error::{ConfigError, Warning};
-use super::identity::has_role;
+use super::identity::{has_role, METADATA_LOG_DIR};
 use super::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use super::source::Source;
 use super::table::settings;
@@ -17,6 +17,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     check_session_timeouts(values, errors);
     check_flush(values, warnings, errors);
     check_directories(values, errors);
+    note_metadata_directory(values, warnings);
     let is_combined = has_role(values, "broker") && has_role(values, "controller");
     if values.list(VOTERS).len() < 2 && values.list(BOOTSTRAP_SERVERS).is_empty() && is_combined {
         note_one_replica(values, warnings);
@@ -103,6 +104,15 @@ fn check_directories(values: &Values, errors: &mut Vec<ConfigError>) {
             value: stated.value.clone(),
             allowed: "a list of different directories, at least one".to_owned(),
         });
+    }
+}
+
+/// Says where the metadata log is, if `metadata.log.dir` names another place.
+fn note_metadata_directory(values: &Values, warnings: &mut Vec<Warning>) {
+    let Some(first) = values.list("log.dirs").into_iter().next() else { return };
+    if values.value(METADATA_LOG_DIR).is_some_and(|dir| !dir.is_empty() && dir != first) {
+        let text = format!("has no effect: the metadata log is in {first}, the first directory of log.dirs");
+        note(values, warnings, METADATA_LOG_DIR, &text);
     }
 }
 

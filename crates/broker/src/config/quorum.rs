@@ -6,7 +6,7 @@ use norn_core::metadata::list;
 
 use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
-use super::identity::{has_role, node_id};
+use super::identity::{has_role, node_id, set_controller_directory};
 use super::listener::{self, Endpoint, Listener, NamedEndpoint, SecurityProtocol};
 use super::values::Values;
 
@@ -129,6 +129,7 @@ pub(super) fn set_defaults(values: &mut Values) {
     if !values.list(BOOTSTRAP_SERVERS).is_empty() || !has_role(values, "broker") {
         values.set_default(CONTROLLER_LISTENERS, "CONTROLLER");
     }
+    set_controller_directory(values);
     let founders = values.list(VOTERS).len();
     set_replica_defaults(values, founders);
 }

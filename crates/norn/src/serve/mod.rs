@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "the simulation does not run this module")]
 
 mod access;
+mod former_directory;
 mod host;
 mod http;
 mod http_listener;
@@ -33,7 +34,7 @@ use norn_env::task;
 use crate::cli::{print_error, ServeArgs};
 use crate::settings::{self, SettingsError};
 
-/// The exit status for an invalid configuration. A failure of the broker has the status 1.
+/// The exit status for an invalid configuration, and for a refusal that a restart cannot resolve. Any other failure of the broker has the status 1.
 const INVALID_CONFIG: u8 = 2;
 
 /// How long the tasks of a node that has stopped may take to end.
@@ -161,6 +162,7 @@ fn load(args: &ServeArgs) -> Result<(Config, Vec<String>), Vec<String>> {
         .map_err(|errors| errors.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     config.set_host_name(&host::name());
     config.set_platform(crate::stores::PLATFORM);
+    former_directory::check(&config).map_err(|error| vec![error])?;
     let unread = review_variables(&config, &variables)?;
     let overridden = review_overridden(&config, &layers)?;
     let of_topics = topics::review(&config)?;

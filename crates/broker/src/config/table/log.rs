@@ -9,7 +9,7 @@ use super::{dynamic, nullable, synonym, with_default};
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
-pub(super) const STORAGE: [ConfigDef; 9] = [
+pub(super) const STORAGE: [ConfigDef; 10] = [
     nullable(
         "log.dirs",
         List,
@@ -23,6 +23,13 @@ pub(super) const STORAGE: [ConfigDef; 9] = [
         "./norn-data",
         Allowed::Any,
         "Data directory if log.dirs is not set. Kafka's default is /tmp/kafka-logs.",
+    ),
+    nullable(
+        "metadata.log.dir",
+        String,
+        Allowed::Any,
+        "Data directory of a dedicated controller if neither log.dirs nor log.dir is set. Any other node \
+         keeps the metadata log in the first directory of log.dirs.",
     ),
     with_default(
         "log.dir.min.free.bytes",

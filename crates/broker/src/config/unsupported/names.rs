@@ -171,7 +171,6 @@ const QUORUM: UnsupportedGroup = UnsupportedGroup {
         ("internal.metadata.delete.delay.millis", Long, Some("60000")),
         ("internal.metadata.log.segment.bytes", Int, None),
         ("internal.metadata.max.batch.size.in.bytes", Int, Some("8388608")),
-        ("metadata.log.dir", String, None),
         ("metadata.log.max.record.bytes.between.snapshots", Long, Some("20971520")),
         ("metadata.log.max.snapshot.interval.ms", Long, Some("3600000")),
         ("metadata.log.segment.bytes", Int, Some("1073741824")),
