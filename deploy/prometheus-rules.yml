@@ -143,6 +143,12 @@ groups:
         annotations:
           summary: "The removal of {{ $value }} nodes of {{ $labels.job }} cannot go on."
           manual: docs/operating/scaling.md#removing-a-node
+      - alert: NornBootstrapsAlone
+        expr: norn_bootstraps_alone{job=~"norn.*"} > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} would bootstrap a second cluster after losing its disk."
+          manual: docs/operating/scaling.md#growing-a-single-node
       - alert: NornUncleanElection
         expr: increase(kafka_controller_controllerstats_uncleanleaderelections_total{job=~"norn.*"}[1h]) > 0
         labels: {severity: critical}

@@ -78,6 +78,11 @@ impl EffectiveConfig {
         self.static_config.replication.is_rack_aware
     }
 
+    /// See [`Config::bootstraps_alone`].
+    pub fn bootstraps_alone(&self) -> bool {
+        self.static_config.bootstraps_alone()
+    }
+
     /// Returns the limits on what this broker copies to another one.
     pub fn throttle_rates(&self, image: &Image, follower: NodeId) -> Rates {
         Rates::between(image, &self.static_values, self.node, follower)

@@ -48,7 +48,7 @@ pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::{BrokerError, MigrationError};
 pub use health::{Monitor, StartStep, CONTROLLERS_TAG, TROUBLES_TAG};
 pub use levels::EXEMPT_TAG;
-pub use lifecycle::{start, start_with_loggers, Broker};
+pub use lifecycle::{clear_refusal, start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use observation::{
     AuditedChange, CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation,

@@ -29,6 +29,7 @@ pub mod repair;
 pub mod replica;
 pub mod share;
 pub mod share_state;
+pub mod startup;
 pub mod throttle;
 pub mod tier;
 mod time;

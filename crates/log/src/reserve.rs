@@ -42,7 +42,7 @@ pub async fn free(disk: &Disk) -> io::Result<bool> {
 
 /// Runs an operation that is essential for the broker. If the disk is full, this frees the reserve and retries with backoff. The
 /// space may become available late, since another task may have the file open or be about to free it.
-pub(crate) async fn with<T, F: Future<Output = io::Result<T>>>(
+pub async fn with<T, F: Future<Output = io::Result<T>>>(
     disk: &Disk,
     operation: impl Fn() -> F,
 ) -> io::Result<T> {

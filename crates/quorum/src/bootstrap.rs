@@ -40,10 +40,6 @@ pub(crate) async fn replay<S: StateMachine>(
     }
 
     let replayed = replay.finish(found).map_err(replay_error(dir))?;
-    if config.is_only_voter && replayed.members(&machine.members).voters().count() > 1 {
-        // The cluster has grown since the configuration was written, so other voters rely on this log.
-        synced_end.check(&QuorumConfig { is_only_voter: false, ..config.clone() }, &report)?;
-    }
     if let Some((file, at, bytes)) = &report.torn_tail {
         // Each snapshot after the one at index 1 has removed an older one, which must not have returned.
         if replayed.snapshot.index > 1 {

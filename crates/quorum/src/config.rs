@@ -18,8 +18,6 @@ pub struct QuorumConfig {
     pub dir: String,
     /// Whether the data directory records that `dir` once contained a log. If that log is missing, the node has lost its votes.
     pub had_log: bool,
-    /// Whether the configuration lists no other voter.
-    pub is_only_voter: bool,
     /// The protocol versions that this node announces in its first Hello.
     pub protocol: ProtocolVersions,
     /// The minimum time without contact from the leader before a voter campaigns, and from a majority before a leader resigns.
@@ -64,7 +62,6 @@ impl QuorumConfig {
             directory_id,
             dir: METADATA_DIR.to_owned(),
             had_log: false,
-            is_only_voter: false,
             protocol: ProtocolVersions::OF_THIS_BUILD,
             fetch_timeout: Duration::from_millis(300),
             election_timeout: Duration::from_millis(300),

@@ -39,9 +39,10 @@ pub enum QuorumError {
     /// The WAL ends before frames that this node has synced.
     #[error(
         "the metadata log {dir} lacks its last {missing} synced writes: it is truncated, corrupt at its end, or an old copy. \
-         {REMEDY}. To start with this log anyway, and lose the changes that no other voter has, remove {note}"
+         {REMEDY}. To continue with this log, and lose the changes that no other voter has, run `norn metadata recover --force` \
+         with this node's settings"
     )]
-    Shortened { dir: String, missing: u64, note: String },
+    Shortened { dir: String, missing: u64 },
     /// This node lacks entries that it has acknowledged to the leader.
     #[error(
         "the metadata log ends at entry {last}, but this node has acknowledged entry {confirmed} before: the log is an old \

@@ -10,8 +10,7 @@
 //!
 //! The check has two limits. If the marker is outdated after a power loss, only the quorum's leader notices
 //! that later entries were truncated. An older copy of the whole data directory contains a matching marker, so
-//! only the leader that the node last followed notices it. If the node is the only voter, an intact older log
-//! starts with a warning.
+//! only the leader that the node last followed notices it.
 
 use crate::config::QuorumConfig;
 use crate::error::QuorumError;
@@ -45,8 +44,7 @@ impl SyncedEnd {
         SyncedEnd { file: None, disk: disk.clone(), log_id, noted }
     }
 
-    /// Rejects a WAL that ends before the marker. A sole voter may start from an intact older copy, since it has no other way to
-    /// recover.
+    /// Rejects a WAL that ends before the marker.
     pub fn check(&self, config: &QuorumConfig, found: &WalRecovery) -> Result<(), QuorumError> {
         let missing = self.noted.saturating_sub(found.next_sequence);
         if missing == 0 || !config.had_log {
@@ -54,12 +52,7 @@ impl SyncedEnd {
         }
         let root = self.disk.root().display();
         let dir = format!("{root}/{}", config.dir);
-        if config.is_only_voter && found.torn_tail.is_none() {
-            tracing::warn!("the metadata log {dir} lacks its last {missing} synced writes, so it may be an old copy: those changes are lost. \
-             Producer ids may be assigned twice, which loses records: stop this node, and run `norn metadata recover --force`");
-            return Ok(());
-        }
-        Err(QuorumError::Shortened { dir, missing, note: format!("{root}/{FILE}") })
+        Err(QuorumError::Shortened { dir, missing })
     }
 
     /// Records that all appends before this sequence are durable. A failure leaves an older marker, which is still a valid lower

@@ -46,20 +46,18 @@ fn a_wal_without_any_of_its_synced_bytes_is_lost_and_left_as_it_is() {
 }
 
 #[test]
-fn only_the_only_voter_starts_from_an_older_copy() {
+fn even_the_only_voter_rejects_an_older_copy_at_each_start() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let disk = Disk::open(root.path()).unwrap();
         let older = commit(&disk, config()).await;
         let newer = commit(&disk, config()).await;
         let voter = QuorumConfig { had_log: true, ..config() };
-        let alone = QuorumConfig { is_only_voter: true, ..voter.clone() };
-        let rejected = open_with(&disk, voter.clone(), older.clone()).await.unwrap_err();
-        assert!(rejected.without_remedy().ends_with("or an old copy"), "{rejected}");
-        let rejected = open_with(&disk, alone.clone(), newer.slice(..newer.len() - 1)).await.unwrap_err();
-        assert!(rejected.to_string().ends_with("/.metadata-log-end"), "{rejected}");
-        open_with(&disk, alone, older.clone()).await.unwrap();
-        open_with(&disk, voter, older).await.expect("the note follows the copy");
+        for _ in 0..2 {
+            let rejected = open_with(&disk, voter.clone(), older.clone()).await.unwrap_err();
+            assert!(rejected.without_remedy().ends_with("or an old copy"), "{rejected}");
+        }
+        open_with(&disk, voter, newer).await.unwrap();
     });
 }
 

@@ -197,7 +197,8 @@ def test_a_clone_beside_its_original_ends_its_start(site):
     # At first it advertises the address of its original.
     for advertised in ({}, {"advertised.listeners": clone.settings["listeners"]}):
         clone.settings |= advertised
-        assert clone.launch().wait(30) == 1 and "has a copy of its data directory" in clone.log(), clone.log()
+        assert norn("node", "clear-refusal", clone.data).returncode == 0
+        assert clone.launch().wait(30) == 2 and "has a copy of its data directory" in clone.log(), clone.log()
     wait_for(lambda: sum(map(strangers, site.nodes)) > 0)
     site.assert_own_records()
 

@@ -15,7 +15,7 @@ from cluster import free_port
 from confluent_kafka.admin import ConfigResource
 from load import PARTITIONS, Load, Reader
 from profiles import AUTO_CREATE
-from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, node, quorum
+from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, name_peers, node, quorum
 from waiting import wait_for
 
 ADD, REMOVE = 80, 81
@@ -133,16 +133,18 @@ def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):
     one.settings["controller.quorum.voters"] = f"1@{peer}"
     two = node(tmp_path, 2, {BOOTSTRAP_SERVERS: peer})
     with running(one, two):
+        two_peer = wait_for(lambda: quorum(two)[3].get(2))
+        name_peers(one, peer, two_peer)
         assert change(one, ADD, two)[0] == 0
-        two_peer = quorum(two)[3][2]
         removed = norn("node", "remove", "1", "-b", two.bootstrap, timeout=90)
         assert removed.returncode == 0, removed.stderr
         one.process.wait(60)
         wait_for(lambda: quorum(two)[:3] == (2, {2}, set()))
 
         assert one.launch().wait(60) == 2 and "was removed from its cluster" in one.log(), one.log()
-        del one.settings["controller.quorum.voters"]
-        assert one.launch().wait(60) != 0 and "settings name no other node" in one.log(), one.log()
+        del one.settings[BOOTSTRAP_SERVERS]
+        one.settings["listeners"] = f"PLAINTEXT://{one.bootstrap}"
+        assert one.launch().wait(60) == 2 and "settings name no other node" in one.log(), one.log()
         one.settings |= {BOOTSTRAP_SERVERS: two_peer, "log.dirs": str(tmp_path / "empty")}
         start(one)
         wait_for(lambda: quorum(two)[1:3] == ({2}, {1}))
@@ -227,6 +229,9 @@ def test_kafkas_tool_adds_describes_and_removes_a_controller(tmp_path):
         return ran.stdout
 
     with running(controller, broker, added):
+        assert controller.stop() == 0
+        controller.settings[BOOTSTRAP_SERVERS] += f",{peer}"
+        start(controller)
         assert "Added controller 3" in tool("--command-config", properties, "add-controller")
         assert "Removed" in tool("remove-controller", "--controller-id", "1", f"--controller-directory-id={directory_id(controller)}")
         status = dict(line.split(":", 1) for line in tool("describe", "--status").splitlines() if ":" in line)

@@ -10,7 +10,7 @@ from acl_rows import ROWS, produce
 from acl_server import OPEN_PEER_PORT, READ, SETTINGS, TOPIC, Acl, Connection, Server, acl_filter, batch, codes, key_of
 from broker import Broker, running
 from cluster import free_port
-from voters import BOOTSTRAP_SERVERS, directory_id, founders, node
+from voters import BOOTSTRAP_SERVERS, directory_id, founders, name_peers, node
 from waiting import wait_for
 
 OF_APPLICATIONS = {
@@ -95,12 +95,14 @@ def with_logins(broker):
 def server(tmp_path):
     (broker,), (peer,) = founders(tmp_path / "audit", 1)
     port = with_logins(broker)
-    with running(broker), Server(port) as server:
-        server.broker, server.peer = broker, peer
-        for topic in ("t", "__consumer_offsets", "__transaction_state", "__share_group_state"):
-            server.topic(topic)
-        server.commit("first", "t")
-        yield server
+    with running(broker):
+        name_peers(broker, peer)
+        with Server(port) as server:
+            server.broker, server.peer = broker, peer
+            for topic in ("t", "__consumer_offsets", "__transaction_state", "__share_group_state"):
+                server.topic(topic)
+            server.commit("first", "t")
+            yield server
 
 
 def changes(server):

@@ -129,8 +129,8 @@ def test_bitnamis_certificates_and_users_secure_a_node(tmp_path):
 
 
 def test_an_existing_cluster_keeps_its_id(tmp_path):
-    for wanted in ("first==", "second"):
-        with Broker(tmp_path, {"KAFKA_CLUSTER_ID": wanted}) as node:
-            assert admin_of(node.bootstrap).list_topics(timeout=60).cluster_id == "first=="
-            assert node.stop() == 0
-    assert "second has no effect: the cluster already has the id first==" in node.log()
+    with Broker(tmp_path, {"KAFKA_CLUSTER_ID": "first=="}) as node:
+        assert admin_of(node.bootstrap).list_topics(timeout=60).cluster_id == "first=="
+        assert node.stop() == 0
+    node.env = {"KAFKA_CLUSTER_ID": "second"}
+    assert node.launch().wait(60) == 2 and "set cluster.id=first==" in node.log(), node.log()

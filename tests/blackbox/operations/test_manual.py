@@ -114,7 +114,6 @@ def test_a_restored_metadata_log_keeps_later_records(broker, tmp_path):
 
     (data / "__cluster_metadata").rename(tmp_path / "lost")
     (tmp_path / "saved").rename(data / "__cluster_metadata")
-    (data / ".metadata-log-end").unlink()
     # Without the recovery, the next producer gets the id of the last one, and its record is dropped as a duplicate.
     recovered = norn("metadata", "recover", "--force", *(f"--set={name}={value}" for name, value in broker.settings.items()))
     assert recovered.returncode == 0, recovered.stderr

@@ -11,7 +11,7 @@ from logins import jaas
 from node_commands import attempt, run
 from oauth_node import MODULE
 from profiles import AUTO_CREATE
-from voters import BOOTSTRAP_SERVERS, founders, node
+from voters import BOOTSTRAP_SERVERS, founders, name_peers, node
 from waiting import wait_for
 
 
@@ -101,13 +101,14 @@ def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_
     settings = {f"{topic}.num.partitions": 1 for topic in topics} | {"share.coordinator.state.topic.replication.factor": 1}
     (first,), (peer,) = founders(tmp_path, 1, settings | AUTO_CREATE)
     others = [node(tmp_path, number, {**settings, BOOTSTRAP_SERVERS: peer}) for number in (2, 3)]
-    with running(first), Connection(first.port) as client:
+    with running(first):
         cli = Commands(first.bootstrap)
         cli.create("t")
         cli.write("t", ["x"])
         cli.done("topic", "consume", "t", "-g", "g", "-n", 1)
+        name_peers(first, peer)
         wait_until_healthy(first.bootstrap)
-        with running(*others):
+        with running(*others), Connection(first.port) as client:
             assert_told(first, "__consumer_offsets has fewer replicas", "norn_internal_partitions_short")
             assert attempt(first, "cluster health").stderr.count("__consumer_offsets") == 1
             assert "warning: __consumer_offsets" in attempt(first, "node add 2").stderr

@@ -169,6 +169,9 @@ def test_a_log_of_an_unknown_topic_becomes_a_stray_one(tmp_path):
     # The operator restores metadata from before the topic.
     shutil.rmtree(data / "__cluster_metadata")
     shutil.copytree(tmp_path / "older", data / "__cluster_metadata")
+    # Without these files, the node cannot tell that the metadata is older.
+    for marker in (".metadata-log-end", ".norn-last-run"):
+        (data / marker).unlink()
     broker.start()
     [stray] = [path for path in data.iterdir() if path.name.endswith("-stray")]
     assert re.fullmatch(r"o+-0\.[0-9a-f]{32}-stray", stray.name) and len(stray.name) <= 255

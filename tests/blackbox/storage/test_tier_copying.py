@@ -255,7 +255,6 @@ def test_old_metadata_keeps_the_records_of_a_topic_that_was_switched_off_or_on_s
 
         shutil.rmtree(metadata)
         backup.rename(metadata)
-        (tmp_path / "data" / ".metadata-log-end").unlink(missing_ok=True)
         recover(broker)
         broker.start()
         for topic in ("off", "on"):

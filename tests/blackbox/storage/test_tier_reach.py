@@ -7,7 +7,7 @@ from broker import Broker, partitions_of, wait_until_healthy
 from commands import Commands, numbers
 from kafka.errors import InvalidReplicationAssignmentError
 from tiered import QUICK, TASK_INTERVAL, Directory, TieredCluster
-from voters import BOOTSTRAP_SERVERS
+from voters import BOOTSTRAP_SERVERS, name_peers
 from waiting import wait_for
 
 URL = "remote.log.storage.url"
@@ -37,6 +37,7 @@ def test_nothing_tiered_moves_to_a_node_that_has_a_default_store_of_its_own(tmp_
     (one,) = cluster.nodes
     del one.settings[URL]
     with cluster:
+        name_peers(one, cluster.peers[0])
         fill(cluster)
         with second_node(tmp_path, cluster, {}):
             cluster.cli.done("node", "add", 2)
@@ -54,6 +55,7 @@ def test_nothing_tiered_moves_to_a_node_that_has_a_default_store_of_its_own(tmp_
 
 def test_a_node_replaces_another_only_while_its_url_names_the_store(tmp_path, store):
     with TieredCluster(1, tmp_path, store) as cluster:
+        name_peers(cluster.nodes[0], cluster.peers[0])
         fill(cluster)
         with second_node(tmp_path, cluster, store.settings) as two:
             assert move(cluster.nodes[0], [1, 2]) is None

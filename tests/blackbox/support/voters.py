@@ -3,6 +3,7 @@
 import contextlib
 
 from broker import Broker, Cluster, admin_of, partitions_of, wait_until_healthy
+from cluster import free_port
 from confluent_kafka.admin import NewTopic
 from kafka.protocol.admin import DescribeQuorumRequest, DescribeQuorumResponse
 from load import PARTITIONS
@@ -10,6 +11,7 @@ from raw_requests import ask
 from waiting import wait_for
 
 BOOTSTRAP_SERVERS = "controller.quorum.bootstrap.servers"
+VOTERS = "controller.quorum.voters"
 
 
 def bootstrap(nodes):
@@ -35,6 +37,15 @@ def founders(tmp_path, count, settings=()):
     """Nodes with a static list of voters, and their addresses for other nodes."""
     cluster = Cluster(count, tmp_path, **dict(settings))
     return cluster.nodes, cluster.peers
+
+
+def name_peers(first, own, servers=None):
+    """Restarts the first node of a cluster with bootstrap servers, as `norn node add` requires. `own` is its peer address."""
+    assert first.stop() == 0
+    listeners = f"{first.settings['listeners']},CONTROLLER://{own}"
+    # A node that has its metadata log needs no answer from its bootstrap servers.
+    first.settings = first.settings | {VOTERS: "", BOOTSTRAP_SERVERS: servers or f"127.0.0.1:{free_port()}", "listeners": listeners}
+    first.start()
 
 
 def directory_id(of):

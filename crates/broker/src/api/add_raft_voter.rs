@@ -4,22 +4,28 @@
 //! The response always waits for the commit. Kafka's controllers clear `ack_when_committed` because they cannot fetch during
 //! their own request (KIP-1186). Norn's nodes do not have that limitation.
 
+use std::sync::Arc;
+
 use kafka_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use norn_core::controller::Failure;
 use norn_env::clock::Instant;
 use norn_protocol::ErrorCode;
-use norn_quorum::Change;
 
 use super::{
     common::{admin::voter_key::VoterKey, request::strings::str_bytes},
     Call,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::{
+    controller::Controller,
+    nodes::{self, Meter},
+    server::Reply,
+};
 
 pub(super) async fn handle(
     call: Call,
     request: AddRaftVoterRequest,
     controller: &Controller,
+    meter: &Arc<Meter>,
     cluster_id: &str,
 ) -> Reply {
     let key = VoterKey::new(
@@ -30,10 +36,11 @@ pub(super) async fn handle(
     );
     let responder = call.responder();
     let controller = controller.clone();
+    let meter = meter.clone();
     let deadline = call.deadline(request.timeout_ms);
     let change = super::Change::new(&call.client, format_args!("give node {} a vote", request.voter_id));
     Reply::Pending(Box::pin(async move {
-        let failure = change.end_with(add(&controller, key, deadline).await).err();
+        let failure = change.end_with(add(&controller, &meter, key, deadline).await).err();
         let response = AddRaftVoterResponse::default()
             .with_error_code(super::error_code(failure.as_ref().map(|failure| failure.code)))
             .with_error_message(failure.map(|failure| str_bytes(&failure.message)));
@@ -43,6 +50,7 @@ pub(super) async fn handle(
 
 async fn add(
     controller: &Controller,
+    meter: &Meter,
     key: Result<VoterKey, Failure>,
     deadline: Instant,
 ) -> Result<(), Failure> {
@@ -62,5 +70,5 @@ async fn add(
             format!("Node {node} replicates the metadata log with a data directory other than {key}.");
         return Err(Failure { code: ErrorCode::InvalidVoterKey, message });
     }
-    Ok(controller.change_members(Change::Promote(node), deadline).await?)
+    nodes::promote(controller, meter, node, deadline).await
 }

@@ -227,7 +227,7 @@ handlers! {
     ShareGroupDescribe => share_group_describe(coordinators, controller, budgets) needs items,
     ShareFetch => share_fetch(replicas, shares, share_sessions, config) needs group(Read) and items,
     ShareAcknowledge => share_acknowledge(replicas, shares, share_sessions) needs group(Read) and items,
-    AddRaftVoter => add_raft_voter(controller, cluster_id) needs cluster(Alter),
+    AddRaftVoter => add_raft_voter(controller, meter, cluster_id) needs cluster(Alter),
     RemoveRaftVoter => remove_raft_voter(controller, cluster_id) needs cluster(Alter),
     InitializeShareGroupState => unsupported<InitializeShareGroupStateRequest>() needs cluster(ClusterAction),
     ReadShareGroupState => unsupported<ReadShareGroupStateRequest>() needs cluster(ClusterAction),

@@ -8,6 +8,7 @@ use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
 use super::identity::{has_role, node_id, set_controller_directory};
 use super::listener::{self, Endpoint, Listener, NamedEndpoint, SecurityProtocol};
+use super::typed::Config;
 use super::values::Values;
 
 pub(super) const VOTERS: &str = "controller.quorum.voters";
@@ -55,6 +56,13 @@ impl Quorum {
                 self.voters.insert(node, own);
             }
         }
+    }
+}
+
+impl Config {
+    /// Returns whether the settings name no other voter, so that this node bootstraps a new cluster on an empty disk.
+    pub(crate) fn bootstraps_alone(&self) -> bool {
+        self.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&self.node_id]))
     }
 }
 

@@ -5,6 +5,7 @@ mod migration;
 use std::io;
 
 pub use migration::MigrationError;
+use norn_core::startup::identity::{Duplicate, Refusal};
 use norn_log::dir::DirError;
 use norn_quorum::QuorumError;
 
@@ -44,6 +45,14 @@ pub enum BrokerError {
          controller.quorum.bootstrap.servers or controller.quorum.voters (--cluster). For a new cluster, begin with empty log.dirs"
     )]
     OtherVoters { voters: Vec<u64> },
+    #[error(transparent)]
+    Identity(#[from] Refusal),
+    /// Another process runs as this node, and this one may be the original.
+    #[error(
+        "{}. This process may be the original, and can start once the other process has stopped",
+        .0.reason
+    )]
+    Duplicate(Box<Duplicate>),
     #[error("the shutdown signal cancelled the startup")]
     StartCancelled,
     #[error("the broker could not register: {0}")]
@@ -75,7 +84,13 @@ impl BrokerError {
             BrokerError::PeerProtocol { .. }
                 | BrokerError::Settings(_)
                 | BrokerError::JaasFile { .. }
-                | BrokerError::Quorum(QuorumError::MembershipEnded | QuorumError::Outdated { .. })
+                | BrokerError::Identity(_)
+                | BrokerError::OtherVoters { .. }
+                | BrokerError::Quorum(
+                    QuorumError::MembershipEnded
+                        | QuorumError::Outdated { .. }
+                        | QuorumError::Shortened { .. }
+                )
         )
     }
 }

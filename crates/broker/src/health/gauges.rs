@@ -26,6 +26,7 @@ impl Collector for Gauges {
         let mut frozen = 0;
         let mut blocked = 0;
         let mut shares = 0;
+        let mut alone = 0;
         let mut fenced = BTreeSet::new();
         let mut unreachable = BTreeSet::new();
         for trouble in &self.board.report().troubles {
@@ -42,6 +43,7 @@ impl Collector for Gauges {
                 Subject::Frozen => frozen = trouble.count,
                 Subject::BlockedRemoval(_) => blocked += 1,
                 Subject::StalledShares => shares = trouble.count,
+                Subject::BootstrapsAlone => alone = 1,
             }
         }
 
@@ -89,6 +91,11 @@ impl Collector for Gauges {
                 "norn_blocked_removals",
                 "Nodes whose removal is blocked; only one broker reports them",
                 blocked,
+            ),
+            (
+                "norn_bootstraps_alone",
+                "1 if other nodes vote, but this node's settings would bootstrap a new cluster on an empty disk",
+                alone,
             ),
             (
                 "norn_isolated_partitions",

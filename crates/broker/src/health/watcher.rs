@@ -221,6 +221,7 @@ impl Watched {
             frozen: frozen.on(node, &image, &self.effective_config),
             blocked_removals: self.board.blocked_removals(),
             stalled_shares: self.board.stalled_shares(),
+            bootstraps_alone: self.effective_config.bootstraps_alone(),
         };
         let report = Report { troubles: step(troubles, &facts, now), unready, redirected };
         norn_env::rescue::inspect(|| {

@@ -4,6 +4,7 @@
 use norn_core::{
     controller::{Failure, NodeError, Registration},
     metadata::{Endpoint, FeatureLevel},
+    startup::identity::{Duplicate, DuplicateKind},
 };
 use norn_env::{
     memory,
@@ -12,13 +13,13 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_log::dir::{LastRun, LogDir};
-use norn_protocol::types::NodeId;
+use norn_protocol::{types::NodeId, ErrorCode};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 use super::{
-    controller_session, peer_protocol,
+    controller_session, identity, peer_protocol,
     recovery::{quorum_ended, recover, StartedController},
 };
 use crate::{
@@ -67,10 +68,10 @@ pub(crate) async fn join(
         joined = register(config, peer_port, transport, open, progress) => joined,
         _ = shutdown.signaled() => Err(BrokerError::StartCancelled),
     };
-    if joined.is_err() {
-        data_dirs::close_unused(&open.dirs).await;
-    }
-    joined
+    let Err(error) = joined else { return joined };
+    let error = identity::store_refusal(&open.dirs, error).await;
+    data_dirs::close_unused(&open.dirs).await;
+    Err(error)
 }
 
 async fn register(
@@ -81,6 +82,8 @@ async fn register(
     progress: &Progress,
 ) -> Result<(Membership, LogsOnDisk), BrokerError> {
     peer_protocol::check(config, &open.dirs)?;
+    identity::check_dirs(config, &open.dirs).await?;
+    let is_new = identity::cluster_id(&open.dirs).is_none();
     let incarnation = Uuid::from_bytes(rand::uuid_bytes());
     norn_env::observe!(crate::IncarnationChosen { incarnation });
     let logs = std::mem::take(&mut open.logs);
@@ -113,6 +116,10 @@ async fn register(
         Err(RequestError::Stopped) => return Err(quorum_ended(quorum_task.await)),
         Err(RequestError::Failed(failure)) if failure == leaving => {
             return Err(QuorumError::MembershipEnded.into());
+        }
+        Err(RequestError::Failed(failure)) if failure.code == ErrorCode::DuplicateBrokerRegistration => {
+            let duplicate = Duplicate { reason: failure.message, kind: DuplicateKind::NodeId { is_new } };
+            return Err(BrokerError::Duplicate(Box::new(duplicate)));
         }
         Err(error) => return Err(BrokerError::Register(error.to_string())),
     };

@@ -5,6 +5,7 @@
 mod broker;
 mod controller_session;
 mod coordination;
+mod identity;
 mod invariants;
 mod membership;
 mod mirrors;
@@ -16,4 +17,5 @@ mod startup;
 mod tiers;
 
 pub use broker::Broker;
+pub use identity::clear_refusal;
 pub use startup::{start, start_with_loggers};

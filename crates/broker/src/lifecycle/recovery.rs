@@ -6,6 +6,7 @@ use futures::future::OptionFuture;
 use norn_core::{
     controller::{ControllerConfig, Request, Response},
     metadata::{FeatureLevel, Image},
+    startup::identity::{decide, Evidence},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -23,6 +24,7 @@ use norn_quorum::{
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
+use super::identity::{self, cluster_id, stated_cluster_id};
 use crate::{
     config::{effective_edits, Config, BROKER_CONFIGS},
     controller::{
@@ -78,7 +80,10 @@ pub(super) async fn recover(
     let CurrentQuorum { quorum, quorum_task, peers, published } =
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
-    config.set_founders(quorum.members().borrow().first_founders());
+    let members = quorum.members().borrow().clone();
+    let current = image.borrow().clone();
+    identity::check_metadata(config, dirs, &current, &members).await?;
+    config.set_founders(members.first_founders());
 
     let node = NodeId(config.node_id);
     let context = peers.as_ref().map(|peers| peers.context.clone());
@@ -191,6 +196,7 @@ impl QuorumStart<'_> {
                     transport,
                     incarnation,
                     cluster_id,
+                    stated_cluster_id: stated_cluster_id(config),
                     reports,
                     image,
                 };
@@ -212,15 +218,8 @@ impl QuorumStart<'_> {
     }
 }
 
-/// Returns the cluster that the data directories belong to.
-fn cluster_id(dirs: &[LogDir]) -> Option<String> {
-    dirs.iter().find_map(|dir| dir.meta().cluster_id.clone())
-}
-
 fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> QuorumConfig {
     let snapshot_entries = config.storage.metadata_snapshot_entries;
-    let is_only_voter =
-        config.quorum.as_ref().is_none_or(|quorum| quorum.voters.keys().eq([&config.node_id]));
     // After `norn metadata recover`, even the only configured voter may have to fetch its log from another node.
     let may_join = config.quorum.is_some() && Lineage::of(dirs[0].meta().quorum_id()).is_some();
     let timeouts = &config.quorum_timeouts;
@@ -231,8 +230,7 @@ fn quorum_config(config: &Config, dirs: &[LogDir], logs: &[FoundLogs]) -> Quorum
         fetch_timeout: timeouts.fetch,
         election_timeout: timeouts.election,
         election_backoff_max: timeouts.election_backoff_max,
-        had_log: had_metadata(dirs, logs, is_only_voter && !may_join),
-        is_only_voter,
+        had_log: had_metadata(dirs, logs, config.bootstraps_alone() && !may_join),
         protocol: levels::protocol(config),
         ..QuorumConfig::new(config.node_id as u64, dirs[0].meta().quorum_id())
     }
@@ -311,7 +309,7 @@ async fn form_cluster(
     image: &watch::Receiver<Arc<Image>>,
     level: FeatureLevel,
 ) -> Result<String, BrokerError> {
-    let wanted = config.values().value("cluster.id").filter(|id| !id.is_empty());
+    let wanted = stated_cluster_id(config);
     let known = image.borrow().cluster_id().map(str::to_owned);
     let cluster_id = match known {
         Some(cluster_id) => cluster_id,
@@ -326,11 +324,8 @@ async fn form_cluster(
             }
         }
     };
-    if let Some(wanted) = wanted.filter(|wanted| *wanted != cluster_id) {
-        tracing::warn!(
-            "cluster.id (CLUSTER_ID) = {wanted} has no effect: the cluster already has the id {cluster_id}"
-        );
-    }
+    // The handshake cannot reveal the id while the cluster is forming, or if the other node has version 0.6 and its first process.
+    decide(&Evidence { stated_cluster_id: wanted, cluster_id: Some(&cluster_id), ..Evidence::default() })?;
     Ok(cluster_id)
 }
 

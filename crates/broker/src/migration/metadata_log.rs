@@ -22,7 +22,6 @@ pub(super) async fn stage(dir: &OlderDir, records: &[Record]) -> Result<(), Migr
     let meta = dir.meta();
     let mut config = QuorumConfig::new(meta.node_id as u64, meta.quorum_id());
     config.dir = STAGED_METADATA_DIR.to_owned();
-    config.is_only_voter = true;
     let (machine, _published) = MetadataMachine::new(FeatureLevel::FIRST);
     let started = norn_quorum::start(config, disk.clone(), machine).await;
     let (quorum, task) = started.map_err(|error| MigrationError::stopped(disk, error))?;

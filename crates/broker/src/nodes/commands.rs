@@ -39,7 +39,7 @@ pub(crate) async fn execute(
     let mut warnings = vec![];
     match command {
         Command::List {} | Command::PlanBalance {} => {}
-        Command::Add { node } => add(controller, node, deadline).await?,
+        Command::Add { node } => add(controller, meter, node, deadline).await?,
         Command::Remove { node } => warnings = remove(controller, meter, factors, node, deadline).await?,
         Command::CancelRemoval { node } => {
             if image.broker(node).is_none()
@@ -86,7 +86,7 @@ async fn record(controller: &Controller, request: NodeRequest, deadline: Instant
     }
 }
 
-async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result<(), Failure> {
+async fn add(controller: &Controller, meter: &Meter, node: NodeId, deadline: Instant) -> Result<(), Failure> {
     let image = controller.image();
     let roster = roster(controller);
     if image.is_leaving(node) {
@@ -96,7 +96,22 @@ async fn add(controller: &Controller, node: NodeId, deadline: Instant) -> Result
         return Err(NodeError::NotRunning { node }.into());
     }
     let id = u64::try_from(node.0).map_err(|_| NodeError::Unknown { node })?;
-    Ok(controller.change_members(Change::Promote(id), deadline).await?)
+    promote(controller, meter, id, deadline).await
+}
+
+/// Makes a node a voter, unless some node would then bootstrap a second cluster after losing its disk.
+pub(crate) async fn promote(
+    controller: &Controller,
+    meter: &Meter,
+    node: u64,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let change = Change::Promote(node);
+    if controller.members().fulfil(change) == Ok(false) {
+        let usage = meter.usage(controller).await;
+        nodes::check_promotion(&controller.image(), &roster(controller), &usage)?;
+    }
+    Ok(controller.change_members(change, deadline).await?)
 }
 
 /// Marks the node for removal, unless its removal has already started or finished. Returns warnings.

@@ -40,13 +40,11 @@ pub(crate) struct Meter {
 
 impl Meter {
     pub fn new(config: &Config, tables: watch::Receiver<Arc<PartitionTable>>, dirs: Arc<DataDirs>) -> Meter {
-        let founds_alone =
-            config.quorum.as_ref().is_some_and(|quorum| quorum.voters.keys().eq([&config.node_id]));
         Meter {
             tables,
             dirs,
             min_free_bytes: config.storage.min_free_bytes,
-            founds_alone,
+            founds_alone: config.quorum.is_some() && config.bootstraps_alone(),
             internal_factors: config.internal_factors(),
         }
     }

@@ -14,7 +14,7 @@ use norn_core::nodes::Roster;
 use norn_protocol::types::NodeId;
 
 pub(crate) use blocked::report_blocked_removals;
-pub(crate) use commands::{execute, unregister};
+pub(crate) use commands::{execute, promote, unregister};
 pub(crate) use growth::Growth;
 pub(crate) use meter::Meter;
 pub(crate) use supervisor::supervise;

@@ -64,6 +64,23 @@ impl Addresses {
         stored(&self.members, member).is_some_and(|stored| stored != *claims)
     }
 
+    /// Returns the address that the member's admitted process advertises.
+    pub fn advertised(&self, member: &Member) -> Option<Endpoint> {
+        self.greeted.get(member).cloned().or_else(|| stored(&self.members, member))
+    }
+
+    /// Returns the stored address of a member that has the node id of `own`, and another data directory.
+    pub fn of_predecessor(&self, own: &Member) -> Option<Endpoint> {
+        let mut of_node = self.members.of_node(own.node).filter_map(|raft_id| self.members.get(raft_id));
+        stored(&self.members, of_node.find(|member| *member != own)?)
+    }
+
+    /// Returns the address at which the sender of `own` last ran, according to its own metadata log or else its settings.
+    pub fn recorded(&self, own: &Hello) -> Option<Endpoint> {
+        let in_log = own.members().and_then(|members| stored(members, &own.member()));
+        in_log.or_else(|| self.stated(own.from.node).cloned())
+    }
+
     /// Records that the node at this address has rejected this process as a clone.
     pub fn note_refused_as_copy(&mut self, at: &Endpoint) {
         if !self.is_refused_as_copy(at) {

@@ -7,7 +7,10 @@ mod golden_tests;
 use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
-use norn_core::metadata::Endpoint;
+use norn_core::{
+    metadata::Endpoint,
+    startup::identity::{Duplicate, DuplicateKind},
+};
 use norn_env::clock::Instant;
 use norn_quorum::{founding::Hello, Member};
 use prost::Message;
@@ -37,6 +40,8 @@ pub(super) struct Refusal {
     pub reason: String,
     /// Another process runs with the same data directory.
     pub is_copy: bool,
+    /// The peer address that this other process advertises.
+    pub original: Option<Endpoint>,
 }
 
 /// The handshake response of the accepting node.
@@ -107,6 +112,10 @@ struct AnswerFields {
     refusal: Option<String>,
     #[prost(bool, tag = "4")]
     is_copy: bool,
+    #[prost(string, optional, tag = "5")]
+    original_host: Option<String>,
+    #[prost(uint32, optional, tag = "6")]
+    original_port: Option<u32>,
 }
 
 fn invalid(what: &'static str) -> io::Error {
@@ -202,12 +211,25 @@ impl Refusal {
         error.get_ref()?.downcast_ref()
     }
 
+    /// Returns the evidence that this process is a clone. `own` is the address that this process
+    /// advertises, and `recorded` is the address at which its data directory was last used.
+    pub fn duplicate(&self, own: &Endpoint, recorded: Option<Endpoint>) -> Box<Duplicate> {
+        let kind = DuplicateKind::Directory { own: own.clone(), recorded, other: self.original.clone() };
+        Box::new(Duplicate { reason: self.reason.clone(), kind })
+    }
+
     /// Encodes this refusal as the handshake response of the node that `hello` identifies.
     pub fn encode(self, hello: &Hello) -> Bytes {
-        let Refusal { reason, is_copy } = self;
-        AnswerFields { hello: hello.encode(), is_accepted: false, refusal: Some(reason), is_copy }
-            .encode_to_vec()
-            .into()
+        let Refusal { reason, is_copy, original } = self;
+        let fields = AnswerFields {
+            hello: hello.encode(),
+            is_accepted: false,
+            refusal: Some(reason),
+            is_copy,
+            original_port: original.as_ref().map(|original| original.port.into()),
+            original_host: original.map(|original| original.host),
+        };
+        fields.encode_to_vec().into()
     }
 }
 
@@ -220,10 +242,12 @@ impl Answer {
 
     fn decode(frame: &[u8]) -> io::Result<Answer> {
         let no_answer = || invalid("the first frame is not a valid handshake response");
-        let AnswerFields { hello, is_accepted, refusal, is_copy } =
+        let AnswerFields { hello, is_accepted, refusal, is_copy, original_host, original_port } =
             AnswerFields::decode(frame).map_err(|_| no_answer())?;
+        let original_port = original_port.and_then(|port| u16::try_from(port).ok());
+        let original = original_host.zip(original_port).map(|(host, port)| Endpoint { host, port });
         match refusal {
-            Some(reason) => Err(io::Error::other(Refusal { reason, is_copy })),
+            Some(reason) => Err(io::Error::other(Refusal { reason, is_copy, original })),
             None => Ok(Answer { hello: Hello::decode(&hello).ok_or_else(no_answer)?, is_accepted }),
         }
     }

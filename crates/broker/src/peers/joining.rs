@@ -8,7 +8,10 @@ use std::{
 };
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
-use norn_core::metadata::Endpoint;
+use norn_core::{
+    metadata::Endpoint,
+    startup::identity::{self, Duplicate, DuplicateKind, Evidence},
+};
 use norn_env::{
     clock::{self, Duration},
     log_limit::LogLimit,
@@ -26,6 +29,7 @@ use super::{
     context::{Greeted, PeerContext, GREETING_TIMEOUT},
     greeting::{Answer, Greeting, Refusal},
 };
+use crate::security::tls::PeerTransport;
 
 /// The pause between two handshake attempts with the same voter.
 const ASK_PAUSE: Duration = Duration::from_millis(50);
@@ -38,6 +42,8 @@ enum Target {
     Voter(u64),
     /// A server, by its place among the bootstrap servers. Any node may answer there.
     Server(usize),
+    /// The member that has this node's id, and another data directory.
+    Predecessor,
 }
 
 /// A handshake attempt in flight, which yields its target, its endpoint and the response.
@@ -50,6 +56,8 @@ pub(crate) struct Joining {
     greetings: mpsc::Receiver<Greeted>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
+    /// The setting `cluster.id`, if the data directories belong to no cluster yet.
+    expected_cluster: Option<String>,
     asked: FuturesUnordered<PendingHandshake>,
     /// The targets in `asked`. Each has at most one attempt in flight, so that its responses arrive in order.
     unanswered: BTreeSet<Target>,
@@ -73,8 +81,10 @@ pub(crate) enum Joined {
     LogMissing,
     /// The node does not take part, for this reason.
     Refused(QuorumError),
-    /// A node that the settings name knows another process with this data directory. The text is its reason.
-    Copy(String),
+    /// Another process is running with this data directory, or with this node id.
+    Duplicate(Box<Duplicate>),
+    /// A node that the settings name belongs to a cluster other than that of `cluster.id`.
+    OtherCluster(identity::Refusal),
 }
 
 impl Joining {
@@ -83,6 +93,7 @@ impl Joining {
         context: Arc<PeerContext>,
         greetings: mpsc::Receiver<Greeted>,
         servers: Vec<Endpoint>,
+        expected_cluster: Option<String>,
     ) -> Joining {
         let (asked, unanswered, reached, without_address, own_server) = Default::default();
         Joining {
@@ -90,6 +101,7 @@ impl Joining {
             context,
             greetings,
             servers,
+            expected_cluster,
             asked,
             unanswered,
             reached,
@@ -115,6 +127,7 @@ impl Joining {
             for (place, server) in self.servers.clone().into_iter().enumerate() {
                 self.ask(Target::Server(place), server, self.founding.hello());
             }
+            self.probe_predecessor();
             self.forget_unreached();
 
             let next = clock::now() + ASK_PAUSE;
@@ -122,6 +135,9 @@ impl Joining {
                 let event = select! {
                     Some((target, endpoint, hello)) = self.asked.next(), if !self.asked.is_empty() => {
                         if let Some(joined) = hello.as_ref().err().and_then(|error| self.refused(&endpoint, error)) {
+                            return joined;
+                        }
+                        if let Some(joined) = hello.as_ref().ok().and_then(|hello| self.duplicate_of(&endpoint, hello)) {
                             return joined;
                         }
                         let Some(answer) = self.answered(target, endpoint, hello.ok()) else { continue };
@@ -143,6 +159,43 @@ impl Joining {
         }
     }
 
+    /// On a new node, asks whether the member with its node id is still running. The cluster would not admit this node then, but
+    /// would take it for a replaced disk as soon as that member restarts.
+    fn probe_predecessor(&mut self) {
+        let own = self.founding.hello();
+        if own.from.cluster_id.is_some() || self.unanswered.contains(&Target::Predecessor) {
+            return;
+        }
+        let Some(endpoint) = self.context.addresses.borrow().of_predecessor(&own.member()) else { return };
+
+        self.unanswered.insert(Target::Predecessor);
+        let probe = Greeting::question(own, self.context.endpoint.clone());
+        let transport = self.context.transport.clone();
+        let asked = async move {
+            let sent = probe.send(&transport, &endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
+            let hello = sent.await.map(|(answer, ..)| answer.hello);
+            (Target::Predecessor, endpoint, hello)
+        };
+        self.asked.push(asked.boxed());
+    }
+
+    /// Returns the final outcome if this node is new, and the response comes from a member with its node id.
+    fn duplicate_of(&self, endpoint: &Endpoint, answer: &Hello) -> Option<Joined> {
+        let own = self.founding.hello().from;
+        let other = &answer.from;
+        if own.cluster_id.is_some() || other.node != own.node || other.directory == own.directory {
+            return None;
+        }
+        self.context.addresses.borrow().members().raft_id(other.node, other.directory)?;
+
+        let Endpoint { host, port } = endpoint;
+        let reason = format!(
+            "node {} runs at {host}:{port}, and this process has the same node.id: give it a node.id of its own and empty log.dirs",
+            own.node
+        );
+        Some(Joined::Duplicate(Box::new(Duplicate { reason, kind: DuplicateKind::NodeId { is_new: true } })))
+    }
+
     /// Forgets the processes that no longer answer, or are no longer asked. Greetings name the processes that this node reaches. If
     /// they named one that has since been restarted, all other nodes would take this node for part of a clone of the cluster.
     fn forget_unreached(&mut self) {
@@ -153,13 +206,22 @@ impl Joining {
     /// Records an error if it says that the node at `endpoint` rejects this process as an unknown peer. Returns the final outcome
     /// if the rejection must end the startup.
     fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
-        let Refusal { reason, is_copy } = Refusal::from_error(error)?;
-        if *is_copy && self.context.addresses.borrow().is_stated(endpoint) {
-            return Some(Joined::Copy(reason.clone()));
+        let addresses = self.context.addresses.borrow();
+        let is_stated = addresses.is_stated(endpoint);
+        let recorded = addresses.recorded(&self.founding.hello());
+        drop(addresses);
+
+        if let Some(refusal) = error.get_ref()?.downcast_ref::<identity::Refusal>() {
+            // An address from the metadata may have been reused by a node of another cluster.
+            return is_stated.then(|| Joined::OtherCluster(refusal.clone()));
+        }
+        let refusal = Refusal::from_error(error)?;
+        if refusal.is_copy && is_stated {
+            return Some(Joined::Duplicate(refusal.duplicate(&self.context.endpoint, recorded)));
         }
         self.context.note_refusal(endpoint, error);
         self.refusal =
-            Some(format!("the node at {}:{} refuses this one: {reason}", endpoint.host, endpoint.port));
+            Some(format!("the node at {}:{} refuses this one: {refusal}", endpoint.host, endpoint.port));
         None
     }
 
@@ -171,6 +233,7 @@ impl Joining {
         let own = self.founding.hello();
         let asked = match target {
             Target::Voter(node) => node,
+            Target::Predecessor => return None,
             Target::Server(_) if hello.as_ref()?.from.incarnation == own.from.incarnation => {
                 // Reaching itself is no reason for this node to bootstrap a cluster: the name may also lead to other nodes, as a
                 // load balancer's does.
@@ -248,9 +311,9 @@ impl Joining {
         }
         let greeting = Greeting { hello, ..self.context.greeting(&endpoint) };
         let transport = self.context.transport.clone();
+        let expected_cluster = self.expected_cluster.clone();
         let asked = async move {
-            let sent = greeting.send(&transport, &endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
-            let hello = sent.await.map(|(answer, ..)| answer.hello);
+            let hello = greet(greeting, &transport, &endpoint, expected_cluster.as_deref()).await;
             (to, endpoint, hello)
         };
         self.asked.push(asked.boxed());
@@ -329,4 +392,25 @@ impl Joining {
             }
         }
     }
+}
+
+/// Makes one handshake attempt, and returns the other node's Hello.
+///
+/// A handshake from a node without a log is a request to join. So a node with an `expected_cluster` first sends a probe, which
+/// changes nothing in another cluster.
+async fn greet(
+    greeting: Greeting,
+    transport: &PeerTransport,
+    to: &Endpoint,
+    expected_cluster: Option<&str>,
+) -> io::Result<Hello> {
+    if expected_cluster.is_some() {
+        let probe = Greeting::question(greeting.hello.clone(), greeting.endpoint.clone());
+        let (answer, ..) = probe.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
+        let cluster_id = answer.hello.from.cluster_id.as_deref();
+        let evidence = Evidence { stated_cluster_id: expected_cluster, cluster_id, ..Evidence::default() };
+        identity::decide(&evidence).map_err(io::Error::other)?;
+    }
+    let (answer, ..) = greeting.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
+    Ok(answer.hello)
 }

@@ -31,7 +31,7 @@ pub(super) async fn greeted(
     let greeting = Greeting::decode(&source.next_by(clock::now() + GREETING_TIMEOUT).await?)?;
     let began = clock::now();
     let (answer, is_accepted) = if greeting.is_question {
-        (Answer { hello: context.hello(), is_accepted: false }.encode(), false)
+        (Answer { hello: context.hello_with_cluster_id(), is_accepted: false }.encode(), false)
     } else if let Some(refusal) = context.vet(&greeting).await? {
         context.strangers.refused(greeting.hello.from.node, &refusal);
         clock::idle_until(began + REFUSAL_PAUSE).await;

@@ -16,10 +16,14 @@ impl PeerContext {
     /// The number of the recovery that has outdated this node's metadata log, if the answer shows one.
     pub(super) fn outdated_by(&self, answer: &Hello) -> Option<u32> {
         answer.recovery().filter(|recovery| *recovery > 0)?;
+        self.hello_with_cluster_id().outdated_by(answer)
+    }
+
+    /// Returns this node's Hello with the cluster id from the metadata, which the Hello of a node's first process lacks.
+    pub(super) fn hello_with_cluster_id(&self) -> Hello {
         let mut own = self.hello();
-        // The Hello of a node's first process has no cluster id.
         own.from.cluster_id = own.from.cluster_id.or(self.node_and_cluster().1);
-        own.outdated_by(answer)
+        own
     }
 }
 

@@ -21,7 +21,12 @@ use norn_quorum::{
 };
 use tracing::{error, warn};
 
-use super::{addresses::Addresses, connection::Purpose, context::GREETING_TIMEOUT, greeting::Greeting};
+use super::{
+    addresses::Addresses,
+    connection::Purpose,
+    context::GREETING_TIMEOUT,
+    greeting::{Greeting, Refusal},
+};
 use crate::{config, error::BrokerError, security::tls::PeerTransport};
 
 /// The pause between two rounds of probes to the voters.
@@ -47,7 +52,7 @@ pub(crate) async fn renew_log(
         // Use a new state machine for each round, so that only voters that run at the same time are counted.
         let stated = settings.voters.keys().map(|node| *node as u64).collect();
         let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
-        let decided = ask_voters(&mut founding, settings, transport, &mut addresses).await;
+        let decided = ask_voters(&mut founding, settings, transport, &mut addresses).await?;
         if decided.contains(&Action::MembershipEnded) {
             return Err(QuorumError::MembershipEnded.into());
         }
@@ -86,12 +91,15 @@ pub(crate) async fn renew_log(
 }
 
 /// Asks each other voter and each bootstrap server once. Returns the decisions.
+///
+/// # Errors
+/// If the process is a clone. A copy of a running node often has an incomplete log.
 async fn ask_voters(
     founding: &mut Founding,
     settings: &config::Quorum,
     transport: &PeerTransport,
     addresses: &mut Addresses,
-) -> Vec<Action> {
+) -> Result<Vec<Action>, BrokerError> {
     let mut actions = vec![];
     founding.step(Event::Introduced(addresses.members().clone()), &mut actions);
     founding.step(Event::Tick, &mut actions);
@@ -107,6 +115,11 @@ async fn ask_voters(
         targets.iter().map(|(_, to)| greeting.send(transport, to, Purpose::Raft, deadline)).collect();
     let answers = task::wait(|| "the answers of the voters".into(), join_all(questions)).await;
     for ((voter, endpoint), sent) in targets.into_iter().zip(answers) {
+        let refusal = sent.as_ref().err().and_then(Refusal::from_error);
+        if let Some(refusal) = refusal.filter(|refusal| refusal.is_copy && addresses.is_stated(&endpoint)) {
+            let recorded = addresses.recorded(&greeting.hello);
+            return Err(BrokerError::Duplicate(refusal.duplicate(&greeting.endpoint, recorded)));
+        }
         let hello = sent.ok().map(|(answer, ..)| answer.hello);
         let Some(asked) = voter.or(hello.as_ref().map(|hello| hello.from.node)) else { continue };
         addresses.note_answer(asked, endpoint, &greeting.hello, hello.as_ref());
@@ -114,5 +127,5 @@ async fn ask_voters(
             founding.step(Event::Answer { asked, hello }, &mut actions);
         }
     }
-    actions
+    Ok(actions)
 }

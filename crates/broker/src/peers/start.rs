@@ -34,6 +34,8 @@ pub(crate) struct PeerSetup<'a> {
     pub incarnation: Uuid,
     /// The cluster id of the data directories.
     pub cluster_id: Option<String>,
+    /// The setting `cluster.id`.
+    pub stated_cluster_id: Option<&'a str>,
     pub reports: mpsc::Sender<PeerReport>,
     pub image: watch::Receiver<Arc<Image>>,
 }
@@ -68,8 +70,19 @@ pub(crate) async fn join<S: StateMachine>(
     setup: PeerSetup<'_>,
     log: &mut MetadataLog<S>,
 ) -> Result<JoinedPeers, BrokerError> {
-    let PeerSetup { settings, request_timeout, port, transport, incarnation, cluster_id, reports, image } =
-        setup;
+    let PeerSetup {
+        settings,
+        request_timeout,
+        port,
+        transport,
+        incarnation,
+        cluster_id,
+        stated_cluster_id,
+        reports,
+        image,
+    } = setup;
+    // Once the data directories have a cluster id, the Hello carries it, and other clusters reject the node.
+    let expected_cluster = if cluster_id.is_none() { stated_cluster_id.map(str::to_owned) } else { None };
     let voters = settings.voters.keys().map(|node| *node as u64).collect();
     let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
     let (port, listener) =
@@ -89,14 +102,15 @@ pub(crate) async fn join<S: StateMachine>(
     let acceptor = Component::spawn("listener for other nodes", |shutdown| acceptor.run(shutdown));
     let Received { greetings, incoming } = received;
     let servers = settings.bootstrap_servers.iter().map(Endpoint::from).collect();
-    let mut joining = Joining::new(founding, context.clone(), greetings, servers);
+    let mut joining = Joining::new(founding, context.clone(), greetings, servers, expected_cluster);
     match joining.join().await {
         Joined::Member { founders, raft_id } => {
             log.begin(&founders, raft_id).await?;
             Ok(JoinedPeers { context, joining, acceptor, incoming, raft_id })
         }
         Joined::LogMissing => Err(log.missing().into()),
-        Joined::Copy(reason) => Err(BrokerError::Register(reason)),
+        Joined::Duplicate(duplicate) => Err(BrokerError::Duplicate(duplicate)),
+        Joined::OtherCluster(refusal) => Err(refusal.into()),
         Joined::Refused(error) => Err(log.refused(error).await.into()),
     }
 }

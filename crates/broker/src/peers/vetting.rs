@@ -32,8 +32,9 @@
 //! These checks prevent mistakes, not attacks, and have limits. An original counts as down if it does not
 //! respond within `controller.quorum.request.timeout.ms`. If all voters are down, a running node rejects
 //! clones of them that are older than its own startup, but cannot detect newer ones. The checks that apply
-//! while an original is down need feature level 2. A clone remembers that it was refused only until it
-//! restarts.
+//! while an original is down need feature level 2. A clone stores a refusal by a node that its settings
+//! name, and does not start again (`norn_core::startup::identity`). It remembers other refusals only until it
+//! restarts, because the nodes of a restore drill get those too.
 
 use std::{collections::BTreeSet, io};
 
@@ -98,7 +99,8 @@ impl PeerContext {
             is_displaced_quorum = self.is_displaced_quorum(greeting, absent);
         }
         if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
-            return Ok(Some(refusal(greeting, *node, at)));
+            let advertised = self.addresses.borrow().advertised(&hello.member());
+            return Ok(Some(refusal(greeting, *node, at, advertised)));
         }
         if evident.is_none() && is_displaced_quorum {
             evident = self.outdated_copy(greeting)?;
@@ -134,7 +136,7 @@ impl PeerContext {
         } else {
             return None;
         };
-        Some(Refusal { reason, is_copy: false })
+        Some(Refusal { reason, is_copy: false, original: None })
     }
 
     /// Whether the sender has a new address, and is a majority of the voters together with the other `displaced` nodes. Always false
@@ -172,7 +174,7 @@ impl PeerContext {
             "the process at {host}:{port} has new addresses for most voters, and metadata from before the start of node {own}, so it \
              belongs to a copy of the cluster: stop it, or restore node {own} from the same backup"
         );
-        Ok(Some(Refusal { reason, is_copy: false }))
+        Ok(Some(Refusal { reason, is_copy: false, original: None }))
     }
 
     /// Returns the address at which this node believes the member runs. If the process advertises the configured address, that
@@ -315,8 +317,9 @@ impl PeerContext {
     }
 }
 
-/// Builds the refusal of a handshake, with the reason that `node` is already running at this endpoint.
-fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint) -> Refusal {
+/// Builds the refusal of a handshake, with the reason that `node` is already running at this endpoint. `advertised` is the
+/// address of the admitted process of the sender's member.
+fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint, advertised: Option<Endpoint>) -> Refusal {
     let Endpoint { host, port } = endpoint;
     let sender = greeting.hello.from.node;
     let from = &greeting.endpoint;
@@ -333,5 +336,6 @@ fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint) -> Refusal {
              so it belongs to a copy of the cluster: stop it, or correct its controller.quorum.voters"
         )
     };
-    Refusal { reason, is_copy }
+    let original = is_copy.then(|| advertised.unwrap_or_else(|| endpoint.clone()));
+    Refusal { reason, is_copy, original }
 }

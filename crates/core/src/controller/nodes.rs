@@ -103,6 +103,14 @@ pub enum NodeError {
          unregisters it"
     )]
     Votes { node: NodeId },
+    #[error(
+        "the settings of node {node} name no other node, so it would bootstrap a second cluster on an empty disk. In its \
+         settings, remove controller.quorum.voters (--cluster), add CONTROLLER://{own} to listeners unless it is there, and \
+         set controller.quorum.bootstrap.servers={servers}. Then restart that node"
+    )]
+    BootstrapsAlone { node: NodeId, own: String, servers: String },
+    #[error("node {node}, the only voter, has not reported its settings: try again once it is running")]
+    NoReport { node: NodeId },
 }
 
 impl NodeError {
@@ -110,6 +118,7 @@ impl NodeError {
         match self {
             NodeError::Unknown { .. } | NodeError::NotRunning { .. } => ErrorCode::BrokerIdNotRegistered,
             NodeError::LeavingReplica { .. } => ErrorCode::InvalidReplicaAssignment,
+            NodeError::NoReport { .. } => ErrorCode::RequestTimedOut,
             _ => ErrorCode::PolicyViolation,
         }
     }

@@ -11,6 +11,7 @@ use norn_protocol::types::NodeId;
 
 use super::Partitions;
 use crate::metadata::Image;
+use crate::nodes::bootstraps_alone;
 
 /// The grace period for an unreachable quorum or peer. It covers several Raft elections, or several connection attempts.
 const SILENT_FOR: Duration = Duration::from_secs(5);
@@ -58,6 +59,8 @@ pub struct Facts<'a> {
     pub blocked_removals: BTreeMap<NodeId, String>,
     /// The share-partitions led here whose coordinators do not answer.
     pub stalled_shares: Partitions,
+    /// Whether this node's settings name only itself as a voter.
+    pub bootstraps_alone: bool,
 }
 
 /// Identifies a health issue while its details change.
@@ -71,6 +74,7 @@ pub enum Subject {
     Frozen,
     BlockedRemoval(NodeId),
     StalledShares,
+    BootstrapsAlone,
 }
 
 impl Subject {
@@ -89,6 +93,7 @@ impl Subject {
             Subject::StalledShares => {
                 "no share-partition of this node waits for its state any more".to_owned()
             }
+            Subject::BootstrapsAlone => "this node is the only voter again, as its settings say".to_owned(),
         }
     }
 
@@ -103,7 +108,8 @@ impl Subject {
             | Subject::Isolated
             | Subject::Stuck(_)
             | Subject::Frozen
-            | Subject::StalledShares => Duration::ZERO,
+            | Subject::StalledShares
+            | Subject::BootstrapsAlone => Duration::ZERO,
         }
     }
 }
@@ -172,6 +178,7 @@ impl<'a> Facts<'a> {
             frozen: BTreeMap::new(),
             blocked_removals: BTreeMap::new(),
             stalled_shares: Partitions::default(),
+            bootstraps_alone: false,
         }
     }
 
@@ -235,6 +242,10 @@ impl<'a> Facts<'a> {
                 1,
                 format!("the removal of node {node} cannot go on: {reasons}"),
             );
+        }
+
+        if self.bootstraps_alone && self.voters.iter().any(|voter| *voter != self.node) {
+            add(Subject::BootstrapsAlone, 1, bootstraps_alone(self.image, self.node).to_string());
         }
 
         troubles.into_iter().chain(self.frozen_topics()).chain(self.stalled_shares()).collect()

@@ -13,6 +13,7 @@ mod layout;
 mod loads;
 mod mover;
 mod planner;
+mod promotion;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -29,6 +30,8 @@ pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
 pub use planner::{plan, plan_growth, Plan, PlannedMove};
+pub(crate) use promotion::bootstraps_alone;
+pub use promotion::check_promotion;
 pub use status::{blocked_removals, describe, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 

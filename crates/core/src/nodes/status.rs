@@ -23,13 +23,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     let departures = image.node_changes().departures.keys().copied();
     let removed = departures.filter(|node| nodes.iter().all(|known| known.id != *node)).collect();
     let alone = usage.0.iter().filter(|(_, report)| report.founds_alone && roster.members.len() > 1);
-    let warnings = alone.map(|(node, _)| {
-        format!(
-            "the settings of node {node} name no other node, so it would bootstrap a new cluster on an \
-             empty disk: remove controller.quorum.voters there, and list other nodes in \
-             controller.quorum.bootstrap.servers"
-        )
-    });
+    let warnings = alone.map(|(node, _)| super::bootstraps_alone(image, *node).to_string());
     let moves = image.reassignments().map(|(topic, index, partition)| MoveStatus {
         topic: topic.name.to_string(),
         partition: index,

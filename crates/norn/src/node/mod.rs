@@ -1,8 +1,12 @@
 //! `norn node` and `norn cluster balance`. The cluster does the work. A command starts the operation, and reports progress until
 //! it finishes.
 
+mod refusal;
 mod report;
 mod session;
+
+use std::io;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use norn_core::metadata::{Balance, Departure};
@@ -56,6 +60,13 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
+    /// Let a stopped node start again that was refused as a duplicate of another node
+    #[command(after_help = refusal::HELP)]
+    ClearRefusal {
+        /// All directories of the node's log.dirs
+        #[arg(required = true, value_name = "DIR")]
+        dirs: Vec<PathBuf>,
+    },
 }
 
 #[derive(Debug, Args)]
@@ -99,6 +110,10 @@ pub(crate) enum NodeError {
     NoController { address: String },
     #[error("{0} was cancelled")]
     Cancelled(String),
+    #[error("{} is not a data directory: name the directories of the node's log.dirs", dir.display())]
+    NoDataDirectory { dir: PathBuf },
+    #[error("could not clear the refusal in {}: {source}", dir.display())]
+    Clear { dir: PathBuf, source: io::Error },
 }
 
 pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
@@ -111,6 +126,7 @@ pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
         NodeCommand::Add { id, at } => add(&at, NodeId(id)).await,
         NodeCommand::Remove { id, cancel: false, at } => remove(&at, NodeId(id)).await,
         NodeCommand::Remove { id, cancel: true, at } => cancel_removal(&at, NodeId(id)).await,
+        NodeCommand::ClearRefusal { dirs } => refusal::clear(dirs).await,
     }
 }
 

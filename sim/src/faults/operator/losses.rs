@@ -181,7 +181,8 @@ fn replace(lost: &BrokerHost, survivor: &BrokerHost) {
         DiskCtl::current().replace(lost.key, dir);
     }
     let voter = format!("{}@{}:5001", survivor.node(), survivor.name());
-    if let Some(voters) = lost.setting(VOTERS).filter(|voters| !voters.contains(&voter)) {
+    if let Some(voters) = lost.setting(VOTERS).filter(|voters| !voters.is_empty() && !voters.contains(&voter))
+    {
         lost.change_settings(&[(VOTERS.to_owned(), format!("{voters},{voter}"))].into());
     }
 }

@@ -15,6 +15,9 @@ use crate::world::{metadata_logs, BrokerHost, Presence};
 
 /// The smallest number of voters that tolerates the loss of one.
 const TOLERANT_QUORUM: usize = 3;
+/// A restart must begin this long before the end of the faults, as the faults of a tape do.
+const RESTART_BEFORE_END: Duration = Duration::from_secs(2);
+const VOTERS: &str = "controller.quorum.voters";
 
 impl Operator {
     fn may_change_nodes(&self) -> bool {
@@ -40,6 +43,9 @@ impl Operator {
         if !host.is_member() || !self.may_change_nodes() || voters.contains(&node) == votes || others == 0 {
             return;
         }
+        if votes && !self.prepare_first_node().await {
+            return;
+        }
         self.prepare_quorum_of(others).await;
         self.begin(change);
         for is_kafkas in [host.index.is_multiple_of(2), false].into_iter().cycle() {
@@ -57,6 +63,27 @@ impl Operator {
             };
             pause().await;
         }
+    }
+
+    /// Restarts a node whose settings name only itself with bootstrap servers, as a cluster requires before it gains a voter.
+    /// Returns false if it is too late for that.
+    async fn prepare_first_node(&self) -> bool {
+        let hosts = &self.injector.brokers;
+        let names_only_itself = |host: &&BrokerHost| {
+            let own = format!("{}@{}:5001", host.node(), host.name());
+            host.is_member() && host.setting(VOTERS) == Some(own)
+        };
+        let Some(first) = hosts.iter().find(names_only_itself) else { return true };
+        if clock::now() + RESTART_BEFORE_END > self.injector.end {
+            return false;
+        }
+
+        let others = hosts.iter().filter(|host| host.key != first.key);
+        let servers: Vec<String> = others.map(|host| format!("{}:5001", host.name())).collect();
+        let settings =
+            [(VOTERS.to_owned(), String::new()), (BOOTSTRAP_SERVERS.to_owned(), servers.join(","))].into();
+        self.injector.inject(Fault::Reconfigure { broker: first.index, settings, down_ms: 1 }).await;
+        true
     }
 
     /// Prepares a change from or to this number of `voters`. If such a quorum cannot spare a voter, no more metadata logs may be lost.

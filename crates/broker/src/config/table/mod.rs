@@ -103,8 +103,8 @@ const NODE: [ConfigDef; 8] = [
         "cluster.id",
         String,
         Allowed::Any,
-        "Id of a new cluster, in place of a random one. No other cluster may have it. An existing cluster \
-         keeps its id. In Kafka, the id is given when a node is formatted.",
+        "Id of the cluster. A new cluster gets it in place of a random one, and no other cluster may have it. A \
+         node refuses to start in a cluster with another id. In Kafka, the id is given when a node is formatted.",
     ),
     nullable(
         "broker.rack",

@@ -78,11 +78,13 @@ fn add_greetings(golden: &mut Golden) {
 
 fn add_answers(golden: &mut Golden) {
     let hello = hello(HelloLog::Unfounded { stated: [1].into(), proposed: None });
-    let refused = Refusal { reason: "no".to_owned(), is_copy: true }.encode(&hello);
-    golden.bytes("Refusal", &refused);
-    golden.cover::<AnswerFields>(&refused);
-    let error = Answer::decode(&refused).unwrap_err();
-    assert_eq!(Refusal::from_error(&error).unwrap().clone().encode(&hello), refused);
+    for original in [None, Some(endpoint(9093))] {
+        let refused = Refusal { reason: "no".to_owned(), is_copy: true, original }.encode(&hello);
+        golden.bytes("Refusal", &refused);
+        golden.cover::<AnswerFields>(&refused);
+        let error = Answer::decode(&refused).unwrap_err();
+        assert_eq!(Refusal::from_error(&error).unwrap().clone().encode(&hello), refused);
+    }
 
     let accepted = Answer { hello, is_accepted: true }.encode();
     golden.bytes("Answer", &accepted);

@@ -36,6 +36,7 @@ pub(super) fn check_step(
 
     let candidates = [Subject::NoQuorum, Subject::Isolated, Subject::Frozen, Subject::StalledShares]
         .into_iter()
+        .chain([Subject::BootstrapsAlone])
         .chain(facts.image.registrations().map(|broker| Subject::Fenced(broker.node)))
         .chain(facts.unreachable.keys().map(|(node, link)| Subject::Unreachable(*node, *link)))
         .chain(facts.stuck.keys().copied().map(Subject::Stuck))
@@ -76,5 +77,8 @@ fn has_cause(subject: Subject, facts: &Facts<'_>, now: Instant) -> bool {
         Subject::Frozen => !facts.frozen.is_empty(),
         Subject::BlockedRemoval(node) => facts.blocked_removals.contains_key(&node) && image.is_leaving(node),
         Subject::StalledShares => facts.stalled_shares.count > 0,
+        Subject::BootstrapsAlone => {
+            facts.bootstraps_alone && facts.voters.len() > usize::from(facts.voters.contains(&facts.node))
+        }
     }
 }

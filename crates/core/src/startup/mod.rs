@@ -1,0 +1,3 @@
+//! Decides whether a starting node may trust its data.
+
+pub mod identity;
