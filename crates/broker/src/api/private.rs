@@ -37,7 +37,7 @@ enum AnyCommand {
     Nodes(Command),
     Acl(acl::Command),
     Mirror(mirror::checked::CheckedCommand),
-    Tier(private_tier::TierCommand),
+    Tier(norn_core::tier::api::Command),
 }
 
 impl AnyCommand {
@@ -148,7 +148,7 @@ fn parse(body: &[u8]) -> Result<AnyCommand, String> {
     if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
         return Ok(AnyCommand::Acl(command));
     }
-    if let Some(Some(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| private_tier::parse(body)) {
+    if let Some(Ok(command)) = (body.len() <= CHECK_BYTES_MAX).then(|| serde_json::from_slice(body)) {
         return Ok(AnyCommand::Tier(command));
     }
     if let Some(command) = private_mirror::parse(body) {

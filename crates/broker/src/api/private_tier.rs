@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_core::{
     acl::Operation,
-    tier::api::{Answer, Command, ExtendedCommand, TopicRestore},
+    tier::api::{Answer, Command, TopicRestore},
 };
 use serde_json::Value;
 
@@ -14,64 +14,45 @@ use super::{
 };
 use crate::tier::TierAdmin;
 
-pub(super) enum TierCommand {
-    Basic(Command),
-    Extended(ExtendedCommand),
-}
-
-pub(super) fn parse(body: &[u8]) -> Option<TierCommand> {
-    let basic = serde_json::from_slice(body).map(TierCommand::Basic);
-    basic.or_else(|_| serde_json::from_slice(body).map(TierCommand::Extended)).ok()
-}
-
 /// The operation on the cluster that the command needs.
-pub(super) fn operation(command: &TierCommand) -> Operation {
+pub(super) fn operation(command: &Command) -> Operation {
     match command {
-        TierCommand::Basic(
-            Command::Folders { .. }
-            | Command::Describe { .. }
-            | Command::Claims { .. }
-            | Command::Status { .. },
-        )
-        | TierCommand::Extended(ExtendedCommand::Inspect { .. } | ExtendedCommand::Waiting { .. }) => {
-            Operation::Describe
-        }
+        Command::Folders { .. }
+        | Command::Describe { .. }
+        | Command::Claims { .. }
+        | Command::Status { .. }
+        | Command::Inspect { .. }
+        | Command::Waiting { .. } => Operation::Describe,
         // A verification changes nothing, but downloads all records, for which a provider charges.
-        TierCommand::Basic(Command::Verify { .. } | Command::Restore(_)) | TierCommand::Extended(_) => {
-            Operation::Alter
-        }
+        Command::Verify { .. }
+        | Command::VerifyPartitions { .. }
+        | Command::Restore(_)
+        | Command::RestoreTopic(_)
+        | Command::RestoreGroups {}
+        | Command::Purge { .. }
+        | Command::CheckPurge { .. }
+        | Command::Reclaim {} => Operation::Alter,
     }
 }
 
-pub(super) async fn execute(
-    command: TierCommand,
-    client: Arc<Client>,
-    admin: Arc<TierAdmin>,
-) -> Answer<Value> {
+pub(super) async fn execute(command: Command, client: Arc<Client>, admin: Arc<TierAdmin>) -> Answer<Value> {
     let change = change(&client, &command);
-    let outcome = match command {
-        TierCommand::Basic(command) => admin.execute(command).await,
-        TierCommand::Extended(command) => admin.execute_extended(command).await,
-    };
+    let outcome = admin.execute(command).await;
     match end_next(&mut change.into_iter(), outcome) {
         Ok(result) => Answer { error_code: 0, error: String::new(), result: Some(result) },
         Err(failure) => Answer { error_code: failure.code.code(), error: failure.message, result: None },
     }
 }
 
-fn change(client: &Arc<Client>, command: &TierCommand) -> Option<Change> {
+fn change(client: &Arc<Client>, command: &Command) -> Option<Change> {
     let what = match command {
-        TierCommand::Basic(Command::Restore(asked)) => {
-            return restore(client, &TopicRestore::from(asked.clone()))
-        }
-        TierCommand::Extended(ExtendedCommand::Restore(asked)) => return restore(client, asked),
-        TierCommand::Extended(ExtendedCommand::RestoreGroups {}) => {
-            "set the offsets of groups in restored topics".to_owned()
-        }
-        TierCommand::Extended(ExtendedCommand::Purge { source }) => {
+        Command::Restore(asked) => return restore(client, &TopicRestore::from(asked.clone())),
+        Command::RestoreTopic(asked) => return restore(client, asked),
+        Command::RestoreGroups {} => "set the offsets of groups in restored topics".to_owned(),
+        Command::Purge { source } => {
             format!("purge the deleted records of topic {}", source.topic_id)
         }
-        TierCommand::Extended(ExtendedCommand::Reclaim {}) => "reclaim the remote storage".to_owned(),
+        Command::Reclaim {} => "reclaim the remote storage".to_owned(),
         _ => return None,
     };
     Some(Change::new(client, what))

@@ -18,6 +18,5 @@ fn commands_keep_their_encoding() {
     golden.json::<CheckedCommand>("mirror");
     golden.json::<nodes::Command>("node");
     golden.json::<tier::api::Command>("tier");
-    golden.json::<tier::api::ExtendedCommand>("tier-extended");
     golden.check();
 }

@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
-pub use self::extended::{
-    Entry, ExtendedCommand, RestoredGroups, TopicRestore, TopicState, Waiting, VERIFIED_AT_ONCE,
-};
+pub use self::extended::{Entry, RestoredGroups, TopicRestore, TopicState, Waiting, VERIFIED_AT_ONCE};
 use super::StoredTopic;
 
 /// The maximum number of entries in one answer. A shorter page is the last.
 pub const PAGE: usize = 2000;
 
+/// A broker of Norn 0.4 knows only the commands before [`Command::Inspect`], so the client falls back to those where it can.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
 pub enum Command {
@@ -38,6 +37,32 @@ pub enum Command {
     /// Answered with [`Restored`].
     #[serde(rename = "tier_restore")]
     Restore(Restore),
+    /// Answered with a list of one [`Entry`], or of none if the folder has no topic. With `is_brief`, one manifest is read.
+    #[serde(rename = "tier_inspect")]
+    Inspect { source: Source, is_brief: bool },
+    /// A page of [`Waiting`]. With `is_led`, it has only the rows whose bytes the broker knows.
+    #[serde(rename = "tier_waiting")]
+    Waiting { is_led: bool, after: Option<(TopicId, Option<i32>)> },
+    /// Reads some objects of each partition from its offset on. Answered with a [`Verified`] for each.
+    #[serde(rename = "tier_verify_partitions")]
+    VerifyPartitions { source: Source, partitions: Vec<(i32, Offset)> },
+    /// Answered with [`Restored`].
+    #[serde(rename = "tier_restore_topic")]
+    RestoreTopic(TopicRestore),
+    /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
+    #[serde(rename = "tier_restore_groups")]
+    RestoreGroups {},
+    /// Ends the deletion delay of everything that the topic has deleted so far. The answer says whether the topic is gone from
+    /// the store.
+    #[serde(rename = "tier_purge")]
+    Purge { source: Source },
+    /// Reopens this cluster's folder after a takeover. The answer says whether the cluster is already the owner.
+    #[serde(rename = "tier_reclaim")]
+    Reclaim {},
+    /// A dry run of a purge, which fails as the purge would but removes nothing. Norn 0.5 does not support it.
+    #[doc(hidden)]
+    #[serde(rename = "tier_check_purge")]
+    CheckPurge { source: Source },
 }
 
 /// The folder of a topic in the store.

@@ -2,10 +2,10 @@
 
 use kafka_protocol::messages::MetadataRequest;
 use norn_core::acl::Operation;
-use norn_core::tier::api::{Answer, Command, ExtendedCommand};
+use norn_core::tier::api::{Answer, Command};
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
-use serde::{de::DeserializeOwned, Serialize};
+use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientError, Grant};
 
@@ -23,6 +23,24 @@ struct Purpose {
 }
 
 impl Purpose {
+    fn for_command(command: &Command) -> Purpose {
+        match command {
+            Command::Status { .. } | Command::Waiting { .. } => Purpose::status(),
+            Command::Folders { .. }
+            | Command::Describe { .. }
+            | Command::Claims { .. }
+            | Command::Inspect { .. } => Purpose::read(),
+            Command::Verify { .. } | Command::VerifyPartitions { .. } => Purpose::alter("verify the store"),
+            Command::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.name)),
+            Command::RestoreTopic(asked) => Purpose::alter(&format!("restore topic {}", asked.restore.name)),
+            Command::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
+            Command::Purge { source } | Command::CheckPurge { source } => {
+                Purpose::alter(&format!("purge topic {}", source.topic_id))
+            }
+            Command::Reclaim {} => Purpose::alter("reclaim the store"),
+        }
+    }
+
     fn status() -> Purpose {
         Purpose {
             what: "read the state of tiered topics".to_owned(),
@@ -46,58 +64,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     broker: Option<i32>,
     command: &Command,
 ) -> Result<T, ClientError> {
-    let purpose = match command {
-        Command::Status { .. } => Purpose::status(),
-        Command::Verify { .. } => Purpose::alter("verify the store"),
-        Command::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.name)),
-        _ => Purpose::read(),
-    };
-    send(client, broker, command, purpose).await
-}
-
-/// Like [`ask`], but returns `None` if the broker is too old for the command.
-pub(super) async fn ask_extended<T: DeserializeOwned>(
-    client: &mut Client,
-    broker: Option<i32>,
-    command: &ExtendedCommand,
-) -> Result<Option<T>, ClientError> {
-    let purpose = match command {
-        ExtendedCommand::Waiting { .. } => Purpose::status(),
-        ExtendedCommand::Verify { .. } => Purpose::alter("verify the store"),
-        ExtendedCommand::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.restore.name)),
-        ExtendedCommand::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
-        ExtendedCommand::Purge { source } | ExtendedCommand::CheckPurge { source } => {
-            Purpose::alter(&format!("purge topic {}", source.topic_id))
-        }
-        ExtendedCommand::Reclaim {} => Purpose::alter("reclaim the store"),
-        _ => Purpose::read(),
-    };
-    match send(client, broker, command, purpose).await {
-        Err(ClientError::Rejected { message: Some(text), .. }) if text.starts_with(NOT_UNDERSTOOD) => {
-            Ok(None)
-        }
-        answered => answered.map(Some),
-    }
-}
-
-/// Returns the error for a command that has no fallback.
-pub(super) fn too_old(what: &str) -> ClientError {
-    let message = Some("that needs brokers of Norn 0.5 or later".to_owned());
-    ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
-}
-
-pub(super) async fn cluster_id(client: &mut Client) -> Result<String, ClientError> {
-    let response = client.metadata(&MetadataRequest::default().with_topics(Some(vec![]))).await?;
-    Ok(response.cluster_id.as_deref().unwrap_or_default().to_owned())
-}
-
-async fn send<T: DeserializeOwned>(
-    client: &mut Client,
-    broker: Option<i32>,
-    command: &impl Serialize,
-    purpose: Purpose,
-) -> Result<T, ClientError> {
-    let Purpose { what, operation, timeout } = purpose;
+    let Purpose { what, operation, timeout } = Purpose::for_command(command);
     let connection = match broker {
         Some(id) => client.broker(id).await?,
         None => client.any().await?,
@@ -118,4 +85,29 @@ async fn send<T: DeserializeOwned>(
         Some(&answer.error),
     )?;
     answer.result.ok_or_else(unknown)
+}
+
+/// Like [`ask`], but returns `None` if the broker is too old for the command.
+pub(super) async fn ask_if_supported<T: DeserializeOwned>(
+    client: &mut Client,
+    broker: Option<i32>,
+    command: &Command,
+) -> Result<Option<T>, ClientError> {
+    match ask(client, broker, command).await {
+        Err(ClientError::Rejected { message: Some(text), .. }) if text.starts_with(NOT_UNDERSTOOD) => {
+            Ok(None)
+        }
+        answered => answered.map(Some),
+    }
+}
+
+/// Returns the error for a command that has no fallback.
+pub(super) fn too_old(what: &str) -> ClientError {
+    let message = Some("that needs brokers of Norn 0.5 or later".to_owned());
+    ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
+}
+
+pub(super) async fn cluster_id(client: &mut Client) -> Result<String, ClientError> {
+    let response = client.metadata(&MetadataRequest::default().with_topics(Some(vec![]))).await?;
+    Ok(response.cluster_id.as_deref().unwrap_or_default().to_owned())
 }

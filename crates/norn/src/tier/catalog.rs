@@ -1,13 +1,13 @@
 //! Lists the topics in the object store, for `norn tier list` and for commands that look up topics by name.
 
-use norn_core::tier::api::{Command, Described, Entry, ExtendedCommand, Source, TopicState, PAGE};
+use norn_core::tier::api::{Command, Described, Entry, Source, TopicState, PAGE};
 use norn_core::tier::StoredTopic;
 use norn_protocol::types::{parse_uuid, TopicId};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::ask::{ask, ask_extended};
+use super::ask::{ask, ask_if_supported};
 use super::outcome;
 use crate::client::{Client, ClientError};
 use crate::columns::{count, Columns, Format};
@@ -70,8 +70,8 @@ pub(super) fn is_called(entry: &Entry, word: &str) -> bool {
 }
 
 async fn inspect(client: &mut Client, source: Source, is_brief: bool) -> Result<Option<Entry>, ClientError> {
-    let command = ExtendedCommand::Inspect { source: source.clone(), is_brief };
-    if let Some(mut entries) = ask_extended::<Vec<Entry>>(client, None, &command).await? {
+    let command = Command::Inspect { source: source.clone(), is_brief };
+    if let Some(mut entries) = ask_if_supported::<Vec<Entry>>(client, None, &command).await? {
         return Ok(entries.pop());
     }
     let command = Command::Describe { source: source.clone(), is_brief };

@@ -11,10 +11,10 @@ mod verify;
 mod waiting;
 
 use clap::Subcommand;
-use norn_core::tier::api::ExtendedCommand;
+use norn_core::tier::api::Command;
 use serde_json::json;
 
-use self::ask::{ask_extended, too_old};
+use self::ask::{ask_if_supported, too_old};
 pub(crate) use self::status::error_of;
 use crate::client::{Client, ClientError};
 use crate::columns::Format;
@@ -84,7 +84,7 @@ pub(crate) async fn run(command: TierCommand) -> Result<String, Failed> {
 }
 
 async fn reclaim(client: &mut Client, format: Format) -> Result<String, Failed> {
-    let answer = ask_extended::<bool>(client, None, &ExtendedCommand::Reclaim {}).await?;
+    let answer = ask_if_supported::<bool>(client, None, &Command::Reclaim {}).await?;
     let is_owner = answer.ok_or_else(|| too_old("reclaim the store"))?;
     let when =
         if is_owner { "" } else { " once all other leases are no longer renewed: see `norn cluster health`" };

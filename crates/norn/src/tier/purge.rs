@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use norn_core::tier::api::{ExtendedCommand, Source, TopicState, Waiting};
+use norn_core::tier::api::{Command, Source, TopicState, Waiting};
 use norn_env::clock::{self, Duration};
 use norn_protocol::types::TopicId;
 use serde_json::json;
 
-use super::ask::{ask_extended, cluster_id, too_old};
+use super::ask::{ask_if_supported, cluster_id, too_old};
 use super::catalog::Catalog;
 use super::outcome;
 use super::waiting::{self, WaitingRows};
@@ -118,7 +118,7 @@ async fn dry_run(
     let mut is_checked = true;
     for (topic_id, target) in targets {
         let source = Source { cluster: cluster.to_owned(), topic_id };
-        match ask_extended::<bool>(client, None, &ExtendedCommand::CheckPurge { source }).await {
+        match ask_if_supported::<bool>(client, None, &Command::CheckPurge { source }).await {
             Ok(answer) => {
                 is_checked &= answer.is_some();
                 columns.values(json!([target.name, topic_id.to_string(), target.state, target.bytes]));
@@ -216,7 +216,7 @@ async fn request_one(client: &mut Client, source: Source, target: &Target) -> Re
             return Ok(false);
         }
     }
-    let answer = ask_extended::<bool>(client, None, &ExtendedCommand::Purge { source }).await?;
+    let answer = ask_if_supported::<bool>(client, None, &Command::Purge { source }).await?;
     answer.ok_or_else(|| too_old("purge"))
 }
 

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use clap::Args;
 use norn_core::metadata::TIERED_SETTING;
 use norn_core::tier::api::{
-    Claims, Command, Entry, ExtendedCommand, Restore, Restored, RestoredGroups, TopicRestore, TopicState,
+    Claims, Command, Entry, Restore, Restored, RestoredGroups, TopicRestore, TopicState,
 };
 use norn_core::tier::store_folder;
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use super::ask::{ask, ask_extended, cluster_id, too_old};
+use super::ask::{ask, ask_if_supported, cluster_id, too_old};
 use super::catalog::Catalog;
 use super::{choice, outcome};
 use crate::client::{Client, ClientError};
@@ -191,11 +191,11 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
         let mut accepting = extended.clone();
         accepting.accepts_loss = true;
         // An older broker does not know this flag, but it also never refuses a restore because of a gap.
-        if let Some(restored) = ask_extended(client, None, &ExtendedCommand::Restore(accepting)).await? {
+        if let Some(restored) = ask_if_supported(client, None, &Command::RestoreTopic(accepting)).await? {
             return Ok(restored);
         }
     }
-    match ask_extended(client, None, &ExtendedCommand::Restore(extended)).await? {
+    match ask_if_supported(client, None, &Command::RestoreTopic(extended)).await? {
         Some(restored) => Ok(restored),
         None if asked.new_name.is_some() || asked.with_deleted => {
             Err(too_old("restore with --as or --with-deleted"))
@@ -207,15 +207,14 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
 
 /// Restores the committed offsets of groups. Returns the errors.
 async fn restore_groups(client: &mut Client) -> Vec<String> {
-    let restored =
-        match ask_extended::<RestoredGroups>(client, None, &ExtendedCommand::RestoreGroups {}).await {
-            Ok(Some(restored)) => restored,
-            Ok(None) => {
-                warn("group offsets are not restored, because the broker runs Norn 0.4");
-                return vec![];
-            }
-            Err(error) => return vec![error.to_string()],
-        };
+    let restored = match ask_if_supported::<RestoredGroups>(client, None, &Command::RestoreGroups {}).await {
+        Ok(Some(restored)) => restored,
+        Ok(None) => {
+            warn("group offsets are not restored, because the broker runs Norn 0.4");
+            return vec![];
+        }
+        Err(error) => return vec![error.to_string()],
+    };
     for warning in &restored.warnings {
         warn(warning);
     }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::api::{Command, ExtendedCommand, Source, TopicState, Verified, VERIFIED_AT_ONCE};
+use norn_core::tier::api::{Command, Source, TopicState, Verified, VERIFIED_AT_ONCE};
 use norn_protocol::types::Offset;
 use serde_json::json;
 
-use super::ask::{ask, ask_extended};
+use super::ask::{ask, ask_if_supported};
 use super::catalog::{is_called, Catalog};
 use super::{choice, outcome, status};
 use crate::client::{through_failover, Client, ClientError};
@@ -133,8 +133,8 @@ async fn step(
     source: &Source,
     partitions: &[(i32, Offset)],
 ) -> Result<Vec<Verified>, ClientError> {
-    let command = ExtendedCommand::Verify { source: source.clone(), partitions: partitions.to_vec() };
-    if let Some(steps) = ask_extended(client, None, &command).await? {
+    let command = Command::VerifyPartitions { source: source.clone(), partitions: partitions.to_vec() };
+    if let Some(steps) = ask_if_supported(client, None, &command).await? {
         return Ok(steps);
     }
     let mut steps = vec![];

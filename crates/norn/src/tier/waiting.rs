@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::api::{ExtendedCommand, TopicState, Waiting, PAGE};
+use norn_core::tier::api::{Command, TopicState, Waiting, PAGE};
 use norn_protocol::types::TopicId;
 
-use super::ask::ask_extended;
+use super::ask::ask_if_supported;
 use crate::client::{Client, ClientError};
 
 pub(super) type WaitingRows = BTreeMap<(TopicId, Option<i32>), Waiting>;
@@ -26,8 +26,8 @@ pub(super) async fn read(client: &mut Client) -> Result<Option<WaitingRows>, Cli
 
 /// Returns the topic's state, or `None` if the topic is deleted or has nothing in the store.
 pub(super) async fn state_of(client: &mut Client, topic: TopicId) -> Result<Option<TopicState>, ClientError> {
-    let command = ExtendedCommand::Waiting { is_led: false, after: Some((topic, None)) };
-    let page = ask_extended::<Vec<Waiting>>(client, None, &command).await?.unwrap_or_default();
+    let command = Command::Waiting { is_led: false, after: Some((topic, None)) };
+    let page = ask_if_supported::<Vec<Waiting>>(client, None, &command).await?.unwrap_or_default();
     Ok(page.first().filter(|row| row.topic_id == topic).map(|row| row.state))
 }
 
@@ -35,9 +35,8 @@ pub(super) async fn state_of(client: &mut Client, topic: TopicId) -> Result<Opti
 async fn read_from(client: &mut Client, broker: Option<i32>) -> Result<Option<WaitingRows>, ClientError> {
     let mut rows = WaitingRows::new();
     loop {
-        let command =
-            ExtendedCommand::Waiting { is_led: broker.is_some(), after: rows.keys().next_back().copied() };
-        let Some(page) = ask_extended::<Vec<Waiting>>(client, broker, &command).await? else {
+        let command = Command::Waiting { is_led: broker.is_some(), after: rows.keys().next_back().copied() };
+        let Some(page) = ask_if_supported::<Vec<Waiting>>(client, broker, &command).await? else {
             return Ok(None);
         };
         let is_last = page.len() < PAGE;

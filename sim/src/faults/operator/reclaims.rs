@@ -10,7 +10,7 @@ use std::time::Duration;
 use norn_clients::check::History;
 use norn_clients::workload::Phase;
 use norn_core::metadata::Image;
-use norn_core::tier::api::ExtendedCommand;
+use norn_core::tier::api::Command;
 use norn_core::tier::candidacy::{endpoints_name, is_endpoints_name};
 use norn_core::tier::store_folder;
 use norn_env::clock;
@@ -46,7 +46,7 @@ pub fn start_reclaims(
         let mut operator = Operator::new(&injector, &tape, &History::new(), "reclaim");
         while *phase.borrow() < Phase::Done {
             if has_moved(&operator.newest.image()) {
-                operator.tools().ask(&json!(ExtendedCommand::Reclaim {})).await;
+                operator.tools().ask(&json!(Command::Reclaim {})).await;
             }
             clock::sleep(INTERVAL).await;
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Image, Topic};
-use norn_core::tier::api::{Command, ExtendedCommand, Restore, Source};
+use norn_core::tier::api::{Command, Restore, Source};
 use norn_core::tier::{Manifest, ObjectName};
 use norn_env::clock;
 use norn_protocol::batch::BatchIter;
@@ -153,7 +153,7 @@ impl Drill {
         sums: Value,
         manifests: &[Manifest],
     ) -> Result<(), String> {
-        let inspect = ExtendedCommand::Inspect { source: source.clone(), is_brief: false };
+        let inspect = Command::Inspect { source: source.clone(), is_brief: false };
         let entry = json!({ "topic": sums, "state": "tiered", "is_own": false, "successor": null });
         self.require(json!(inspect), json!([entry])).await?;
 

@@ -11,7 +11,7 @@ use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Tier, TIERED_SETTING};
-use norn_core::tier::api::{ExtendedCommand, Restore, Source};
+use norn_core::tier::api::{Command, Restore, Source};
 use norn_core::tier::restoring::unfinished_name;
 use norn_core::tier::{newest_manifest, verify_object, Manifest, Prefix};
 use norn_env::clock;
@@ -69,7 +69,7 @@ fn source(prefix: &Prefix) -> Source {
 }
 
 fn purge(prefix: &Prefix) -> Value {
-    json!(ExtendedCommand::Purge { source: source(prefix) })
+    json!(Command::Purge { source: source(prefix) })
 }
 
 fn partition() -> TopicPartition {
@@ -241,7 +241,7 @@ impl Site {
 
     /// Confirms that this cluster is the real owner and not a restore test, as the operator of a cluster with new addresses must.
     pub async fn reclaim(&mut self) -> Result<(), String> {
-        self.command(json!(ExtendedCommand::Reclaim {})).await
+        self.command(json!(Command::Reclaim {})).await
     }
 
     pub async fn delete(&mut self) -> Result<(), String> {
@@ -268,7 +268,7 @@ impl Site {
             takes_over,
             is_dry_run: false,
         };
-        self.command(json!(ExtendedCommand::Restore(restore.into()))).await?;
+        self.command(json!(Command::RestoreTopic(restore.into()))).await?;
         until("a restore", || tier_of(&self.newest).is_some()).await?;
 
         let own = self.prefix()?;

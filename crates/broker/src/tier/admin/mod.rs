@@ -22,9 +22,7 @@ use std::{future::Future, sync::Arc};
 
 use norn_core::{
     controller::Failure,
-    tier::api::{
-        Command, Described, Entry, ExtendedCommand, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE,
-    },
+    tier::api::{Command, Described, Entry, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE},
 };
 use norn_env::{
     budget::Budget,
@@ -68,22 +66,16 @@ impl TierAdmin {
 
     /// Executes a command, and returns the result that [`Command`] documents.
     pub async fn execute(&self, command: Command) -> Result<Value, Failure> {
-        let uses_store = !matches!(command, Command::Status { .. });
-        self.limited(uses_store, Box::pin(self.dispatch(command))).await
-    }
-
-    /// Executes a command, and returns the result that [`ExtendedCommand`] documents.
-    pub async fn execute_extended(&self, command: ExtendedCommand) -> Result<Value, Failure> {
-        let uses_store = !matches!(command, ExtendedCommand::Waiting { .. });
+        let uses_store = !matches!(command, Command::Status { .. } | Command::Waiting { .. });
         // A topic may be deleted while its purge waits for a permit.
         let asked_state = match &command {
-            ExtendedCommand::Purge { source } => {
+            Command::Purge { source } => {
                 let image = self.groups.context.controller.catch_up().await;
                 catalog::state_in(&image, source.topic_id)
             }
             _ => None,
         };
-        self.limited(uses_store, Box::pin(self.dispatch_extended(command, asked_state))).await
+        self.limited(uses_store, Box::pin(self.dispatch(command, asked_state))).await
     }
 
     async fn limited(
@@ -105,7 +97,7 @@ impl TierAdmin {
         })
     }
 
-    async fn dispatch(&self, command: Command) -> Result<Value, Failure> {
+    async fn dispatch(&self, command: Command, asked_state: Option<TopicState>) -> Result<Value, Failure> {
         let context = &*self.groups.context;
         Ok(match command {
             Command::Status { is_led, after } => json!(status::page(context, is_led, after).await),
@@ -120,35 +112,25 @@ impl TierAdmin {
             Command::Restore(asked) => {
                 json!(restore::restore(context, &self.readers, &TopicRestore::from(asked)).await?)
             }
-        })
-    }
-
-    async fn dispatch_extended(
-        &self,
-        command: ExtendedCommand,
-        asked_state: Option<TopicState>,
-    ) -> Result<Value, Failure> {
-        let context = &*self.groups.context;
-        Ok(match command {
-            ExtendedCommand::Inspect { source, is_brief } => {
+            Command::Inspect { source, is_brief } => {
                 json!(entries(context, &source, is_brief).await?)
             }
-            ExtendedCommand::Waiting { is_led, after } => {
+            Command::Waiting { is_led, after } => {
                 json!(status::waiting(context, is_led, after).await)
             }
-            ExtendedCommand::Verify { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
+            Command::VerifyPartitions { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
                 json!(verify::partitions(context, &source, &partitions).await?)
             }
-            ExtendedCommand::Restore(asked) => json!(restore::restore(context, &self.readers, &asked).await?),
-            ExtendedCommand::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
-            ExtendedCommand::Purge { source } => {
+            Command::RestoreTopic(asked) => json!(restore::restore(context, &self.readers, &asked).await?),
+            Command::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
+            Command::Purge { source } => {
                 json!(purge(context, &source, asked_state, Mode::Remove).await?)
             }
-            ExtendedCommand::CheckPurge { source } => {
+            Command::CheckPurge { source } => {
                 json!(purge(context, &source, None, Mode::Check).await?)
             }
-            ExtendedCommand::Reclaim {} => json!(reclaim(context).await?),
-            _ => {
+            Command::Reclaim {} => json!(reclaim(context).await?),
+            Command::VerifyPartitions { .. } => {
                 return Err(refusal(format!(
                     "a single command can verify at most {VERIFIED_AT_ONCE} partitions"
                 )))

@@ -1,47 +1,14 @@
-//! The commands that a broker of Norn 0.4 does not understand. If a [`Command`](super::Command) offers part of the same function,
-//! the client falls back to it.
+//! The arguments and answers of the commands that Norn 0.5 added.
 
-use norn_protocol::types::{NodeId, Offset, TopicId};
+use norn_protocol::types::{NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{Restore, Source};
 use crate::tier::StoredTopic;
 
-/// The maximum number of partitions in one [`ExtendedCommand::Verify`].
+/// The maximum number of partitions in one [`Command::VerifyPartitions`](super::Command::VerifyPartitions).
 pub const VERIFIED_AT_ONCE: usize = 16;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(tag = "command", deny_unknown_fields)]
-#[non_exhaustive]
-pub enum ExtendedCommand {
-    /// Answered with a list of one [`Entry`], or of none if the folder has no topic. With `is_brief`, one manifest is read.
-    #[serde(rename = "tier_inspect")]
-    Inspect { source: Source, is_brief: bool },
-    /// A page of [`Waiting`]. With `is_led`, it has only the rows whose bytes the broker knows.
-    #[serde(rename = "tier_waiting")]
-    Waiting { is_led: bool, after: Option<(TopicId, Option<i32>)> },
-    /// Reads some objects of each partition from its offset on. Answered with a [`Verified`](super::Verified) for each.
-    #[serde(rename = "tier_verify_partitions")]
-    Verify { source: Source, partitions: Vec<(i32, Offset)> },
-    /// Answered with [`Restored`](super::Restored).
-    #[serde(rename = "tier_restore_topic")]
-    Restore(TopicRestore),
-    /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
-    #[serde(rename = "tier_restore_groups")]
-    RestoreGroups {},
-    /// Ends the deletion delay of everything that the topic has deleted so far. The answer says whether the topic is gone from
-    /// the store.
-    #[serde(rename = "tier_purge")]
-    Purge { source: Source },
-    /// Reopens this cluster's folder after a takeover. The answer says whether the cluster is already the owner.
-    #[serde(rename = "tier_reclaim")]
-    Reclaim {},
-    /// A dry run of a purge, which fails as the purge would but removes nothing. Norn 0.5 does not support it.
-    #[doc(hidden)]
-    #[serde(rename = "tier_check_purge")]
-    CheckPurge { source: Source },
-}
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -51,7 +18,7 @@ pub struct TopicRestore {
     pub new_name: Option<String>,
     /// Whether to also restore records that retention or a trim has deleted, if the store still has them.
     pub with_deleted: bool,
-    /// Whether [`ExtendedCommand::RestoreGroups`] follows.
+    /// Whether [`Command::RestoreGroups`](super::Command::RestoreGroups) follows.
     pub with_groups: bool,
     /// Whether the topic is restored although the store is known to lack records. Norn 0.5 rejects the field.
     #[doc(hidden)]

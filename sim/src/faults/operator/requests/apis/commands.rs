@@ -193,7 +193,6 @@ mod tests {
             names::<acl::Command>(),
             names::<mirror::checked::CheckedCommand>(),
             names::<tier::api::Command>(),
-            names::<tier::api::ExtendedCommand>(),
         ];
         for name in served.concat() {
             let has_it = |names: &str| names.split(' ').any(|other| other == name);
