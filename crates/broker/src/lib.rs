@@ -2,8 +2,7 @@
 //!
 //! Its modules form layers, and import only downwards. ARCHITECTURE.md has the table, and `tests/tidy` checks it.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 mod api;
 mod backoff;

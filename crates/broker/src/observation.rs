@@ -72,7 +72,6 @@ pub enum LoginOutcome {
 /// Reports the incarnation id of a starting process, before the process contacts another node.
 #[derive(Debug)]
 #[non_exhaustive]
-#[doc(hidden)]
 pub struct IncarnationChosen {
     pub incarnation: Uuid,
 }

@@ -3,15 +3,13 @@
 //! Each module takes events (an `Event`, a request, a committed record) and the time from its caller. It returns decisions (an
 //! `Action`, an error code, a response). No module knows the log or the network: callers pass in what it needs of them.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 pub mod acl;
 pub mod admin;
 pub mod admission;
 pub mod assignor;
 pub mod cleaner;
-mod compat;
 pub mod controller;
 pub mod format1;
 pub mod group;

@@ -10,8 +10,6 @@ use rustls::time_provider::TimeProvider;
 use subtle::ConstantTimeEq;
 
 use crate::clock::{self, Duration};
-#[allow(deprecated, reason = "the released path")]
-pub use crate::compat::{verify_ps256, verify_rs256};
 
 /// The length of a coordinate on the curve P-256.
 const P256_COORDINATE_LEN: usize = 32;
@@ -204,7 +202,6 @@ mod tests {
     }
 
     #[test]
-    #[allow(deprecated, reason = "the deprecated functions must keep working")]
     fn a_signature_holds_only_for_its_message() {
         crate::testing::run(|| async {
             let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
@@ -217,7 +214,8 @@ mod tests {
             assert!(verify_es256(&[&[0u8][..], x].concat(), y, b"a", signature.as_ref()));
             assert!(!verify_es256(x, y, b"b", signature.as_ref()));
             assert!(!verify_es256(&[&[1u8][..], x].concat(), y, b"a", signature.as_ref()));
-            assert!(!verify_rs256(&[], &[0], b"a", &[]) && !verify_ps256(&[0; 256], &[3], b"a", &[0; 256]));
+            assert!(!RsaScheme::Rs256.verify(&[], &[0], b"a", &[]));
+            assert!(!RsaScheme::Ps256.verify(&[0; 256], &[3], b"a", &[0; 256]));
         });
     }
 }

@@ -3,15 +3,13 @@
 //! Each type has two back ends: the operating system in production, and a deterministic simulation under `--cfg
 //! madsim`. Code above this crate never asks which build it is in.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 // This crate wraps what is banned elsewhere.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 
 pub mod budget;
 pub mod clock;
-mod compat;
 pub mod crypto;
 pub mod descriptors;
 pub mod disk;

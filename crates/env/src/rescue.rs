@@ -23,7 +23,6 @@ pub enum Awaited {
     /// The node with this id.
     Peer(i32),
     /// The registration or the greeting of the process with this incarnation id. Neither arrives if the process is a clone.
-    #[doc(hidden)]
     Admission([u8; 16]),
     /// The quorum or the controller.
     Metadata,

@@ -6,8 +6,7 @@
 //! over the wire, until [`cleaning`] replaces their segment. This crate knows nothing of producers, replicas or requests: its
 //! callers assign offsets and epochs, get batch headers on request, and store producer snapshots as opaque bytes.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 pub mod cleaning;
 pub mod dir;

@@ -1,8 +1,7 @@
 //! The `norn` program, which runs a broker and provides the admin commands. As a library, it exposes its client, its parsers, and
 //! the basic commands for topics, groups and clusters.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 #[cfg(not(madsim))]
 mod acl;
@@ -31,7 +30,6 @@ mod interrupt;
 mod log;
 #[cfg(not(madsim))]
 mod metadata;
-#[doc(hidden)]
 pub mod metric_sample;
 #[cfg(not(madsim))]
 mod mirror;

@@ -5,8 +5,7 @@
 //! The `kafka-protocol` crate encodes and decodes all other messages. [`layout`] checks requests before that crate
 //! decodes them, because its decoders reserve memory for unchecked lengths.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 pub mod batch;
 pub mod client;

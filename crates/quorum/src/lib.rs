@@ -5,8 +5,7 @@
 //! waits for the disk. The `writer` task owns the WAL, and a `snapshot` is written by a task of its own.
 //! `transport` is the interface to other nodes. The broker has the connections.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 mod bootstrap;
 mod config;
@@ -20,7 +19,6 @@ mod histories;
 mod members;
 mod observation;
 mod opened;
-#[doc(hidden)]
 pub mod promise;
 mod record;
 pub mod recovery;

@@ -3,8 +3,7 @@
 //! The same clients run in simulated worlds and, over real sockets, against real processes of any Kafka broker. They share no
 //! encoder, decoder or checksum code with the broker, so that a mistake is never on both sides.
 //!
-//! Items that are marked `#[doc(hidden)]`, and modules that are named `internal`, exist only for Norn's other crates. They are
-//! not part of the public API, and any version may change or remove them. See docs/embedding.md for the supported API.
+//! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
 // The clients of a world share their history, which broker code must not do.
 #![allow(clippy::disallowed_types)]

@@ -28,10 +28,7 @@ pub const ITEMS_MAX: usize = 10_000;
 
 /// An input of the controller.
 #[derive(Debug)]
-#[allow(
-    clippy::large_enum_variant,
-    reason = "an event is handled at once, and a box would change a public type"
-)]
+#[allow(clippy::large_enum_variant, reason = "an event is handled at once")]
 pub enum Event {
     /// This node leads the quorum in `term`, and `state` holds all that was committed before.
     Elected { term: u64, state: State },

@@ -33,13 +33,9 @@ pub enum ReachRequest {
     /// acknowledged records. The `successors` have just read the store's marker.
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
-    #[doc(hidden)]
     Unflushed { partitions: Vec<(PartitionId, Range<Offset>)> },
-    /// Whether all data directories of this registration are short of space. The report is not about the store, but [`Request`]
-    /// is exhaustive and can gain no variant.
-    ///
-    /// [`Request`]: super::Request
-    #[doc(hidden)]
+    /// Whether all data directories of this registration are short of space. The report is not about the store, but
+    /// version 0.6 sends and expects it in this enum.
     DisksFull { node: NodeId, broker_epoch: BrokerEpoch, is_full: bool },
 }
 

@@ -21,7 +21,7 @@ use crate::metadata::{
     check_sync_intervals, is_tiered, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition,
     Record, Tier, TopicConfig, TOPIC_CONFIGS,
 };
-use crate::mirror::internal::Reservation;
+use crate::mirror::Reservation;
 use serde::{Deserialize, Serialize};
 
 /// The maximum number of partitions that one request may add across all topics (Kafka's `MAX_PARTITIONS_PER_BATCH`).

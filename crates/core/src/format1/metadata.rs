@@ -135,7 +135,6 @@ impl Metadata {
 }
 
 /// The id under which format 1 registered a data directory: the text of its real id, folded into 16 bytes.
-#[doc(hidden)]
 pub fn registered_id(directory: Uuid) -> Uuid {
     let mut bytes = [0_u8; 16];
     for (at, byte) in format_uuid(directory).bytes().enumerate() {

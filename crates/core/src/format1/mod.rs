@@ -19,7 +19,6 @@ mod tests;
 mod wal;
 
 pub use flushed::{checkpoint, clean_shutdown, is_checkpoint, Flushed};
-#[doc(hidden)]
 pub use metadata::registered_id;
 pub use metadata::{Metadata, Node};
 pub use producers::producer_snapshot;

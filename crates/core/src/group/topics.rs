@@ -37,7 +37,6 @@ pub trait Topics {
     }
 
     /// Whether this cluster has ever had a mirror, so that members of another cluster's groups may arrive here.
-    #[doc(hidden)]
     fn has_had_mirror(&self) -> bool {
         false
     }

@@ -30,7 +30,6 @@ impl FeatureLevel {
     /// Mirrors store what they exclude, what the operator has accepted, and what they have promoted.
     pub const CHECKED_MIRRORS: FeatureLevel = FeatureLevel(7);
     /// The records, calls and formats that version 0.5 cannot read. `docs/operating/upgrades.md` lists them.
-    #[doc(hidden)]
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(8);
     /// The records, calls and formats that version 0.6 cannot read. `docs/operating/upgrades.md` lists them.
     pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(9);

@@ -29,7 +29,6 @@ pub struct ReplicaCount {
 
 impl ReplicaCount {
     /// Counts one more replica.
-    #[doc(hidden)]
     pub fn add_replica(&mut self, is_preferred: bool) {
         self.all += 1;
         self.preferred += usize::from(is_preferred);
@@ -41,7 +40,6 @@ impl ReplicaCount {
     /// The topic counts first, since otherwise an added disk would get all of a busy topic. Leaders serve the clients, so they
     /// are spread separately. Plain round robin would put them all in one place if the replication factor divides the number of
     /// resources.
-    #[doc(hidden)]
     pub fn rank(self, of_topic: ReplicaCount, is_preferred: bool) -> [usize; 4] {
         if is_preferred {
             [of_topic.preferred, self.preferred, of_topic.all, self.all]

@@ -207,7 +207,6 @@ impl Image {
 
     /// The offsets of a deleted partition that could not be uploaded before its deletion. They end with `NONE` if its log end
     /// offset is unknown.
-    #[doc(hidden)]
     pub fn unflushed(&self, partition: PartitionId) -> Option<Range<Offset>> {
         self.tiers.unflushed.get(&partition).cloned()
     }

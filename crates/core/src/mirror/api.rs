@@ -4,8 +4,6 @@
 
 use serde::{Deserialize, Serialize};
 
-#[allow(deprecated, reason = "the released path")]
-pub use crate::compat::{Answer, Command};
 use crate::metadata::MirrorOptions;
 
 /// One mirror, as `--json` prints it.

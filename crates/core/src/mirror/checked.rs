@@ -1,7 +1,6 @@
 //! The messages of `norn mirror` that include exclusions and incompatibilities (*differences*).
 //!
-//! Their JSON extends that of [`api`](super::api), which is all that a build for feature level 6 knows. A command that uses no
-//! addition has the same JSON in both forms, and each form reads the other's answers.
+//! Version 0.4 knows neither, and rejects a command with an unknown field. A command therefore omits the fields that it does not use.
 
 use std::collections::BTreeSet;
 use std::ops::Not;
@@ -71,7 +70,6 @@ pub enum CheckedCommand {
 
 impl CheckedCommand {
     /// The prefix of each command's tag.
-    #[doc(hidden)]
     pub const PREFIX: &str = "mirror_";
 }
 
@@ -163,38 +161,36 @@ impl CheckedStatus {
 }
 
 #[cfg(test)]
-#[allow(deprecated, reason = "nodes at feature level 6 use the deprecated messages")]
 mod tests {
     use serde_json::{from_value, json};
 
-    use super::super::api::{Answer, Command};
     use super::*;
 
     #[test]
     fn a_command_without_additions_has_the_json_of_level_6() {
-        let name = || "old".to_owned();
+        let options = MirrorOptions::default();
         for command in [
-            Command::Create {
-                name: name(),
-                options: MirrorOptions::default(),
-                replace: true,
-                dry_run: false,
-            },
-            Command::Status { name: None },
-            Command::Promote { name: name(), topics: vec![name()], force: true, dry_run: false },
-            Command::Delete { name: name() },
+            json!({ "command": "mirror_create", "name": "old", "options": options, "replace": true, "dry_run": false }),
+            json!({ "command": "mirror_status", "name": null }),
+            json!({ "command": "mirror_promote", "name": "old", "topics": ["old"], "force": true, "dry_run": false }),
+            json!({ "command": "mirror_delete", "name": "old" }),
         ] {
-            let checked: CheckedCommand = from_value(json!(command)).unwrap();
-            assert_eq!(json!(checked), json!(command));
+            let checked: CheckedCommand = from_value(command.clone()).unwrap();
+            assert_eq!(json!(checked), command);
         }
     }
 
     #[test]
-    fn each_form_reads_the_answers_of_the_other() {
+    fn an_answer_extends_the_json_of_level_6() {
         let status = MirrorStatus { name: "old".into(), last_contact_ms: Some(3), ..MirrorStatus::default() };
-        let answer = Answer { mirrors: vec![status], waits: vec!["a wait".into()], ..Answer::default() };
-        let checked: CheckedAnswer = from_value(json!(answer)).unwrap();
+        let answer = json!({ "error_code": 1, "error": "no", "mirrors": [status], "waits": ["a wait"] });
+        let checked: CheckedAnswer = from_value(answer.clone()).unwrap();
         assert!(!checked.is_checked);
-        assert_eq!(from_value::<Answer>(json!(checked)).unwrap(), answer);
+
+        let extended = json!(checked);
+        for field in ["error_code", "error", "waits"] {
+            assert_eq!(extended[field], answer[field]);
+        }
+        assert_eq!(from_value::<Vec<MirrorStatus>>(extended["mirrors"].clone()).unwrap(), [status]);
     }
 }

@@ -36,8 +36,4 @@ pub use convert::{
     convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,
 };
 pub use divergence::{Continuity, SourceLog};
-
-#[doc(hidden)]
-pub mod internal {
-    pub use super::reservation::Reservation;
-}
+pub use reservation::Reservation;

@@ -7,8 +7,6 @@ use norn_protocol::types::{LeaderEpoch, NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::definition::Selection;
-#[allow(deprecated, reason = "the released path")]
-pub use crate::compat::copied_setting;
 use crate::metadata::{ConfigMap, Image, Topic};
 use crate::Millis;
 

@@ -35,9 +35,6 @@ pub use promotion::check_promotion;
 pub use status::{blocked_removals, describe, describe_plan_for, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 
-#[allow(deprecated, reason = "the released path")]
-pub use crate::compat::describe_plan;
-
 /// The nodes of the metadata quorum, which the image does not contain.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Roster {

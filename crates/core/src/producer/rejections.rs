@@ -123,7 +123,6 @@ impl Rejections {
 
     /// Records that a batch is rejected with `error`, and returns the error for its response. A batch that is out of order
     /// because an earlier one got a transient error gets that error too. Its own retry does not, so a real gap is still reported.
-    #[doc(hidden)]
     pub fn reject(&mut self, table: &ProducerTable, batch: &BatchHeader, mut error: ErrorCode) -> ErrorCode {
         if let (ErrorCode::OutOfOrderSequenceNumber, Some(earlier)) =
             (error, self.latest.get(&batch.producer_id))
@@ -138,7 +137,6 @@ impl Rejections {
 
     /// Drops the entries of unknown producers when this replica becomes leader, since they may have continued elsewhere. For
     /// known producers the table shows that, and a batch rejected just before the election still explains the next error.
-    #[doc(hidden)]
     pub fn forget_unchecked(&mut self) {
         self.unchecked.clear();
     }

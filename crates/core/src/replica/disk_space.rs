@@ -28,7 +28,6 @@ const LOW: Duration = Duration::from_micros(u32::MAX as u64 - 1);
 const SLOW_FOR_MAX: Duration = Duration::from_micros(u32::MAX as u64 - 2);
 
 /// The level of free space on a replica's disk, by the writes that it still accepts. A greater value is better.
-#[doc(hidden)]
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Headroom {
     /// The replica takes no records.
@@ -65,7 +64,6 @@ impl DiskReport {
 
 impl Replica {
     /// Records a new measurement of the disk's free space.
-    #[doc(hidden)]
     pub fn set_headroom(&mut self, headroom: Headroom, now: Instant, actions: &mut Vec<Action>) {
         self.shared.headroom = headroom;
         self.advance(now, actions);

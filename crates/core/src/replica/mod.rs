@@ -39,7 +39,6 @@ mod tier;
 
 pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
 pub use cleaned::{Cleaned, LeaderCleaned};
-#[doc(hidden)]
 pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};
 pub use follower::Followed;

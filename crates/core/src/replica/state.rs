@@ -256,7 +256,6 @@ impl Replica {
     /// Records that the log begins to delete the records before `start`, which the object store has. A leader tells its
     /// followers now, so that all replicas delete at the same time. A write would otherwise wait for the leader's disk, and then
     /// for theirs. [`Event::LogStartMoved`] or [`Event::StorageFailed`] must follow.
-    #[doc(hidden)]
     pub fn begin_discard(&mut self, start: Offset, now: Instant, actions: &mut Vec<Action>) {
         let before = self.before_step(&Event::Tick);
         let earlier_actions = actions.len();

@@ -60,7 +60,6 @@ pub enum Command {
     #[serde(rename = "tier_reclaim")]
     Reclaim {},
     /// A dry run of a purge, which fails as the purge would but removes nothing. Norn 0.5 does not support it.
-    #[doc(hidden)]
     #[serde(rename = "tier_check_purge")]
     CheckPurge { source: Source },
 }

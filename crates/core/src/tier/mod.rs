@@ -15,7 +15,6 @@
 mod adoption;
 pub mod api;
 mod attempts;
-#[doc(hidden)]
 pub mod candidacy;
 mod claim;
 mod commit;
@@ -27,7 +26,6 @@ mod footer;
 mod fork;
 #[cfg(test)]
 mod format_tests;
-#[doc(hidden)]
 pub mod generations;
 pub mod groups;
 #[cfg(test)]

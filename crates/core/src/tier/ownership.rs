@@ -110,13 +110,11 @@ impl OwnerListing {
     }
 
     /// The announcements of brokers that wait for the store, by their names.
-    #[doc(hidden)]
     pub fn announcements(&self) -> &BTreeMap<String, Lease> {
         &self.announcements
     }
 
     /// The names of the objects with the endpoints of the last owner's brokers.
-    #[doc(hidden)]
     pub fn endpoints(&self) -> &BTreeSet<String> {
         &self.endpoints
     }
@@ -269,7 +267,6 @@ impl OwnerWatch {
     }
 
     /// Whether no lease shows that a cluster uses the folder.
-    #[doc(hidden)]
     pub fn is_quiet(&self, listing: &OwnerListing) -> bool {
         let interval = listing.interval().unwrap_or(self.interval);
         listing.is_released() || self.silence >= interval.saturating_mul(QUIET_INTERVALS)

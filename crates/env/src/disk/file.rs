@@ -184,7 +184,6 @@ impl File {
 
     /// Returns whether a sync of this handle has failed, whoever requested it. Earlier writes may then never become durable,
     /// even if a sync of another handle succeeds.
-    #[doc(hidden)]
     pub fn has_failed_sync(&self) -> bool {
         match &self.0 {
             Kind::Kept(open) => open.check_trusted().is_err(),

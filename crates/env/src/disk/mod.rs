@@ -207,7 +207,6 @@ impl Disk {
 
     /// Waits until reads have made no progress for `timeout`, and returns the paths of their files. Each call pauses first, so
     /// the single caller can repeat it while the reads hang. Cancel-safe.
-    #[doc(hidden)]
     pub async fn hanging_reads(&self, timeout: Duration) -> BTreeSet<Arc<str>> {
         loop {
             self.back.pending_reads().until_any().await;
@@ -311,7 +310,6 @@ impl Disk {
 
     /// Asks the operating system to start writing these files. This is a hint that makes nothing durable, so a
     /// simulated disk ignores it.
-    #[doc(hidden)]
     pub async fn start_write_back(&self, _files: &[File]) {
         #[cfg(not(madsim))]
         {
@@ -329,7 +327,6 @@ impl Disk {
     }
 
     /// Returns whether this name is a symbolic link. A simulated disk has none.
-    #[doc(hidden)]
     pub async fn is_link(&self, _path: &str) -> io::Result<bool> {
         #[cfg(not(madsim))]
         return self.wait("look up", _path, self.back.is_link(relative(_path)?)).await;
@@ -338,7 +335,6 @@ impl Disk {
     }
 
     /// Returns whether another process has deleted this file, or the NFS export that contains it. Nobody does so on a simulated disk.
-    #[doc(hidden)]
     pub async fn was_deleted(&self, path: &str) -> bool {
         if cfg!(madsim) {
             return false;
@@ -396,7 +392,6 @@ impl fmt::Debug for Disk {
 }
 
 /// Returns whether an operation failed because the disk is full. An exceeded quota counts too, since a deletion ends both.
-#[doc(hidden)]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

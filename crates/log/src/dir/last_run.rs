@@ -14,7 +14,6 @@ const FILE: &str = ".norn-last-run";
 const SEQUENCE: u64 = 1;
 
 /// A registration of a broker.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastRun {
     /// The number of the cluster's recoveries from a lost majority. Epochs are comparable only if this number is equal.
@@ -41,13 +40,11 @@ impl LastRun {
 
 impl LogDir {
     /// Reads the recorded run; `None` if its file is missing or corrupt.
-    #[doc(hidden)]
     pub async fn last_run(&self) -> Result<Option<LastRun>, DirError> {
         Ok(self.files.read(FILE).await?.and_then(|bytes| LastRun::decode(&bytes)))
     }
 
     /// Removes the recorded run, durably. A full disk does not prevent that.
-    #[doc(hidden)]
     pub async fn forget_run(&self) -> Result<(), DirError> {
         let exists = self.disk().exists(FILE).await.map_err(self.files.error("looking up", FILE))?;
         if exists {
@@ -57,14 +54,12 @@ impl LogDir {
     }
 
     /// Records a run, durably.
-    #[doc(hidden)]
     pub async fn note_run(&self, run: LastRun) -> Result<(), DirError> {
         self.files.replace(FILE, run.encode()).await
     }
 
     /// Gives the directory a new id, durably, so that the controller no longer relies on its replicas. The metadata log keeps its
     /// id in the quorum.
-    #[doc(hidden)]
     pub async fn renew_id(&mut self) -> Result<(), DirError> {
         self.change_meta(|meta| {
             if meta.had_metadata_log {
@@ -77,7 +72,6 @@ impl LogDir {
 
     /// Returns whether an earlier process had this log open in this directory. That is not so for a log that an operator has
     /// moved here.
-    #[doc(hidden)]
     pub fn has_hosted(&self, log: &LogId) -> bool {
         self.logs.contains_key(log.dir_name().as_str())
     }

@@ -31,10 +31,8 @@ pub use error::DirError;
 pub use group_commit::SyncTimes;
 pub use health::Health;
 pub use inspect::{data_directory_of, recorded_recovery_points, JournalFrames};
-#[doc(hidden)]
 pub use journal::dry_run::JournalDryRun;
 pub use journal::JournalConfig;
-#[doc(hidden)]
 pub use last_run::LastRun;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
@@ -320,7 +318,6 @@ impl LogDir {
 
     /// Takes the directory offline until the next startup if its files are gone. Writes to the open files would still succeed, and
     /// the replicas would stay in sync with no records on disk.
-    #[doc(hidden)]
     pub async fn take_offline_if_deleted(&self) {
         // The directory itself is no evidence: `rm -rf` leaves a mount point in place.
         if self.disk().was_deleted(META_FILE).await {

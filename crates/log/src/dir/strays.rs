@@ -8,7 +8,6 @@ use super::LogDir;
 
 impl LogDir {
     /// Returns the size of the stray directories found at startup or renamed since. Reads nothing if there are none.
-    #[doc(hidden)]
     pub async fn stray_bytes(&self) -> Result<u64, DirError> {
         let names = self.strays.lock().clone();
         let mut bytes = 0;

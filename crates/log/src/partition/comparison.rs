@@ -23,13 +23,11 @@ type Compared = Result<(), (&'static str, String)>;
 
 impl PartitionLog {
     /// The data directory, and the log's directory below it.
-    #[doc(hidden)]
     pub fn directory(&self) -> (&Path, &str) {
         (self.files.disk.root(), &*self.files.dir)
     }
 
     /// Compares the log with the files of these sorted names. `may_lag` says that the disk has ever failed a write of a checkpoint.
-    #[doc(hidden)]
     pub fn compare_with_files(&self, names: &[&str], read: Read<'_>, may_lag: bool) -> Compared {
         // Recovery is about to complete an interrupted restart.
         if self.cleaning().restart_at.is_some() {

@@ -11,7 +11,6 @@ mod segment;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
 pub use cursor::Cursor;
 pub use error::{WalError, REMEDY};
 

@@ -4,7 +4,6 @@ mod change;
 mod consume;
 mod describe;
 // The module is public only for the fuzz target of its parser.
-#[doc(hidden)]
 pub mod initial;
 mod produce;
 mod separator;

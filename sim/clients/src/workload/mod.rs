@@ -17,7 +17,6 @@ mod idempotent;
 mod inspection;
 mod keyed;
 mod limits;
-#[doc(hidden)]
 pub mod liveness;
 mod manners;
 mod member;

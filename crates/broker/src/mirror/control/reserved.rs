@@ -7,8 +7,8 @@ use futures::{
 use norn_core::{
     metadata::Mirror,
     mirror::{
-        internal::Reservation,
         topics::{found, Listing},
+        Reservation,
     },
 };
 use norn_env::{

@@ -21,7 +21,6 @@ pub struct TopicRestore {
     /// Whether [`Command::RestoreGroups`](super::Command::RestoreGroups) follows.
     pub with_groups: bool,
     /// Whether the topic is restored although the store is known to lack records. Norn 0.5 rejects the field.
-    #[doc(hidden)]
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub accepts_loss: bool,
 }

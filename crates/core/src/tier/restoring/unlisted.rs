@@ -20,7 +20,6 @@ use crate::tier::{DropCause, Dropped, EpochStart, Ledger, Manifest, ObjectEntry,
 
 impl Ledger {
     /// The listed and the dropped objects in the ledger's own folder.
-    #[doc(hidden)]
     pub fn own_ids(&self) -> BTreeSet<ObjectId> {
         let dropped = self.annex.dropped.iter().map(|dropped| &dropped.object);
         let objects = self.manifest.objects.iter().chain(dropped);
@@ -28,7 +27,6 @@ impl Ledger {
     }
 
     /// Whether an object that the ledger does not name may have later records of its log. Any earlier upload is garbage.
-    #[doc(hidden)]
     pub fn may_be_continued_by(&self, id: ObjectId) -> bool {
         // A tombstone (the manifest that marks the topic as deleted) has a higher id than the last leader's uploads, even those
         // that it does not list. So only the leader epochs are compared.
@@ -46,7 +44,6 @@ impl Ledger {
     ///
     /// The listed objects stay unless a replacement straddles the end or stands in for an absent object. A replacement may be
     /// uncommitted, and a running leader then deletes it.
-    #[doc(hidden)]
     pub fn replace_listed(
         &mut self,
         found: &[ObjectEntry],
@@ -90,7 +87,6 @@ impl Ledger {
     /// Appends the objects beyond the end, and returns the offsets that are missing before and between them.
     ///
     /// A ledger that no manifest describes begins with the first object.
-    #[doc(hidden)]
     pub fn append_unlisted(&mut self, mut found: Vec<ObjectEntry>) -> Vec<Range<Offset>> {
         let manifest = &mut self.manifest;
         found.retain(|object| object.first >= manifest.end);
@@ -116,7 +112,6 @@ impl Ledger {
     }
 
     /// Adds the leader epochs of the appended objects.
-    #[doc(hidden)]
     pub fn append_epochs(&mut self, epochs: Vec<EpochStart>) {
         let known = &mut self.manifest.epochs;
         for next in epochs {

@@ -46,7 +46,6 @@ impl DiskCtl {
     }
 
     /// Limits the bandwidth and the operations per second of the node's disks.
-    #[doc(hidden)]
     pub fn set_throughput(&self, node: u64, limits: Throughput) {
         self.0.with(node, |node| node.throttle = Some(Throttle::new(limits, Instant::now())));
     }

@@ -31,10 +31,8 @@ pub use faults::{DiskOp, Failure, Latency, When};
 pub(crate) use handle::{DirLock, Disk, File};
 pub use inspection::{ChangeKind, DiskStep, DiskView, Interruptions, Unsynced};
 pub use node::DiskStats;
-#[doc(hidden)]
 pub use throttle::Throughput;
 use tokio::sync::Notify;
-#[doc(hidden)]
 pub use trap::{next_call, DiskCall};
 pub use unsynced::NameChange;
 

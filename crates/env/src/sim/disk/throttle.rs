@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 const BURST: Duration = Duration::from_millis(100);
 
 /// The throughput limits of a node's disks.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Throughput {
     pub bytes_per_s: NonZeroU32,

@@ -38,7 +38,6 @@ struct Counts {
 }
 
 /// The totals of a disk's group commits since startup.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 #[non_exhaustive]
 pub struct Totals {
@@ -69,7 +68,6 @@ impl SyncTimes {
         *self.0.totals.lock() = totals;
     }
 
-    #[doc(hidden)]
     pub fn totals(&self) -> Totals {
         *self.0.totals.lock()
     }

@@ -16,7 +16,6 @@ use crate::numbered_name;
 use crate::segment::LOG_SUFFIX;
 
 /// The frames of one process that startup would replay.
-#[doc(hidden)]
 #[derive(Default)]
 pub struct JournalDryRun {
     /// The entries of each log, with the sequences of their frames.
