@@ -2,17 +2,20 @@
 
 import contextlib
 import select
+import signal
 import socket
+import ssl
 import struct
 import time
 
 import pytest
-from broker import Broker, admin_of, get
+from broker import Broker, admin_of, freeze, get
 from certificates import write_private
 from cluster import free_port
 from confluent_kafka.admin import NewTopic
 from descriptors import limit
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
+from raw_requests import sized
 from sasl_clients import AUTHENTICATE, HANDSHAKE, TIMEOUT, Bare, string, total
 from secured_broker import SecuredBroker
 from tls_clients import RPC_PREFACE
@@ -98,6 +101,54 @@ def test_each_port_closes_a_silent_connection_for_a_new_one(tmp_path):
         crowds = [[begin(sockets, port, b"") for _ in range(5)] for port in node.ports.values()]
         for crowd in crowds:
             assert [closed.recv(1) for closed in select.select(crowd, [], [], TIMEOUT)[0]] == [b""]
+
+
+def test_a_client_whose_request_the_node_has_not_read_yet_keeps_its_slot(tmp_path):
+    slots, api_versions = 32, Bare.request(18, 0, b"")
+    with node_of(tmp_path, internal__login__connections__max=slots, **FOR_EVER) as node, contextlib.ExitStack() as sockets:
+        first = [sockets.enter_context(Bare(node.port)) for _ in range(slots)]
+        wait_for(lambda: total(node, "norn_pending_logins") == slots)
+        freeze(node.process)
+        later = [sockets.enter_context(Bare(node.port)) for _ in range(slots)]
+        for client in later + first:
+            client.send(api_versions)
+        # The grace period ends while the node does not run.
+        time.sleep(0.6)
+        node.process.send_signal(signal.SIGCONT)
+        assert all(client.receive() for client in first + later)
+
+
+@pytest.mark.timed
+def test_a_tls_handshake_that_the_node_answers_late_keeps_its_slot(tmp_path):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with SecuredBroker(tmp_path, "SASL_SSL", internal__login__connections__max=1, **FOR_EVER) as node, contextlib.ExitStack() as sockets:
+        client = sockets.enter_context(context.wrap_socket(begin(sockets, node.port, b""), do_handshake_on_connect=False))
+        wait_for(lambda: total(node, "norn_pending_logins") == 1)
+        freeze(node.process)
+        begin(sockets, node.port, b"")
+        client.setblocking(False)
+        with pytest.raises(ssl.SSLWantReadError):
+            client.do_handshake()
+        time.sleep(0.6)
+        node.process.send_signal(signal.SIGCONT)
+
+        # The client is busy too.
+        time.sleep(0.8)
+        client.settimeout(TIMEOUT)
+        client.do_handshake()
+        client.sendall(sized(Bare.request(18, 0, b"")))
+        assert client.recv(1)
+
+
+def test_a_peer_that_sends_byte_by_byte_loses_its_slot(tmp_path):
+    with node_of(tmp_path, internal__login__connections__max=1, **FOR_EVER) as node, contextlib.ExitStack() as sockets:
+        slow = begin(sockets, node.port, struct.pack(">ih", 8000, 3))
+        begin(sockets, node.port, b"")
+        with pytest.raises(ConnectionError):
+            for _ in range(TIMEOUT * 10):
+                slow.sendall(b"\0")
+                time.sleep(0.1)
 
 
 def test_idle_connections_with_old_responses_give_way_to_a_scrape_with_a_larger_one(tmp_path):

@@ -67,7 +67,7 @@ impl PeerAcceptor {
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, peer)) => {
-                        let entered = pending.enter(stream.scarcity());
+                        let entered = pending.enter(stream.scarcity(), stream.activity());
                         let slot = entered.await;
                         let context = self.context.clone();
                         connections.spawn(format!("connection of node {peer}"), async move {

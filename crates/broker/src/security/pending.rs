@@ -4,6 +4,9 @@
 //! Anybody can open such a connection, so it uses none of the memory that authenticated clients share. A full port evicts
 //! (*displaces*) the connection that has made no progress for the longest time. Connections that never log in therefore cannot
 //! lock out a valid client. They are also evicted when any port is short of file descriptors.
+//!
+//! Only the time in which a connection waits for its peer counts. A busy node may be late to read a request or a TLS handshake,
+//! so the table looks at the socket before it evicts a connection.
 
 mod invariants;
 
@@ -18,6 +21,7 @@ use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
     descriptors::{self, Scarcity},
+    net::Activity,
     pending::PendingWork,
     select,
     sync::Mutex,
@@ -31,6 +35,18 @@ use crate::config::{sasl, Config};
 /// The grace period: how long a connection may make no progress before a new one can evict it. Meanwhile new connections wait in
 /// the listen backlog. Without it, valid clients would evict each other forever if they outnumbered the slots.
 const GRACE: Duration = Duration::from_millis(500);
+
+/// The additional time for a client that has begun its TLS handshake. After a restart of the node, a client host may have to verify
+/// the certificate for hundreds of connections at once.
+const HANDSHAKE_GRACE: Duration = Duration::from_millis(1500);
+
+/// How often a grace period starts again because bytes of the peer are still unread. The node also leaves bytes unread on purpose,
+/// for example while a request waits for memory, so this needs a limit.
+const UNREAD_RENEWALS_MAX: u8 = 20;
+
+/// How often a grace period starts again from the node's last read. This is enough for the flights of a TLS handshake, and keeps a
+/// peer that sends byte by byte from holding its slot.
+const READ_RENEWALS_MAX: u8 = 3;
 
 /// The memory for requests that exceed a connection's small buffer.
 const LARGE_REQUEST_BYTES_MAX: usize = 16 << 20;
@@ -78,6 +94,31 @@ struct Entry {
     earns_grace: bool,
     large_bytes: usize,
     displaced: Arc<Notify>,
+    activity: Activity,
+    is_handshaking: bool,
+    unread_renewals: u8,
+    read_renewals: u8,
+}
+
+impl Entry {
+    /// Returns the start of a new grace period, if the connection has not been waiting for its peer during all of the last one.
+    fn renew(&mut self, now: Instant) -> Option<Instant> {
+        if !self.earns_grace {
+            return None;
+        }
+        if self.unread_renewals < UNREAD_RENEWALS_MAX && self.activity.has_unread() {
+            self.unread_renewals += 1;
+            return Some(now);
+        }
+
+        let read_at = self.activity.read_at()?;
+        let since = if self.is_handshaking { read_at + HANDSHAKE_GRACE } else { read_at };
+        if self.read_renewals < READ_RENEWALS_MAX && now < since + GRACE {
+            self.read_renewals += 1;
+            return Some(since);
+        }
+        None
+    }
 }
 
 impl Table {
@@ -94,10 +135,19 @@ impl Table {
         }
     }
 
-    /// Evicts the connection that has waited longest, if its grace period has ended.
+    /// Evicts the connection that has waited longest for its peer, if its grace period has ended.
     fn displace_stalled(&mut self, now: Instant) -> bool {
-        let stalled = self.waiting.first().filter(|(grace_ends, _)| now >= *grace_ends).copied();
-        stalled.inspect(|(_, id)| self.displace(*id)).is_some()
+        while let Some(&(grace_ends, id)) = self.waiting.first() {
+            if now < grace_ends {
+                break;
+            }
+            let Some(since) = self.entries.get_mut(&id).and_then(|entry| entry.renew(now)) else {
+                self.displace(id);
+                return true;
+            };
+            self.set_waiting(id, Some(since));
+        }
+        false
     }
 
     /// The connection to displace so that `asking` gets memory: the other connection that has stalled longest, or else the
@@ -127,6 +177,12 @@ impl Table {
         entry.grace_ends = ends;
         entry.earns_grace = false;
         self.waiting.insert((ends, id));
+    }
+
+    fn set_handshaking(&mut self, id: u64, is_handshaking: bool) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.is_handshaking = is_handshaking;
+        }
     }
 
     fn set_large(&mut self, id: u64, bytes: usize) {
@@ -163,7 +219,7 @@ impl PendingLogins {
     /// Waits for a slot for a newly accepted connection, at most until the other connections time out. Only one task may call
     /// this. During a file descriptor shortage (`scarcity`) the port has few slots, and further connections wait in the backlog,
     /// where they use no descriptor.
-    pub async fn enter(&self, scarcity: Option<Scarcity>) -> LoginSlot {
+    pub async fn enter(&self, scarcity: Option<Scarcity>, activity: Activity) -> LoginSlot {
         let connections_max =
             self.0.connections_max.min(scarcity.map_or(usize::MAX, |scarcity| scarcity.spare()));
         loop {
@@ -171,7 +227,9 @@ impl PendingLogins {
             let entered = self.change(|table| {
                 while table.entries.len() >= connections_max {
                     if !table.displace_stalled(now) {
-                        return Err(table.waiting.first().map_or(now + GRACE, |(grace_ends, _)| *grace_ends));
+                        // A connection that completes its handshake may get an earlier end of its grace period.
+                        let first_end = table.waiting.first().map(|(grace_ends, _)| *grace_ends);
+                        return Err(first_end.into_iter().fold(now + GRACE, Instant::min));
                     }
                 }
 
@@ -179,8 +237,16 @@ impl PendingLogins {
                 let displaced = Arc::new(Notify::new());
                 table.next_id += 1;
                 let grace_ends = now + GRACE;
-                let entry =
-                    Entry { grace_ends, earns_grace: true, large_bytes: 0, displaced: displaced.clone() };
+                let entry = Entry {
+                    grace_ends,
+                    earns_grace: true,
+                    large_bytes: 0,
+                    displaced: displaced.clone(),
+                    activity: activity.clone(),
+                    is_handshaking: false,
+                    unread_renewals: 0,
+                    read_renewals: 0,
+                };
                 table.entries.insert(id, entry);
                 table.waiting.insert((grace_ends, id));
                 Ok((id, displaced))
@@ -291,6 +357,14 @@ impl LoginSlot {
         });
     }
 
+    /// Runs the TLS handshake, in which the peer has more time for each of its replies.
+    pub async fn handshaking<F: Future>(&self, handshake: F) -> F::Output {
+        self.pending.change(|table| table.set_handshaking(self.id, true));
+        let output = handshake.await;
+        self.pending.change(|table| table.set_handshaking(self.id, false));
+        output
+    }
+
     /// Runs a part of the login that waits for the broker, not for the peer. Meanwhile no new connection can evict this one.
     pub async fn working<F: Future>(&self, work: F) -> F::Output {
         self.pending.change(|table| table.set_waiting(self.id, None));
@@ -346,15 +420,15 @@ mod tests {
             let gauge = Gauge::default();
             let began = clock::now();
             let logins = PendingLogins::new(3, LONG, gauge.clone());
-            let checked = logins.enter(None).await;
-            let talking = logins.enter(None).await;
-            let silent = logins.enter(None).await;
+            let checked = logins.enter(None, Activity::default()).await;
+            let talking = logins.enter(None, Activity::default()).await;
+            let silent = logins.enter(None, Activity::default()).await;
             let mut check = Box::pin(checked.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             clock::sleep(Duration::from_millis(2)).await;
             talking.progress();
 
-            let new = logins.enter(None).await;
+            let new = logins.enter(None, Activity::default()).await;
             assert!(clock::now() >= began + GRACE);
             assert_eq!([&checked, &talking, &silent, &new].map(is_displaced), [false, false, true, false]);
             drop((silent, new));
@@ -366,8 +440,8 @@ mod tests {
     fn the_largest_request_gives_way_and_its_memory_is_reused_only_once_it_is_freed() {
         norn_env::testing::run(|| async {
             let logins = PendingLogins::new(3, LONG, Gauge::default());
-            let large = logins.enter(None).await;
-            let small = logins.enter(None).await;
+            let large = logins.enter(None, Activity::default()).await;
+            let small = logins.enter(None, Activity::default()).await;
             let memory = large.reserve(LARGE_REQUEST_BYTES_MAX).await;
             let mut reserved = Box::pin(small.reserve(10_000));
             assert!(futures::poll!(&mut reserved).is_pending());
@@ -381,13 +455,13 @@ mod tests {
     fn a_failed_login_gives_way_at_once_whatever_it_does_next() {
         norn_env::testing::run(|| async {
             let logins = PendingLogins::new(2, LONG, Gauge::default());
-            let valid = logins.enter(None).await;
-            let failed = logins.enter(None).await;
+            let valid = logins.enter(None, Activity::default()).await;
+            let failed = logins.enter(None, Activity::default()).await;
             let mut check = Box::pin(valid.working(pending::<()>()));
             assert!(futures::poll!(&mut check).is_pending());
             failed.fail();
             failed.progress();
-            assert!(logins.enter(None).now_or_never().is_some());
+            assert!(logins.enter(None, Activity::default()).now_or_never().is_some());
             assert_eq!([&valid, &failed].map(is_displaced), [false, true]);
         });
     }
@@ -396,7 +470,8 @@ mod tests {
     fn a_login_has_a_deadline() {
         norn_env::testing::run(|| async {
             let timeout = Duration::from_millis(10);
-            let slot = PendingLogins::new(1, timeout, Gauge::default()).enter(None).await;
+            let slot =
+                PendingLogins::new(1, timeout, Gauge::default()).enter(None, Activity::default()).await;
             assert_eq!(slot.guard(pending::<()>()).await, Err(Evicted::TimedOut(timeout)));
         });
     }

@@ -6,7 +6,7 @@ use norn_env::{
     clock,
     descriptors::Scarcity,
     log_limit::LogLimit,
-    net::{Listener, Port},
+    net::{Activity, Listener, Port},
     select,
     task::{self, Shutdown, Tasks},
 };
@@ -130,8 +130,9 @@ impl Acceptor {
                 }
             };
             let scarcity = stream.scarcity();
+            let activity = stream.activity();
             let slot = select! {
-                slot = self.login_slot(scarcity, &ctx, &mut crowding) => slot,
+                slot = self.login_slot(scarcity, activity, &ctx, &mut crowding) => slot,
                 _ = shutdown.signaled() => break,
             };
             debug!(%peer, "connection accepted");
@@ -164,6 +165,7 @@ impl Acceptor {
     async fn login_slot(
         &self,
         scarcity: Option<Scarcity>,
+        activity: Activity,
         ctx: &Context,
         warnings: &mut LogLimit,
     ) -> LoginSlot {
@@ -179,7 +181,7 @@ impl Acceptor {
                  that make no progress: {cause}"
             );
         }
-        pending.enter(scarcity).await
+        pending.enter(scarcity, activity).await
     }
 
     /// Closes each new connection while a write to the metadata log hangs. This broker cannot learn about new leaders of its

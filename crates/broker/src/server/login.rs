@@ -94,7 +94,8 @@ async fn open(
 ) -> Result<Admitted, LoginEnd> {
     let peer = stream.peer_addr();
     let logins = ctx.logins.for_listener(&listener);
-    let Accepted { stream, user, refusal, open } = match ctx.tls.accept(&listener, stream).await {
+    let accepted = slot.handshaking(ctx.tls.accept(&listener, stream)).await;
+    let Accepted { stream, user, refusal, open } = match accepted {
         Ok(accepted) => accepted,
         // A port probe closes its connection without sending a byte, and does not count as a failed login.
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(error.into()),

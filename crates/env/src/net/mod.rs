@@ -22,11 +22,13 @@ use crate::disk;
 use crate::sim::net::socket as back;
 use crate::task::{idle, wait};
 use crate::tls::{self, CertificateDer, ClientTls, HandshakeError, ServerTls};
+mod activity;
 mod dial;
 #[cfg(not(madsim))]
 mod real;
 mod records;
 mod resolver;
+pub use activity::Activity;
 #[cfg(not(madsim))]
 use real as back;
 pub use records::TLS_BUFFER_BYTES;
@@ -155,6 +157,15 @@ impl Stream {
             Transport::Plain(stream) => stream.scarcity(),
             Transport::Tls { .. } => None,
         }
+    }
+
+    /// Returns a view of the connection's incoming traffic, for another task. Call it before the TLS handshake.
+    pub fn activity(&self) -> Activity {
+        #[cfg(not(madsim))]
+        if let Transport::Plain(stream) = &self.0 {
+            return stream.activity();
+        }
+        Activity::default()
     }
 
     /// Returns whether a TLS handshake was made.

@@ -1,7 +1,6 @@
 //! The back end of production: tokio's TCP.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io::{self, IoSlice};
 use std::net::{Ipv6Addr, SocketAddr};
 use std::os::fd::{AsRawFd, RawFd};
@@ -14,7 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, Re
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::Resolver;
+use super::activity::Reporter;
+use super::{Activity, Resolver};
 use crate::descriptors::{self, Scarcity, Share};
 use crate::{disk, os};
 
@@ -125,6 +125,8 @@ pub(super) async fn resolve(host: &str) -> io::Result<Vec<SocketAddr>> {
 }
 
 pub(super) struct Stream {
+    // The first field, so that it is dropped before the socket.
+    reporter: Reporter,
     inner: TcpStream,
     local: SocketAddr,
     peer: SocketAddr,
@@ -135,7 +137,8 @@ impl Stream {
         inner.set_nodelay(true)?;
         // Keepalive is on as in Kafka, with the system's timings.
         set_option(&inner, libc::SOL_SOCKET, libc::SO_KEEPALIVE, true)?;
-        Ok(Self { local: canonical(inner.local_addr()?), inner, peer })
+        let local = canonical(inner.local_addr()?);
+        Ok(Self { reporter: Reporter::new(inner.as_raw_fd()), inner, local, peer })
     }
 
     pub(super) async fn connect(addr: SocketAddr) -> io::Result<Self> {
@@ -150,9 +153,13 @@ impl Stream {
         descriptors::scarcity(&self.inner)
     }
 
+    pub(super) fn activity(&self) -> Activity {
+        self.reporter.activity()
+    }
+
     pub(super) fn split(self) -> (ReadHalf, WriteHalf) {
         let (reader, writer) = self.inner.into_split();
-        (ReadHalf(reader), WriteHalf(writer))
+        (ReadHalf { reporter: self.reporter, inner: reader }, WriteHalf(writer))
     }
 
     pub(super) fn peer_addr(&self) -> SocketAddr {
@@ -164,18 +171,21 @@ impl Stream {
     }
 }
 
-pub(super) struct ReadHalf(OwnedReadHalf);
+pub(super) struct ReadHalf {
+    // The first field, so that it is dropped before the socket.
+    reporter: Reporter,
+    inner: OwnedReadHalf,
+}
 
 impl ReadHalf {
-    pub(super) fn read_buf<'a>(
-        &'a mut self,
-        buf: &'a mut BytesMut,
-    ) -> impl Future<Output = io::Result<usize>> + Send + 'a {
-        self.0.read_buf(buf)
+    pub(super) async fn read_buf(&mut self, buf: &mut BytesMut) -> io::Result<usize> {
+        let read = self.inner.read_buf(buf).await;
+        self.reporter.note_read();
+        read
     }
 
     pub(super) fn has_ended(&self) -> bool {
-        let socket: &TcpStream = self.0.as_ref();
+        let socket: &TcpStream = self.inner.as_ref();
         let mut asked = libc::pollfd { fd: socket.as_raw_fd(), events: os::POLL_PEER_CLOSED, revents: 0 };
         // SAFETY: the descriptor is borrowed from its owner, and the one entry is a local. The call does not wait.
         unsafe { libc::poll(&mut asked, 1, 0) > 0 }
@@ -186,7 +196,11 @@ pub(super) struct WriteHalf(OwnedWriteHalf);
 
 impl ReadHalf {
     pub(super) fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(cx, buf)
+        let read = Pin::new(&mut self.inner).poll_read(cx, buf);
+        if read.is_ready() {
+            self.reporter.note_read();
+        }
+        read
     }
 }
 

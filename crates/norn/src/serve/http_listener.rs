@@ -79,7 +79,7 @@ pub async fn serve(listener: Listener, pending: PendingLogins, protection: Prote
         };
         match accepted {
             Ok((stream, peer)) => {
-                let slot = pending.enter(stream.scarcity()).await;
+                let slot = pending.enter(stream.scarcity(), stream.activity()).await;
                 connections.spawn(format!("HTTP connection {peer}"), port.clone().serve(stream, slot));
             }
             Err(error) => {
