@@ -36,6 +36,8 @@ fn lowest_limit(groups: &str, read: impl Fn(&str) -> Option<String>) -> Option<u
     let hierarchies = [
         ("/sys/fs/cgroup/memory", v1_group, "memory.limit_in_bytes"),
         ("/sys/fs/cgroup", v2_group, "memory.max"),
+        // Above this limit the kernel throttles the process, until it is as good as stopped.
+        ("/sys/fs/cgroup", v2_group, "memory.high"),
     ];
     let mut limits = vec![];
     for (mount, own_group, file) in hierarchies {
@@ -64,6 +66,7 @@ mod tests {
         assert_eq!(limit_with("0::/\n", &[("memory.max", "max")]), None);
         assert_eq!(limit_with("0::/\n", &[("memory.max", "100")]), Some(100));
         assert_eq!(limit_with("0::/a/b\n", &[("a/b/memory.max", "max"), ("a/memory.max", "200")]), Some(200));
+        assert_eq!(limit_with("0::/a\n", &[("a/memory.max", "200"), ("a/memory.high", "150")]), Some(150));
 
         let v1 = "5:cpu,cpuacct:/other\n4:memory:/a/b\n0::/\n";
         let root = "memory/memory.limit_in_bytes";

@@ -20,10 +20,13 @@ use super::{
     },
     Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{partition::Partition, server::Reply};
+use crate::{budgets::Reservation, partition::Partition, server::Reply};
 
 /// The maximum number of producers in one response. It equals the limit on elements in a request.
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;
+
+/// The memory for one producer until the response is encoded.
+const PRODUCER_BYTES: usize = 128;
 
 pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replicas: &Arc<Replicas>) -> Reply {
     let denied = call
@@ -36,6 +39,7 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
         // The timeout starts when the connection's earlier responses are complete.
         let deadline = clock::now() + REQUEST_TIMEOUT;
         let mut description = Description {
+            memory: replicas.budgets.long_responses().reservation(),
             replicas,
             denied,
             deadline,
@@ -47,7 +51,9 @@ pub(super) async fn handle(call: Call, request: DescribeProducersRequest, replic
         for topic in request.topics {
             topics.push(description.topic(topic, &mut yielder).await);
         }
-        responder.respond(&DescribeProducersResponse::default().with_topics(topics))
+        responder
+            .respond(&DescribeProducersResponse::default().with_topics(topics))
+            .holding(description.memory)
     }))
 }
 
@@ -59,6 +65,7 @@ struct Description {
     /// How many more producers the response may contain.
     producers_left: usize,
     messages: Messages,
+    memory: Reservation,
 }
 
 impl Description {
@@ -114,7 +121,8 @@ impl Description {
             let page = partition.producers(after, self.deadline).await.map_err(|error| (error, None))?;
             let Some(last) = page.last() else { break };
             after = Some(last.id);
-            if all.len() + page.len() > self.producers_left {
+            let is_within_limit = all.len() + page.len() <= self.producers_left;
+            if !is_within_limit || !self.memory.add(page.len() * PRODUCER_BYTES).await {
                 let message =
                     "The partitions have too many producers for one response; request fewer partitions.";
                 return Err((ErrorCode::PolicyViolation, Some(message)));

@@ -20,6 +20,7 @@ use super::{
     Call, Yielder,
 };
 use crate::{
+    budgets::{Budgets, Reservation},
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::Reply,
 };
@@ -27,15 +28,20 @@ use crate::{
 /// The maximum number of groups that a coordinator lists per query.
 const PAGE_GROUPS_MAX: usize = 1024;
 
+/// The memory for one group until the response is encoded, without its names.
+const GROUP_BYTES: usize = 256;
+
 pub(super) async fn handle(
     call: Call,
     request: ListGroupsRequest,
     coordinators: &Arc<Coordinators>,
+    budgets: &Budgets,
 ) -> Reply {
     let responder = call.responder();
     let coordinators = coordinators.clone();
     let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
+    let mut memory = budgets.long_responses().reservation();
     Reply::Pending(Box::pin(async move {
         let mut yielder = Yielder::default();
         let mut states = StateFilter::default();
@@ -52,7 +58,7 @@ pub(super) async fn handle(
         let mut groups = vec![];
         let mut failed = None;
         for coordinator in coordinators.all() {
-            match list(&coordinator, &states, deadline).await {
+            match list(&coordinator, &states, deadline, &mut memory).await {
                 Ok(listed) => groups.extend(listed),
                 // The coordinator has just ended.
                 Err(ErrorCode::NotCoordinator) => {}
@@ -86,7 +92,7 @@ pub(super) async fn handle(
             Some(error) => response.with_error_code(error.code()),
             None => response.with_groups(listed),
         };
-        responder.respond(&response)
+        responder.respond(&response).holding(memory)
     }))
 }
 
@@ -95,6 +101,7 @@ async fn list(
     coordinator: &CoordinatorHandle,
     states: &Arc<StateFilter>,
     deadline: Instant,
+    memory: &mut Reservation,
 ) -> Result<Vec<Listed>, ErrorCode> {
     let mut groups = vec![];
     let mut after: Option<Arc<str>> = None;
@@ -104,6 +111,11 @@ async fn list(
         let response = coordinator.query(deadline, read).await?;
         let page = await_response(response, deadline).await?;
         let (listed, last) = page?;
+        let bytes: usize =
+            listed.iter().map(|group| GROUP_BYTES + group.group_id.len() + group.protocol_type.len()).sum();
+        if !memory.add(bytes).await {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
         groups.extend(listed);
         match last {
             Some(last) => after = Some(last),

@@ -26,7 +26,12 @@ use super::{
     },
     error_code, Call, Replicas, TopicCreator, Yielder,
 };
-use crate::{config::Config, controller::Controller, mirror::control::Mirrors, server::Reply};
+use crate::{
+    config::Config,
+    controller::Controller,
+    mirror::control::Mirrors,
+    server::{Reply, Response},
+};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -36,6 +41,11 @@ const NULL_NAME_SINCE: i16 = 12;
 
 /// From this version on, clients know LISTENER_NOT_FOUND. Before, they get LEADER_NOT_AVAILABLE.
 const LISTENER_NOT_FOUND_SINCE: i16 = 6;
+
+/// The most bytes in a response for a topic without its name, for a partition, and for each of its replicas.
+const TOPIC_BYTES: usize = 32;
+const PARTITION_BYTES: usize = 26;
+const REPLICA_BYTES: usize = 12;
 
 /// A topic as the request names it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +81,14 @@ pub(super) async fn handle(
         );
     }
 
+    // The size limit of the cluster's metadata bounds this response, so it is never truncated. A client could not work with
+    // partial metadata.
+    let mut topics = Listing::new(call.responder(), budgets);
+    let bytes = response_bytes(&controller.image(), all, &requested);
+    if !topics.reserve(bytes).await {
+        return Reply::Ready(Response::without_memory());
+    }
+
     let image = board.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let with_operations = |topic: MetadataResponseTopic| {
@@ -83,9 +101,6 @@ pub(super) async fn handle(
         topic.with_topic_authorized_operations(operations)
     };
 
-    // The size limit of the cluster's metadata bounds this response, so it is never truncated. A client could not work with
-    // partial metadata.
-    let mut topics = Listing::new(call.responder(), budgets);
     let mut yielder = Yielder::default();
     if all {
         for topic in image.topics_by_name() {
@@ -114,6 +129,25 @@ pub(super) async fn handle(
         .with_controller_id(BrokerId(controller.node().0))
         .with_cluster_authorized_operations(of_cluster);
     Reply::Ready(topics.respond(response, MetadataResponse::with_topics))
+}
+
+/// Estimates the length of the existing topics in the response.
+fn response_bytes(image: &Image, all: bool, requested: &[TopicKey]) -> usize {
+    let bytes = |topic: &Arc<Topic>| {
+        let partition_bytes = PARTITION_BYTES + topic.replication_factor() * REPLICA_BYTES;
+        TOPIC_BYTES + topic.name.len() + topic.partitions().len() * partition_bytes
+    };
+    if all {
+        return image.topics().map(bytes).sum();
+    }
+    requested.iter().filter_map(|key| find_topic(image, key)).map(bytes).sum()
+}
+
+fn find_topic<'a>(image: &'a Image, key: &TopicKey) -> Option<&'a Arc<Topic>> {
+    match key {
+        TopicKey::Name(name) => image.topic_by_name(name),
+        TopicKey::Id(id) => image.topic(*id),
+    }
 }
 
 /// The requested names that are denied, and the topics to create. A missing topic is denied if automatic creation applies
@@ -219,11 +253,7 @@ fn topic_response(
     failed: &BTreeMap<String, ErrorCode>,
     version: i16,
 ) -> MetadataResponseTopic {
-    let existing = match &key {
-        TopicKey::Name(name) => view.image.topic_by_name(name),
-        TopicKey::Id(id) => view.image.topic(*id),
-    };
-    if let Some(topic) = existing {
+    if let Some(topic) = find_topic(view.image, &key) {
         return existing_topic(topic, view, version);
     }
     let error = match &key {

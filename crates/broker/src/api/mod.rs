@@ -5,8 +5,9 @@
 //! names for it. The table also says which ACL permissions each API needs, so that no API can be added without an authorization
 //! rule.
 //!
-//! Handlers need not guard against request amplification: [`large`] bounds the entries and names of a request, and [`repeats`]
-//! merges duplicates. A handler whose response grows with the broker's state builds it in a [`common::limits::listing`].
+//! Handlers need not guard against request amplification: [`large`] bounds the entries and names of a request, [`footprint`]
+//! charges its memory, and [`repeats`] merges duplicates.
+//! A handler whose response grows with the broker's state builds it in a [`common::limits::listing`].
 //!
 //! A handler that makes an administrative change tells the audit log through a [`Change`].
 //!
@@ -104,7 +105,7 @@ pub use common::admin::loggers::Loggers;
 use common::{
     admin::change::Change,
     authorization::{recheck, rules},
-    limits::{charged, large, repeats, yielder::Yielder},
+    limits::{charged, footprint, large, repeats, yielder::Yielder},
 };
 pub(crate) use common::{
     admin::topics::TopicCreator,
@@ -117,7 +118,12 @@ pub(crate) use common::{
     },
 };
 
-use crate::{budgets::Budgets, partition::PartitionTable, security::quotas::Account, server::Reply};
+use crate::{
+    budgets::{Budgets, Charge},
+    partition::PartitionTable,
+    security::quotas::Account,
+    server::Reply,
+};
 
 /// The timeout for requests that specify none. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -176,7 +182,7 @@ handlers! {
     LeaveGroup => leave_group(coordinators) needs group(Read),
     SyncGroup => sync_group(coordinators, config) needs group(Read),
     DescribeGroups => describe_groups(coordinators, budgets) needs items,
-    ListGroups => list_groups(coordinators) needs items,
+    ListGroups => list_groups(coordinators, budgets) needs items,
     SaslHandshake => sasl_handshake() needs nothing,
     ApiVersions => api_versions(controller, config) needs nothing,
     CreateTopics => create_topics(controller, topic_creator, effective_config, budgets) needs items,
@@ -241,34 +247,52 @@ handlers! {
     DeleteShareGroupOffsets => delete_share_group_offsets(coordinators, controller) needs group(Delete) and items,
 }
 
+/// The reply to a request, and the memory that the request keeps until its response is encoded.
+pub(crate) struct Dispatched {
+    pub reply: Reply,
+    pub charge: Option<Charge>,
+}
+
+impl From<Reply> for Dispatched {
+    fn from(reply: Reply) -> Self {
+        Dispatched { reply, charge: None }
+    }
+}
+
 /// Parses one request and calls its handler. Returns once the request is queued for the tasks that execute it.
 pub(crate) async fn dispatch(
     frame: Bytes,
     memory: FrameMemory,
     client: &Arc<Client>,
     ctx: &Context,
-) -> Reply {
+) -> Dispatched {
     if norn_protocol::private::is_request(&frame) {
-        return private::handle(&frame, client, ctx).await;
+        return private::handle(&frame, client, ctx).await.into();
     }
 
     let head = match RequestHead::parse(frame) {
         Ok(head) => head,
-        Err(error) => return Reply::Close(error.to_string()),
+        Err(error) => return Reply::Close(error.to_string()).into(),
     };
     let key = match head.api() {
         Ok(range) if HANDLED.contains(&range.key) => range.key,
-        Ok(range) => return Reply::Close(format!("{:?} is not supported", range.key)),
+        Ok(range) => return Reply::Close(format!("{:?} is not supported", range.key)).into(),
         Err(RequestError::Version { key: ApiKey::ApiVersions, .. }) => {
-            return api_versions::unsupported_version(head.correlation);
+            return api_versions::unsupported_version(head.correlation).into();
         }
-        Err(error) => return Reply::Close(error.to_string()),
+        Err(error) => return Reply::Close(error.to_string()).into(),
     };
     let received = clock::now();
-    let is_large = match large::admit(key, &head) {
-        Ok(is_large) => is_large,
-        Err(reason) => return Reply::Close(reason),
+    let size = match large::admit(key, &head) {
+        Ok(size) => size,
+        Err(reason) => return Reply::Close(reason).into(),
     };
+    let charge = match footprint::charge(key, &size, &memory, client, ctx).await {
+        Ok(charge) => charge,
+        Err(reason) => return Reply::Close(reason).into(),
+    };
+
+    let is_large = large::is_large(key, &size);
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);
     let client = client.clone();
     let quota = Account::open(&ctx.quotas, &client.throttle, client.principal().name(), key, &head);
@@ -282,7 +306,8 @@ pub(crate) async fn dispatch(
     } else {
         handle_costly(call, is_large, ctx).await
     };
-    recheck::at_its_turn(reply, authorized.take_grants(rules))
+    let reply = recheck::at_its_turn(reply, authorized.take_grants(rules));
+    Dispatched { reply, charge: Some(charge) }
 }
 
 /// Handles a request that is large, or that counts against a quota.

@@ -37,13 +37,16 @@ use super::{
     error_code, Access, Call, Responder, Yielder,
 };
 use crate::{
-    budgets::Budgets,
+    budgets::{Budgets, Reservation},
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     server::{self, Reply},
 };
 
 const TOPIC_IDS_SINCE: i16 = 10;
+
+/// The memory for one offset until the response is encoded, without its metadata.
+const OFFSET_BYTES: usize = 160;
 
 type Partitions = Vec<(Arc<str>, Vec<PartitionIndex>)>;
 
@@ -63,13 +66,14 @@ pub(super) async fn handle(
             Some(topics) => Remaining::Named(chunks(topics.iter().map(split_topic).collect()).await),
             None => Remaining::All { after: None, ended: false },
         };
+        let mut memory = budgets.long_responses().reservation();
         return Reply::Pending(Box::pin(async move {
             // The query starts once the connection's earlier requests are answered, so that it sees any commit among them.
             let group_id = shared_str(&request.group_id.0);
             let deadline = clock::now() + COORDINATOR_TIMEOUT;
             let mut query = GroupQuery::new(&coordinators, &controller, group_id, deadline, remaining);
-            match query.run(&access, request.require_stable).await {
-                Ok(topics) => respond(responder, topics, 0).await,
+            match query.run(&access, request.require_stable, &mut memory).await {
+                Ok(topics) => respond(responder, topics, 0).await.holding(memory),
                 Err(error) => respond(responder, without_offsets(&request).await, error.code()).await,
             }
         }));
@@ -101,8 +105,12 @@ pub(super) async fn handle(
                 GroupQuery::new(&coordinators, &controller, shared_str(&group_id.0), deadline, remaining);
             let mut query = GroupQuery { member, image, ..query };
             let response = || OffsetFetchResponseGroup::default().with_group_id(group_id.clone());
+            let fetched = match groups.reservation() {
+                Some(memory) => query.run(&access, require_stable, memory).await,
+                None => Err(RESPONSE_FULL),
+            };
             let described = async {
-                match query.run(&access, require_stable).await {
+                match fetched {
                     Ok(fetched) => {
                         let mut topics = group_topics(fetched, query.image.as_deref()).await;
                         topics.extend(unknown);
@@ -276,7 +284,12 @@ impl GroupQuery {
     }
 
     /// Queries one chunk after the other.
-    async fn run(&mut self, access: &Access, require_stable: bool) -> Result<Vec<FetchedTopic>, ErrorCode> {
+    async fn run(
+        &mut self,
+        access: &Access,
+        require_stable: bool,
+        memory: &mut Reservation,
+    ) -> Result<Vec<FetchedTopic>, ErrorCode> {
         access.check(Operation::Describe, Resource::group(&self.group_id)).await?;
         let is_named = matches!(self.remaining, Remaining::Named(_));
         let mut topics: Vec<FetchedTopic> = vec![];
@@ -284,6 +297,11 @@ impl GroupQuery {
             let receiver = response?;
             let fetched: ChunkResult = await_response(receiver, self.deadline).await.flatten()?;
             let (mut chunk, image) = fetched?;
+            let offsets = chunk.topics.iter().flat_map(|topic| &topic.partitions);
+            let bytes: usize = offsets.map(|offset| OFFSET_BYTES + offset.metadata.len()).sum();
+            if !memory.add(bytes).await {
+                return Err(ErrorCode::CoordinatorLoadInProgress);
+            }
             for topic in &mut chunk.topics {
                 fit_to_copy(topic, &image);
             }

@@ -119,14 +119,19 @@ pub(super) async fn handle(
     Reply::Pending(Box::pin(async move {
         let body = fetch.run(acks).await.unwrap_or_else(failed);
         let shortage = has_tiered_records(&body).then(|| fetch.request.replicas.remote.shortage());
-        encode(responder, body).yielding_to(shortage)
+        let record_bytes: u64 = record_parts(&body).map(Part::len).sum();
+        encode(responder, body).with_record_bytes(record_bytes).yielding_to(shortage)
     }))
 }
 
 /// Whether the response has tiered records. Only those are in memory; all other records of share groups are file ranges.
 fn has_tiered_records(body: &ShareFetchResponse<File>) -> bool {
+    record_parts(body).any(|part| matches!(part, Part::Bytes(_)))
+}
+
+fn record_parts(body: &ShareFetchResponse<File>) -> impl Iterator<Item = &Part<File>> {
     let partitions = body.topics.iter().flat_map(|(_, partitions)| partitions);
-    partitions.flat_map(|partition| &partition.records).any(|part| matches!(part, Part::Bytes(_)))
+    partitions.flat_map(|partition| &partition.records)
 }
 
 fn check_modes(body: &ShareFetchRequest) -> Result<(), Failure> {
@@ -233,7 +238,7 @@ impl Fetch {
         let mut yielder = Yielder::default();
         for id in &self.added {
             yielder.tick().await;
-            session.add(*id, &self.request.shares.session_partitions)?;
+            session.add(*id, &self.request.sessions)?;
             // The first response lists every partition. Later responses list only those with something to report.
             if self.epoch == INITIAL_EPOCH {
                 answers.entry(*id);

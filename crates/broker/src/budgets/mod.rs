@@ -1,29 +1,25 @@
 //! The memory budgets for requests and responses. Each class of requests and each log directory has its own, so a hanging
-//! disk or a class with large requests does not delay others. `queued.max.request.bytes` is the sum for all requests.
+//! disk or a class with large requests does not delay others. The [`MemoryPlan`] gives their sizes.
 
+mod decoded;
+mod holdings;
 mod long_responses;
+mod plan;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+pub(crate) use decoded::{Charge, ConnectionMemory, DecodedRequests};
+pub(crate) use holdings::{Held, Holdings};
 pub(crate) use long_responses::{LongResponses, Reservation};
 use norn_env::budget::{Budget, Permit};
 use norn_log::Decoding;
+pub(crate) use plan::MemoryPlan;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder},
     metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
 };
-
-use crate::config::Threads;
-
-/// Memory for requests if `queued.max.request.bytes` is not set: enough for several of the largest requests that clients
-/// send by default. A node with many cores and enough memory has a multiple.
-const REQUEST_BYTES: u64 = 64 << 20;
-
-/// The minimum for the records of each log directory if `queued.max.request.bytes` is not set: enough for some group
-/// commits.
-const DATA_BYTES_MIN: u64 = 16 << 20;
 
 /// The number of request patterns that are matched concurrently. Each keeps a core busy.
 const MATCHING_THREADS: u64 = 1;
@@ -36,6 +32,8 @@ pub(crate) struct Budgets(Arc<Classes>);
 struct Classes {
     requests: Budget,
     large: Budget,
+    decoded: DecodedRequests,
+    request_bytes_max: u64,
     /// Path and budget of each open log directory.
     data: Vec<(String, Budget)>,
     /// The budgets for conversions, in the same order.
@@ -43,6 +41,8 @@ struct Classes {
     responses: Budget,
     long_responses: LongResponses,
     copies: Budget,
+    fetch_sessions: Budget,
+    share_sessions: Budget,
     decoding: Decoding,
     matching: Budget,
 }
@@ -55,21 +55,13 @@ struct Conversions {
 }
 
 impl Budgets {
-    /// `request_bytes` is `queued.max.request.bytes`, if set. `memory_bytes` is the memory limit of the process, if known.
     /// `dirs` are the paths of the open log directories.
-    pub fn new(
-        request_bytes: Option<u64>,
-        threads: Threads,
-        memory_bytes: Option<u64>,
-        dirs: impl IntoIterator<Item = String>,
-    ) -> Self {
-        let total = request_bytes.unwrap_or(REQUEST_BYTES * threads.scale_within(memory_bytes) as u64);
-        let total = if norn_env::buggify!("budgets are small", 1.0) { total >> 9 } else { total };
+    pub fn new(plan: MemoryPlan, dirs: impl IntoIterator<Item = String>) -> Self {
+        let is_small = norn_env::buggify!("budgets are small", 1.0);
+        let plan = if is_small { plan.with_requests(plan.requests() >> 9) } else { plan };
+        let total = plan.requests();
+        let share = plan.data();
         let dirs: Vec<String> = dirs.into_iter().collect();
-        // Each directory has its own share. Otherwise, records for a hanging disk would eventually use all of the memory.
-        let share = total / 2 / dirs.len().max(1) as u64;
-        let share_min = DATA_BYTES_MIN.min(total / 2);
-        let share = if request_bytes.is_none() { share.max(share_min) } else { share };
         let data =
             |dir: String| (dir.clone(), Budget::new(format!("the memory for records of {dir}"), share));
         let conversions = |dir: &String| Conversions {
@@ -80,11 +72,15 @@ impl Budgets {
             conversions: dirs.iter().map(conversions).collect(),
             requests: Budget::new("the memory for small requests", total / 8),
             large: Budget::new("the memory for large requests", total / 8 * 3),
+            decoded: DecodedRequests::new(plan.decoded()),
+            request_bytes_max: plan.request_max(),
             data: dirs.into_iter().map(data).collect(),
-            responses: Budget::new("the memory for responses", total / 2),
-            long_responses: LongResponses::new(total.max(REQUEST_BYTES)),
+            responses: Budget::new("the memory for responses", plan.responses()),
+            long_responses: LongResponses::new(plan.long_responses()),
             copies: Budget::new("the memory for copies of compacted records", total / 4),
-            decoding: Decoding::new(threads.decoders_within(memory_bytes)),
+            fetch_sessions: Budget::new("the memory for fetch sessions", plan.sessions()),
+            share_sessions: Budget::new("the memory for share sessions", plan.sessions()),
+            decoding: Decoding::new(plan.decoders()),
             matching: Budget::new("the threads that match patterns", MATCHING_THREADS),
         }))
     }
@@ -99,6 +95,26 @@ impl Budgets {
     /// It also covers a Produce whose log directory is unknown.
     pub fn large(&self) -> &Budget {
         &self.0.large
+    }
+
+    /// Returns the budgets for decoded requests, held until their responses are encoded.
+    pub fn decoded(&self) -> &DecodedRequests {
+        &self.0.decoded
+    }
+
+    /// The most memory that one request may need, as a frame or decoded.
+    pub fn request_bytes_max(&self) -> u64 {
+        self.0.request_bytes_max
+    }
+
+    /// Returns the budget for fetch sessions, held until they end.
+    pub fn fetch_sessions(&self) -> &Budget {
+        &self.0.fetch_sessions
+    }
+
+    /// Returns the budget for share sessions, held until they end.
+    pub fn share_sessions(&self) -> &Budget {
+        &self.0.share_sessions
     }
 
     /// Returns the budget for Produce data of the log directory `dir`: large requests from when their size is known, and the
@@ -136,7 +152,7 @@ impl Budgets {
         self.0.long_responses.memory().limit() as usize
     }
 
-    /// Returns the budget for large describe and list responses while they are built and sent. It equals the size limit of one
+    /// Returns the budget for long responses while they are built and sent. It equals the size limit of one
     /// such response.
     pub fn long_responses(&self) -> &LongResponses {
         &self.0.long_responses
@@ -165,15 +181,26 @@ impl Budgets {
     }
 
     fn all(&self) -> impl Iterator<Item = (&'static str, &str, &Budget)> {
-        let Classes { requests, large, data, conversions, responses, copies, decoding, .. } = &*self.0;
-        let single = [("requests", requests), ("large_requests", large), ("responses", responses)];
-        let single = single.into_iter().chain([("copies", copies), ("decoding", decoding.memory())]);
-        let single = single.chain([("long_responses", self.long_responses().memory())]);
+        let Classes { requests, large, decoded, data, conversions, responses, copies, decoding, .. } =
+            &*self.0;
+        let single = [
+            ("requests", requests),
+            ("large_requests", large),
+            ("decoded_requests", &decoded.ordinary),
+            ("decoded_large_requests", &decoded.large),
+            ("decoded_produce_requests", &decoded.produce),
+            ("responses", responses),
+            ("copies", copies),
+            ("decoding", decoding.memory()),
+            ("long_responses", self.long_responses().memory()),
+            ("fetch_sessions", self.fetch_sessions()),
+            ("share_sessions", self.share_sessions()),
+        ];
         let data = data.iter().zip(conversions).flat_map(|((dir, data), Conversions { produce, fetch })| {
             let classes = [("data", data), ("produce_conversion", produce), ("fetch_conversion", fetch)];
             classes.map(|(class, budget)| (class, dir.as_str(), budget))
         });
-        single.map(|(class, budget)| (class, "", budget)).chain(data)
+        single.into_iter().map(|(class, budget)| (class, "", budget)).chain(data)
     }
 }
 
@@ -233,15 +260,18 @@ mod tests {
     use norn_env::testing::run;
 
     use super::*;
+    use crate::config::Threads;
 
-    fn threads(workers: usize) -> Threads {
-        Threads { workers, lanes: 1, disk: Default::default() }
+    fn budgets(dirs: &[&str]) -> Budgets {
+        let threads = Threads { workers: 1, lanes: 1, disk: Default::default() };
+        let plan = MemoryPlan::new(None, Some(1 << 30), threads, dirs.len());
+        Budgets::new(plan, dirs.iter().map(|dir| (*dir).to_owned()))
     }
 
     #[test]
     fn a_hanging_directory_uses_only_its_own_budget() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), threads(1), None, ["a".to_owned(), "b".to_owned()]);
+            let budgets = budgets(&["a", "b"]);
             let used = || budgets.data(0).unwrap().in_flight();
             let share = budgets.data(0).unwrap().limit() as usize;
             let held = budgets.charge(0, Bytes::from(vec![0; share])).await;
@@ -260,37 +290,9 @@ mod tests {
     }
 
     #[test]
-    fn each_of_many_directories_has_a_minimum_unless_the_limit_is_set() {
-        run(|| async {
-            let dirs = || (0..20).map(|dir| dir.to_string());
-            assert_eq!(
-                Budgets::new(None, threads(1), None, dirs()).data(19).unwrap().limit(),
-                DATA_BYTES_MIN
-            );
-            assert_eq!(Budgets::new(None, threads(16), None, dirs()).responses().limit(), 2 * REQUEST_BYTES);
-            let limited = Budgets::new(Some(40 << 20), threads(16), None, dirs());
-            assert_eq!(limited.data(19).unwrap().limit(), 1 << 20);
-        });
-    }
-
-    #[test]
-    fn a_memory_limit_bounds_the_default_but_neither_the_setting_nor_the_largest_request() {
-        run(|| async {
-            let memory = Some(512 << 20);
-            let budgets = Budgets::new(None, threads(32), memory, ["a".to_owned()]);
-            assert_eq!(budgets.data(0).unwrap().limit(), REQUEST_BYTES / 2);
-            assert!(budgets.data(0).unwrap().try_acquire(100 << 20).is_some());
-            assert!(budgets.large().try_acquire(100 << 20).is_some());
-
-            let stated = Budgets::new(Some(1 << 30), threads(32), memory, ["a".to_owned()]);
-            assert_eq!(stated.data(0).unwrap().limit(), 1 << 29);
-        });
-    }
-
-    #[test]
     fn metrics_have_a_class_and_a_directory() {
         run(|| async {
-            let budgets = Budgets::new(Some(1 << 30), threads(1), None, ["/a".to_owned()]);
+            let budgets = budgets(&["/a"]);
             let _held = budgets.charge(0, Bytes::from_static(b"seven b")).await;
             let mut registry = prometheus_client::registry::Registry::default();
             registry.register_collector(Box::new(budgets));

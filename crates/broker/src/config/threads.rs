@@ -20,11 +20,6 @@ const KAFKA_DEFAULTS: [(&str, &str); 5] =
 /// The memory for in-flight records grows by its default size for each this many workers, up to [`SCALE_MAX`] times the default.
 const WORKERS_PER_SCALE: usize = 4;
 const SCALE_MAX: usize = 8;
-/// The memory that a node must have per multiple of the default limits. Requests, unwritten records and cached log tails then use
-/// less than a quarter of it.
-const MEMORY_PER_SCALE: u64 = 1 << 30;
-/// The memory that a node needs for each decoder of records beyond the default number. Decoders then take at most an eighth.
-const MEMORY_PER_DECODER: u64 = 256 << 20;
 
 /// The numbers of a node's threads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,18 +51,6 @@ impl Threads {
     /// Returns the factor by which the default limits on in-flight records are multiplied, to keep all workers busy.
     pub fn scale(&self) -> usize {
         (self.workers / WORKERS_PER_SCALE).clamp(1, SCALE_MAX)
-    }
-
-    /// Returns the [`scale`](Self::scale), reduced to fit this memory limit.
-    pub(crate) fn scale_within(&self, memory_bytes: Option<u64>) -> usize {
-        let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_SCALE;
-        affordable.clamp(1, self.scale() as u64) as usize
-    }
-
-    /// Returns how many batches a node with this memory limit decompresses at once.
-    pub(crate) fn decoders_within(&self, memory_bytes: Option<u64>) -> usize {
-        let affordable = memory_bytes.unwrap_or(u64::MAX) / MEMORY_PER_DECODER;
-        affordable.max(DiskThreads::default().io as u64).min(self.disk.io as u64) as usize
     }
 
     /// Returns the number in effect for one of the settings.
@@ -123,14 +106,6 @@ mod tests {
         assert_eq!(counts(&[], 128), ([64, 64, 8, 32, 32], SCALE_MAX));
         assert_eq!(counts(&KAFKA_DEFAULTS, 128), ([3, 8, 1, 4, 10], 1));
         assert_eq!(counts(&[(FETCHERS, "100"), (RECOVERY, "12")], 2), ([1, 8, LANES_MAX, 12, 8], 1));
-    }
-
-    #[test]
-    fn buffers_grow_with_the_cores_only_as_far_as_the_memory_allows() {
-        let threads = Threads::new(config(&[]).0.values(), 128);
-        let limits = [Some(256 << 20), Some(1 << 30), Some(4 << 30), Some(1 << 40), None];
-        assert_eq!(limits.map(|limit| threads.scale_within(limit)), [1, 1, 4, SCALE_MAX, SCALE_MAX]);
-        assert_eq!(limits.map(|limit| threads.decoders_within(limit)), [8, 8, 16, 64, 64]);
     }
 
     #[test]

@@ -7,7 +7,6 @@ use norn_core::{
     startup::identity::{Duplicate, DuplicateKind},
 };
 use norn_env::{
-    memory,
     net::Port,
     rand, select,
     task::{self, Handle},
@@ -16,6 +15,7 @@ use norn_log::dir::{LastRun, LogDir};
 use norn_protocol::{types::NodeId, ErrorCode};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
+use tracing::warn;
 use uuid::Uuid;
 
 use super::{
@@ -23,6 +23,7 @@ use super::{
     recovery::{quorum_ended, recover, StartedController},
 };
 use crate::{
+    budgets::MemoryPlan,
     config::Config,
     controller::{Controller, RequestError},
     data_dirs::{self, LogsOnDisk, OpenDirs},
@@ -145,8 +146,21 @@ async fn register(
     Ok((membership, logs))
 }
 
-/// The approximate memory use of an idle replica. The controller rejects partitions that would not fit in a broker's memory.
-const REPLICA_BYTES: u64 = 16 << 10;
+/// Returns the most replicas that fit into this node's memory. The controller rejects further partitions.
+fn replicas_max(config: &Config, dirs: usize) -> Option<u32> {
+    let plan = MemoryPlan::of(config, dirs);
+    if config.is_broker() && !plan.fits() {
+        let remedy = match config.network.queued_max_request_bytes {
+            Some(_) => "add memory, or lower queued.max.request.bytes",
+            None => "give it at least 128 MiB for each data directory",
+        };
+        warn!(
+            "this node may need {} MiB at peak load, which exceeds its memory: {remedy}",
+            plan.total() >> 20
+        );
+    }
+    plan.replicas_max()
+}
 
 /// Returns the registration of this node. `endpoint` is the one port for all traffic between nodes.
 fn registration(
@@ -165,7 +179,7 @@ fn registration(
         rpc: endpoint,
         rack: config.rack.clone(),
         features: levels::supported(config),
-        logs_max: memory::limit().map(|bytes| u32::try_from(bytes / REPLICA_BYTES).unwrap_or(u32::MAX)),
+        logs_max: replicas_max(config, dirs.len()),
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,

@@ -28,10 +28,10 @@ use super::{
 };
 use crate::{
     api::{Context, Loggers, Replicas, Sessions, TopicCreator, API_NAMES},
-    budgets::Budgets,
+    budgets::{Budgets, MemoryPlan},
     cleaner::{self, CleanerSetup},
     component::Component,
-    config::{Config, Threads},
+    config::Config,
     controller::Controller,
     data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
@@ -135,13 +135,12 @@ async fn start_in_order(
     let controller = membership.controller.clone();
 
     // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
-    let threads = config.threads();
-    let links =
-        Links::new(TailMemory::new(threads.scale_within(norn_env::memory::limit()), tls.peers.has_tls()));
+    let tails = MemoryPlan::of(&config, dirs.dirs.len()).tails();
+    let links = Links::new(TailMemory::new(tails as usize, tls.peers.has_tls()));
     let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
     let broker_peers = if config.is_broker() { membership.peers.as_ref() } else { None };
     let replication = broker_peers.map(|peers| {
-        start_replication(&peers.context, &controller, links, dirs.dirs.len(), threads, &partitions)
+        start_replication(&peers.context, &controller, links, dirs.dirs.len(), &config, &partitions)
     });
     let opening = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
     progress.step_or_stop(StartStep::OpenPartitions, opening).await;
@@ -300,7 +299,7 @@ fn start_replication(
     controller: &Controller,
     links: Links,
     dirs: usize,
-    threads: Threads,
+    config: &Config,
     partitions: &Partitions,
 ) -> (Handle<()>, [Service; 5]) {
     let connections = Connections {
@@ -312,7 +311,7 @@ fn start_replication(
         },
         links,
         dirs,
-        threads,
+        threads: config.threads(),
         images: controller.images(),
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
@@ -322,7 +321,7 @@ fn start_replication(
         named: peers.named.clone(),
     };
     let services = [
-        Receiver::new(connections.clone()).register(peers),
+        Receiver::new(connections.clone(), &MemoryPlan::of(config, dirs)).register(peers),
         controller.calls().serve::<AwaitLeadersRequest>(partitions.service.clone()),
         controller.calls().serve::<ReadRecordsRequest>(partitions.service.clone()),
         controller.calls().serve::<CommittedEnds>(partitions.service.clone()),
@@ -423,9 +422,7 @@ fn context(
 ) -> Context {
     let ClientSecurity { tls, logins } = security;
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
-    let memory_bytes = norn_env::memory::limit();
-    let budgets =
-        Budgets::new(config.network.queued_max_request_bytes, config.threads(), memory_bytes, paths);
+    let budgets = Budgets::new(MemoryPlan::of(&config, dirs.dirs.len()), paths);
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());
@@ -477,7 +474,8 @@ fn context(
         transactions: coordination.transactions,
         meter: Arc::new(Meter::new(&config, partitions.table.clone(), data_dirs.clone())),
         data_dirs,
-        share_sessions: Sessions::new(shares.session_slots.clone()),
+        fetch_sessions: Sessions::new(fetch_slots, budgets.fetch_sessions().clone()),
+        share_sessions: Sessions::new(shares.session_slots.clone(), budgets.share_sessions().clone()),
         shares,
         producer_ids: coordination.producer_ids,
         quotas: Quotas::new(&config, controller.images(), stopping.clone(), &partitions.metrics),
@@ -491,7 +489,6 @@ fn context(
         budgets,
         logins,
         tls,
-        fetch_sessions: Sessions::new(fetch_slots),
         stopping,
         effective_config: partitions.effective_config.clone(),
         config,

@@ -23,32 +23,24 @@ use super::{
     Connections, CONNECT_TIMEOUT, IDLE_INTERVAL, SILENCE_MAX,
 };
 use crate::{
+    budgets::MemoryPlan,
     partition::{PartitionTable, ReceivedAppend},
     peers::{FrameSink, FrameSource, PeerContext},
     rpc::Service,
 };
 
-/// The limit on received records that followers have not written yet, in bytes, on a small machine. Beyond it, records are
-/// dropped and their leader sends them again. The limit is divided among the data directories, so that one that hangs does not
-/// delay the others.
-const UNWRITTEN_BYTES_MAX: u64 = 128 << 20;
-
-/// The minimum share of the limit per data directory.
-const UNWRITTEN_BYTES_MIN: u64 = 16 << 20;
-
 /// Serves connections for the followers among this broker's partitions. Clones are cheap.
 #[derive(Clone)]
 pub(crate) struct Receiver {
     connections: Connections,
-    /// The memory budget for unwritten records, one per data directory.
+    /// The memory budget for unwritten records. Beyond it, records are dropped and their leader sends them again. Each data
+    /// directory has its own, so that one that hangs does not delay the others.
     unwritten: Arc<[Budget]>,
 }
 
 impl Receiver {
-    pub fn new(connections: Connections) -> Receiver {
-        let scale = connections.threads.scale_within(norn_env::memory::limit());
-        let total = UNWRITTEN_BYTES_MAX * scale as u64;
-        let share = (total / connections.dirs.max(1) as u64).max(UNWRITTEN_BYTES_MIN);
+    pub fn new(connections: Connections, plan: &MemoryPlan) -> Receiver {
+        let share = plan.unwritten();
         let share = norn_env::limit!("unwritten records of leaders", share as usize, 4 << 20..8 << 20) as u64;
         let unwritten = |_| Budget::of_pending_work("records of leaders that are not written", share);
         Receiver { unwritten: (0..connections.dirs).map(unwritten).collect(), connections }

@@ -29,7 +29,7 @@ use norn_protocol::types::Offset;
 use super::LONG_BYTES;
 use crate::{budgets::charged, peers::Piece};
 
-/// The memory limit for the tails of all partitions, on a small machine. Beyond it, followers get records from the log.
+/// The default memory limit for the tails of all partitions. Beyond the limit, followers get records from the log.
 const BYTES_MAX: usize = 32 << 20;
 /// Below this length of a batch, a copy costs less than the system calls for sendfile.
 const SEND_FILE_BYTES_MIN: usize = 64 << 10;
@@ -47,10 +47,10 @@ pub(crate) struct TailMemory {
 }
 
 impl TailMemory {
-    /// Creates the shared budget. `scale` is the factor for the machine's size. TLS has to encrypt records in memory, so with
+    /// Creates the shared budget. TLS has to encrypt records in memory, so with
     /// it all batches are copied.
-    pub fn new(scale: usize, has_tls: bool) -> TailMemory {
-        let bytes = norn_env::limit!("memory for the tails of leaders", BYTES_MAX * scale, 1..4_000);
+    pub fn new(bytes_max: usize, has_tls: bool) -> TailMemory {
+        let bytes = norn_env::limit!("memory for the tails of leaders", bytes_max, 1..4_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
         TailMemory {
             budget: Budget::new("the memory for the tails of leaders", bytes as u64),
@@ -102,9 +102,8 @@ impl TailMemory {
 
 impl Default for TailMemory {
     fn default() -> Self {
-        let scale = 1;
         let has_tls = false;
-        TailMemory::new(scale, has_tls)
+        TailMemory::new(BYTES_MAX, has_tls)
     }
 }
 
@@ -253,7 +252,7 @@ mod tests {
         norn_env::testing::run(move || async move {
             let (written, stored) = write(&path, &[10, 20, SEND_FILE_BYTES_MIN, 30]).await;
             for (has_tls, in_memory) in [(true, stored.len()), (false, 4 * HEADER_LEN + 100)] {
-                let memory = TailMemory::new(1, has_tls);
+                let memory = TailMemory::new(BYTES_MAX, has_tls);
                 let mut tail = Tail::default();
                 let mut kept = vec![];
                 tail.add(&memory, &written);

@@ -6,6 +6,8 @@
 //!   connections could fill the memory with incomplete requests. A large Produce is charged to the log directory of its
 //!   first partition. While it arrives, only its peer determines when the memory is released. If other requests wait for
 //!   that memory, a slow peer is therefore disconnected ([`LargeRequest::deadline`]).
+//! - Before it is decoded, each request is charged what it keeps until its response is encoded
+//!   ([`DecodedRequests`](crate::budgets::DecodedRequests)).
 //! - A response is admitted once it is encoded. Its permits are released when its bytes are in the socket.
 
 use std::time::Duration;
@@ -28,7 +30,7 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 
 /// How long a large request may take to arrive while others wait for the memory, and how long it may wait for memory itself.
 /// librdkafka's requests time out after 60 s, those of the Java client after 30 s.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Admits the requests and responses of one connection.
 pub(super) struct Admission {
@@ -73,6 +75,13 @@ impl Admission {
     pub async fn admit_large(&self, frame_start: &[u8], len: usize, budget: &Budget) -> LargeRequest {
         let in_flight = self.admit(frame_start, len).await;
         let memory = budget.acquire(len).await;
+        LargeRequest { in_flight, memory, budget: budget.clone(), len, admitted_at: clock::now() }
+    }
+
+    /// Admits an incomplete request that is too short to wait for `budget`, and only counts it there.
+    pub async fn admit_counted(&self, frame_start: &[u8], len: usize, budget: &Budget) -> LargeRequest {
+        let in_flight = self.admit(frame_start, len).await;
+        let memory = budget.acquire_beyond(len);
         LargeRequest { in_flight, memory, budget: budget.clone(), len, admitted_at: clock::now() }
     }
 

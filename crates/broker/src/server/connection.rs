@@ -10,7 +10,8 @@
 //! - it loses its [`LoginSlot`] before its first request,
 //! - its peer has abandoned a Produce that a quota delayed,
 //! - it is idle for `connections.max.idle.ms`,
-//! - its peer sends a large request too slowly while others wait for the memory, or
+//! - its peer sends a large request too slowly while others wait for the memory,
+//! - it keeps the memory of requests or responses from others for too long ([`Holdings`](crate::budgets::Holdings)), or
 //! - the broker shuts down.
 //!
 //! Pending responses are still sent, within [`DRAIN_TIMEOUT`], unless they have outlived the [`Credential`].
@@ -20,7 +21,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{future::OptionFuture, FutureExt};
 use norn_env::{
-    budget::Permit,
+    budget::{Budget, Permit},
     clock::{self, Instant},
     net::Stream,
     select,
@@ -38,7 +39,7 @@ use super::{
     requests::Requests,
 };
 use crate::{
-    api::{self, Client, Context, FrameMemory},
+    api::{self, Client, Context, Dispatched, FrameMemory},
     budgets::charged,
     security::{
         pending::{Evicted, LoginSlot},
@@ -98,7 +99,7 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
     };
     let mut revoked = pin!(revoked.fuse());
     let reading = read_requests(incoming, tx, last_sent, &credential, &client, ctx, shutdown);
-    let mut sending = pin!(send_replies(wr, rx, idle_timeout, ctx.budgets.responses(), sent));
+    let mut sending = pin!(send_replies(wr, rx, idle_timeout, &ctx.budgets, &client.memory.holdings, sent));
     let read_end = select! {
         end = &mut revoked => end,
         () = credential.until_outlived() => {
@@ -109,7 +110,9 @@ async fn serve_requests(admitted: Admitted, ctx: &Context, shutdown: Shutdown) {
         end = &mut sending => {
             match &end {
                 // The client gets no response, so its operator can find the reason only in this log.
-                SendEnd::Closed(_) | SendEnd::HoldsMemory | SendEnd::HoldsCache => info!(%peer, "connection closed: {end}"),
+                SendEnd::Closed(_) | SendEnd::HoldsMemory | SendEnd::HoldsCache | SendEnd::Overdue => {
+                    info!(%peer, "connection closed: {end}");
+                }
                 other => debug!(%peer, "connection closed: {other}"),
             }
             return;
@@ -174,6 +177,11 @@ pub(super) enum ReadEnd {
          (queued.max.request.bytes)"
     )]
     NoMemory { len: usize, budget: String },
+    #[error(
+        "a request of {len} bytes exceeds a quarter of this node's memory ({max} bytes): send smaller requests, \
+         or add memory"
+    )]
+    TooLarge { len: usize, max: u64 },
     #[error("the broker is shutting down")]
     Shutdown,
     #[error("no more responses can be sent")]
@@ -186,8 +194,8 @@ impl ReadEnd {
     /// Whether the client or the settings need attention.
     fn concerns_operator(&self) -> bool {
         use ReadEnd::{
-            Abandoned, CertificateInvalid, ClosedWithinRequest, Malformed, NoMemory, SessionExpired, TooSlow,
-            UserDeleted,
+            Abandoned, CertificateInvalid, ClosedWithinRequest, Malformed, NoMemory, SessionExpired,
+            TooLarge, TooSlow, UserDeleted,
         };
         matches!(
             self,
@@ -196,6 +204,7 @@ impl ReadEnd {
                 | UserDeleted
                 | CertificateInvalid(_)
                 | Abandoned
+                | TooLarge { .. }
                 | TooSlow { .. }
                 | NoMemory { .. }
                 | ClosedWithinRequest { .. }
@@ -244,17 +253,22 @@ async fn read_requests(
         let awaits = Awaits::from_frame(&frame);
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request, &admission, ctx).await;
-        let (reply, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;
-        if let Some(reply) = reply {
+        let (dispatched, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;
+        if let Some(Dispatched { reply, mut charge }) = dispatched {
             let reply = if requests.is_overdue { probe::rest_of(reply) } else { reply };
-            let reply = credential.bind(reply, awaits, sasl.as_deref());
-            let response = match &reply {
-                Reply::Ready(response) => {
-                    Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await)
+            let mut reply = credential.bind(reply, awaits, sasl.as_deref());
+            let mut permits = None;
+            if let Reply::Ready(mut response) = reply {
+                let holdings = &client.memory.holdings;
+                if !response.try_admit(holdings) {
+                    response = Box::pin(response.admit(ctx.budgets.long_responses(), holdings)).await;
                 }
-                _ => None,
-            };
-            if queue.send(QueuedReply { reply, timer, _in_flight: permit, response }).await.is_err() {
+                charge = None;
+                permits = Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await);
+                reply = Reply::Ready(response);
+            }
+            let queued = QueuedReply { reply, timer, _in_flight: permit, charge, response: permits };
+            if queue.send(queued).await.is_err() {
                 return ReadEnd::SenderEnded;
             }
         }
@@ -272,8 +286,8 @@ async fn handle(
     sasl: Option<&mut Authenticator>,
     client: &Arc<Client>,
     ctx: &Context,
-) -> (Option<Reply>, Option<ReadEnd>) {
-    let ready = |answer| Reply::Ready(Response::bytes(answer));
+) -> (Option<Dispatched>, Option<ReadEnd>) {
+    let ready = |answer| Dispatched::from(Reply::Ready(Response::bytes(answer)));
     if let Some(sasl) = sasl {
         match sasl.take(&frame, None).await {
             Verdict::Serve => client.set_session_end(sasl.session_ends()),
@@ -284,12 +298,12 @@ async fn handle(
     }
 
     let handled = api::dispatch(frame, memory, client, ctx);
-    let reply = task::unless_named(|| "the handler of a request".into(), handled).await;
-    let end = match &reply {
+    let dispatched = task::unless_named(|| "the handler of a request".into(), handled).await;
+    let end = match &dispatched.reply {
         Reply::Close(reason) => Some(ReadEnd::Malformed(reason.clone())),
         _ => None,
     };
-    (Some(reply), end)
+    (Some(dispatched), end)
 }
 
 /// Admits a request that has arrived completely. A large one already has its permits.
@@ -299,8 +313,9 @@ async fn admit(
     admission: &Admission,
     ctx: &Context,
 ) -> (Permit, Bytes, FrameMemory) {
+    let is_for_calls = |budget: &Budget| budget.is(ctx.budgets.large()) || budget.is(ctx.budgets.requests());
     match large_request {
-        Some(LargeRequest { in_flight, memory, budget, .. }) if budget.is(ctx.budgets.large()) => {
+        Some(LargeRequest { in_flight, memory, budget, .. }) if is_for_calls(&budget) => {
             (in_flight, frame, FrameMemory::Call { _permit: memory })
         }
         Some(LargeRequest { in_flight, memory, .. }) => {

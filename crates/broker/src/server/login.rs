@@ -138,6 +138,7 @@ struct Exchange<'a> {
 
 impl Exchange<'_> {
     async fn run(mut self, wr: &mut WriteHalf) -> Result<Principal, LoginEnd> {
+        let budget = self.ctx.budgets.responses();
         loop {
             let (frame, memory) = self.next_frame().await?;
             let verdict = self.sasl.take(&frame, Some(self.slot)).await;
@@ -148,12 +149,12 @@ impl Exchange<'_> {
                 ),
                 Verdict::Answer(answer) => (None, Reply::Ready(Response::bytes(answer))),
                 Verdict::Fail(Some(answer)) => {
-                    send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT).await?;
+                    send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT, budget).await?;
                     return Err(LoginEnd::Failed);
                 }
                 Verdict::Fail(None) | Verdict::Expire => return Err(LoginEnd::Failed),
             };
-            send_one(wr, reply, SEND_TIMEOUT).await?;
+            send_one(wr, reply, SEND_TIMEOUT, budget).await?;
             if let Some(timer) = timer {
                 timer.done();
             }
@@ -192,7 +193,7 @@ impl Exchange<'_> {
 /// Answers ApiVersions with a temporary client, since the connection's own client must never act anonymously.
 async fn api_versions(frame: Bytes, peer: SocketAddr, listener: &Arc<str>, ctx: &Context) -> Reply {
     let client = Arc::new(Client::new(peer, listener.clone(), ctx.audit.clone()));
-    Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await
+    Box::pin(api::dispatch(frame, FrameMemory::Buffer, &client, ctx)).await.reply
 }
 
 /// Why a frame that begins with these bytes is rejected.

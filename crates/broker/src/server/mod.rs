@@ -44,8 +44,9 @@
 //! - DescribeShareGroupOffsets, for the share coordinators: 10 s per group, then an error for those
 //!   partitions.
 //! - ListTransactions, for the patterns of other requests: 25 s, then COORDINATOR_NOT_AVAILABLE.
-//! - A response above 1 MiB, for its turn and its memory: 10 s, then POLICY_VIOLATION for the remaining
-//!   entries. In DescribeConfigs and CreateTopics this also blocks reading.
+//! - A response above 256 KiB, for its turn and its memory: 10 s. Then a describe response has POLICY_VIOLATION for the
+//!   remaining entries, a list of groups, offsets or transactions has COORDINATOR_LOAD_IN_PROGRESS, and any other response closes
+//!   the connection. If the handler makes the response, as for Metadata, this also blocks reading.
 //! - DescribeLogDirs, for a volume's size: 5 s, then no size.
 //! - ListOffsets, for a timestamp search (25 s, REQUEST_TIMED_OUT), for the object store (5 s,
 //!   KAFKA_STORAGE_ERROR), or for the record with the largest timestamp to commit (1 s,
@@ -62,6 +63,8 @@ mod replies;
 mod requests;
 mod response;
 mod write_buffer;
+mod writer;
 
 pub(crate) use acceptor::{listen, run_all};
+pub(crate) use admission::REQUEST_TIMEOUT as MEMORY_TIMEOUT;
 pub(crate) use replies::{Reply, Response};

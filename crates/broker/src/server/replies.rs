@@ -3,7 +3,6 @@
 
 use std::{io, time::Duration};
 
-use bytes::Bytes;
 use futures::{future::BoxFuture, FutureExt};
 use norn_env::{
     budget::{Budget, Permit},
@@ -17,11 +16,10 @@ use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 pub(crate) use super::response::Response;
-use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuffer};
+use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuffer, writer::Writer};
 use crate::{
-    budgets::{charged, Reservation},
+    budgets::{Budgets, Charge, Holdings},
     metrics::RequestTimer,
-    tier::remote::Shortage,
 };
 
 /// A handler's reply to one request, which is already queued for the tasks that execute it.
@@ -40,6 +38,8 @@ pub(super) struct QueuedReply {
     pub timer: RequestTimer,
     /// The permit of the request.
     pub _in_flight: Permit,
+    /// The memory of the request, while its response is pending.
+    pub charge: Option<Charge>,
     /// The permits of the response, if it was ready when the reply was queued.
     pub response: Option<ResponsePermits>,
 }
@@ -82,10 +82,15 @@ pub(super) enum SendEnd {
     #[error("the peer read no response for {0:?} (connections.max.idle.ms)")]
     Stalled(Duration),
     #[error(
-        "the peer did not read a long response, and other requests are waiting for its memory \
-         (queued.max.request.bytes)"
+        "the peer did not read a long response, or one that precedes large requests, and other requests are \
+         waiting for that memory (queued.max.request.bytes)"
     )]
     HoldsMemory,
+    #[error(
+        "a response took more than {REPLY_WAIT_MAX:?}, and other requests are waiting for the memory of this \
+         connection's requests (queued.max.request.bytes)"
+    )]
+    Overdue,
     #[error(
         "the peer did not read tiered records, and other requests are waiting for their memory \
          (remote.log.cache.bytes)"
@@ -104,36 +109,31 @@ impl From<Unsent> for SendEnd {
     }
 }
 
-/// Bytes of a file range that are sent at once. The idle timeout applies to each such step, not to the whole response.
-const SEND_STEP: u64 = 1 << 20;
-/// The step size for responses with tiered records, whose peer has only seconds for each step.
-const TIERED_STEP: u64 = 256 << 10;
+/// How long a response may take while other requests wait for the memory that its connection holds. A client can delay some
+/// responses at will, for example that of JoinGroup. Long polls end much sooner.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The limits of one write. When its responses reach this number of bytes, no more are added.
 const WRITE_REPLIES_MAX: usize = 256;
 const WRITE_BYTES_MAX: usize = 1 << 20;
 
-/// A range up to this length that is in the page cache is copied into the write buffer. That makes one system call and one
-/// packet instead of three.
-const COPIED_RANGE_MAX: u64 = 16 << 10;
-/// Copied ranges are written once the buffer has this many bytes. A slow peer keeps them in memory.
-const COPIED_BYTES_MAX: usize = 128 << 10;
-
 /// Sends the replies of one connection in order, until the queue is closed, the peer closes the connection, or it reads
-/// nothing for `idle_timeout`. `budget` limits the responses of all connections. `sent` gets the time of each write.
+/// nothing for `idle_timeout`. `sent` gets the time of each write.
 pub(super) async fn send_replies(
     mut wr: WriteHalf,
     mut queue: mpsc::Receiver<QueuedReply>,
     idle_timeout: Duration,
-    budget: &Budget,
+    budgets: &Budgets,
+    holdings: &Holdings,
     sent: watch::Sender<Instant>,
 ) -> SendEnd {
-    let mut buffer = WriteBuffer::default();
+    let budget = budgets.responses();
+    let mut writer = Writer { wr: &mut wr, buffer: WriteBuffer::default(), idle_timeout, budget, holdings };
     let mut sent_memory = vec![];
     let mut next = None;
     loop {
         debug_assert!(
-            sent_memory.is_empty() && buffer.bytes == 0,
+            sent_memory.is_empty() && writer.buffer.bytes == 0,
             "no memory or buffered bytes may be held between two writes"
         );
         let first = match next.take() {
@@ -141,51 +141,58 @@ pub(super) async fn send_replies(
             None => match queue.recv().await {
                 Some(queued) => queued,
                 None => {
-                    let _ = wr.shutdown().await;
+                    let _ = writer.wr.shutdown().await;
                     return SendEnd::Drained;
                 }
             },
         };
         let mut outgoing = vec![];
-        let QueuedReply { reply, timer, _in_flight, response: permits } = first;
+        let QueuedReply { reply, timer, _in_flight, charge, response: permits } = first;
         let was_pending = matches!(reply, Reply::Pending(_));
-        match norn_env::task::unless_named(|| "the response to a request".into(), resolve(reply)).await {
+        let resolved = select! {
+            resolved = task::unless_named(|| "the response to a request".into(), resolve(reply)) => resolved,
+            () = holdings.wanted_after(REPLY_WAIT_MAX) => return SendEnd::Overdue,
+        };
+        match resolved {
             Err(reason) => return SendEnd::Closed(reason),
             Ok(None) => timer.done(),
-            Ok(Some(response)) => outgoing.push(Outgoing::new(response, timer, permits, budget)),
+            Ok(Some(mut response)) => {
+                if !response.try_admit(holdings) {
+                    response = Box::pin(response.admit(budgets.long_responses(), holdings)).await;
+                }
+                outgoing.push(Outgoing::new(response, timer, permits, budget));
+            }
         }
+        drop(charge);
         if was_pending {
             let_others_complete().await;
         }
-        next = add_ready_replies(&mut queue, &mut outgoing, budget);
+        next = add_ready_replies(&mut queue, &mut outgoing, budget, holdings);
         if norn_env::buggify!("replies are slow to leave") {
             clock::idle_for(Duration::from_millis(200)).await;
         }
 
-        let _encrypted = wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));
+        let _encrypted = writer.wr.is_tls().then(|| budget.acquire_beyond(encrypted_bytes(&outgoing)));
         // Tiered records also stay in memory while the peer reads the responses before theirs.
         let shortage = outgoing.iter().find_map(|one| one.response.shortage.clone());
         for Outgoing { response, timer, memory } in outgoing {
             sent_memory.push(memory);
             let parts = match response.parts {
                 Ok(parts) => parts,
-                Err(unsent) => return close(&mut wr, &mut buffer, unsent, idle_timeout).await,
+                Err(unsent) => return close(&mut writer, unsent).await,
             };
-            let written = match (response.reservation.as_deref(), &shortage) {
+            let written = if response.reservation.is_some() || shortage.is_some() {
                 // Boxed, so that the futures of all connections stay small.
-                (None, Some(shortage)) => {
-                    Box::pin(send_tiered(&mut wr, &mut buffer, parts, shortage, budget, idle_timeout)).await
-                }
-                (reservation, _) => {
-                    send_parts(&mut wr, &mut buffer, parts, reservation, budget, idle_timeout).await
-                }
+                Box::pin(writer.send_in_steps(parts, shortage.as_ref())).await
+            } else {
+                writer.send(parts).await
             };
             if let Err(end) = written {
                 return end;
             }
             timer.done();
         }
-        if let Err(end) = flush(&mut wr, &mut buffer, idle_timeout).await {
+        if let Err(end) = writer.flush().await {
             return end;
         }
         sent.send_replace(clock::now());
@@ -194,19 +201,14 @@ pub(super) async fn send_replies(
 }
 
 /// Sends the responses that precede a missing response.
-async fn close(
-    wr: &mut WriteHalf,
-    buffer: &mut WriteBuffer,
-    unsent: Unsent,
-    idle_timeout: Duration,
-) -> SendEnd {
+async fn close(writer: &mut Writer<'_>, unsent: Unsent) -> SendEnd {
     if let Unsent::Broken(reason) = &unsent {
         error!(
             code = "response-encoding-failed",
             "could not encode a response, its connection is closed: {reason}"
         );
     }
-    let _it_ends_either_way = flush(wr, buffer, idle_timeout).await;
+    let _it_ends_either_way = writer.flush().await;
     unsent.into()
 }
 
@@ -227,15 +229,17 @@ fn encrypted_bytes(outgoing: &[Outgoing]) -> usize {
 }
 
 /// Sends one reply of a connection that has no queue yet.
-pub(super) async fn send_one(wr: &mut WriteHalf, reply: Reply, timeout: Duration) -> Result<(), SendEnd> {
+pub(super) async fn send_one(
+    wr: &mut WriteHalf,
+    reply: Reply,
+    idle_timeout: Duration,
+    budget: &Budget,
+) -> Result<(), SendEnd> {
     let Some(response) = resolve(reply).await.map_err(SendEnd::Closed)? else { return Ok(()) };
-    let mut buffer = WriteBuffer::default();
-    for part in response.parts? {
-        if let Part::Bytes(bytes) = part {
-            buffer.push(bytes);
-        }
-    }
-    flush(wr, &mut buffer, timeout).await
+    let holdings = &Holdings::default();
+    let mut writer = Writer { wr, buffer: WriteBuffer::default(), idle_timeout, budget, holdings };
+    writer.send(response.parts?).await?;
+    writer.flush().await
 }
 
 /// Adds the replies that are already complete, so that they are sent with the first one. Returns the first incomplete reply.
@@ -243,10 +247,11 @@ fn add_ready_replies(
     queue: &mut mpsc::Receiver<QueuedReply>,
     outgoing: &mut Vec<Outgoing>,
     budget: &Budget,
+    holdings: &Holdings,
 ) -> Option<QueuedReply> {
     let mut bytes: usize = outgoing.iter().map(|one| one.response.memory()).sum();
     while outgoing.len() < WRITE_REPLIES_MAX && bytes < WRITE_BYTES_MAX && !budget.is_exhausted() {
-        match resolve_now(queue.try_recv().ok()?) {
+        match resolve_now(queue.try_recv().ok()?, holdings) {
             Resolved::Response(response, timer, permits) => {
                 bytes += response.memory();
                 outgoing.push(Outgoing::new(response, timer, permits, budget));
@@ -258,110 +263,10 @@ fn add_ready_replies(
     None
 }
 
-/// Sends the parts of a response. A response with a memory reservation is written part by part, to detect whether its peer is
-/// reading.
-async fn send_parts(
-    wr: &mut WriteHalf,
-    buffer: &mut WriteBuffer,
-    parts: Vec<Part<File>>,
-    reservation: Option<&Reservation>,
-    budget: &Budget,
-    idle_timeout: Duration,
-) -> Result<(), SendEnd> {
-    for part in parts {
-        send_part(wr, buffer, part, budget, idle_timeout).await?;
-        if let Some(reservation) = reservation {
-            select! {
-                flushed = flush(wr, buffer, idle_timeout) => flushed?,
-                () = reservation.stalled() => return Err(SendEnd::HoldsMemory),
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Sends a response with tiered records in steps, to distinguish a slow peer from one that has stopped reading.
-async fn send_tiered(
-    wr: &mut WriteHalf,
-    buffer: &mut WriteBuffer,
-    parts: Vec<Part<File>>,
-    shortage: &Shortage,
-    budget: &Budget,
-    idle_timeout: Duration,
-) -> Result<(), SendEnd> {
-    let mut left: u64 = parts.iter().map(Part::len).sum();
-    for part in parts {
-        for from in (0..part.len()).step_by(TIERED_STEP as usize) {
-            let len = TIERED_STEP.min(part.len() - from);
-            let piece = match &part {
-                Part::Bytes(bytes) => Part::Bytes(bytes.slice(from as usize..(from + len) as usize)),
-                Part::File { file, pos, .. } => Part::File { file: file.clone(), pos: pos + from, len },
-            };
-            left -= len;
-            let step = async {
-                send_part(wr, buffer, piece, budget, idle_timeout).await?;
-                if left == 0 || buffer.bytes as u64 >= TIERED_STEP {
-                    flush(wr, buffer, idle_timeout).await
-                } else {
-                    Ok(())
-                }
-            };
-            select! {
-                written = step => written?,
-                () = shortage.stalled() => return Err(SendEnd::HoldsCache),
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Adds bytes in memory to the buffer. A file range that is not in memory is sent at once, after the buffer.
-async fn send_part(
-    wr: &mut WriteHalf,
-    buffer: &mut WriteBuffer,
-    part: Part<File>,
-    budget: &Budget,
-    idle_timeout: Duration,
-) -> Result<(), SendEnd> {
-    match part {
-        Part::Bytes(bytes) => buffer.push(bytes),
-        Part::File { file, pos, len } => match read_if_cached(&file, pos, len, budget) {
-            Some(bytes) => {
-                buffer.push(bytes);
-                if buffer.bytes >= COPIED_BYTES_MAX {
-                    flush(wr, buffer, idle_timeout).await?;
-                }
-            }
-            None => {
-                flush(wr, buffer, idle_timeout).await?;
-                send_range(wr, &file, pos, len, idle_timeout).await?;
-            }
-        },
-    }
-    Ok(())
-}
-
-/// A small range of a file, if it is in the page cache. The copy stays while the peer is slow to read. It is only an optimization, so it
-/// leaves half of the budget to responses that need memory.
-fn read_if_cached(file: &File, pos: u64, len: u64, budget: &Budget) -> Option<Bytes> {
-    let is_affordable = len <= COPIED_RANGE_MAX && budget.in_flight() + len <= budget.limit() / 2;
-    if !is_affordable {
-        return None;
-    }
-
-    let len = usize::try_from(len).ok()?;
-    let bytes = file.read_cached(pos, len).and_then(Result::ok)?;
-    if bytes.len() != len {
-        return None;
-    }
-    let permit = budget.try_acquire(len)?;
-    Some(charged(bytes, permit))
-}
-
 enum Resolved {
     Response(Response, RequestTimer, Option<ResponsePermits>),
     NoResponse(RequestTimer),
-    /// The reply is still pending, or closes the connection.
+    /// The reply is still pending, has to wait for memory, or closes the connection.
     Incomplete(QueuedReply),
 }
 
@@ -375,7 +280,7 @@ async fn resolve(reply: Reply) -> Result<Option<Response>, String> {
     }
 }
 
-fn resolve_now(mut queued: QueuedReply) -> Resolved {
+fn resolve_now(mut queued: QueuedReply, holdings: &Holdings) -> Resolved {
     match queued.reply {
         Reply::Ready(response) => Resolved::Response(response, queued.timer, queued.response),
         Reply::NoResponse(mut done) => match (&mut done).now_or_never() {
@@ -390,7 +295,13 @@ fn resolve_now(mut queued: QueuedReply) -> Resolved {
             }
         },
         Reply::Pending(mut pending) => match (&mut pending).now_or_never() {
-            Some(response) => Resolved::Response(response, queued.timer, None),
+            Some(mut response) => {
+                if response.try_admit(holdings) {
+                    return Resolved::Response(response, queued.timer, None);
+                }
+                queued.reply = Reply::Ready(response);
+                Resolved::Incomplete(queued)
+            }
             None => {
                 queued.reply = Reply::Pending(pending);
                 Resolved::Incomplete(queued)
@@ -400,50 +311,9 @@ fn resolve_now(mut queued: QueuedReply) -> Resolved {
     }
 }
 
-async fn flush(wr: &mut WriteHalf, buffer: &mut WriteBuffer, idle_timeout: Duration) -> Result<(), SendEnd> {
-    if cfg!(debug_assertions) {
-        buffer.check_invariants();
-    }
-    if buffer.parts.is_empty() {
-        return Ok(());
-    }
-    buffer.bytes = 0;
-    let deadline = clock::now() + idle_timeout;
-    let writing = clock::timeout_at(deadline, wr.write_all(&mut buffer.parts));
-    let sending = task::wait(|| "the peer to read a response".into(), writing);
-    match sending.await {
-        Ok(done) => Ok(done?),
-        Err(_) => Err(SendEnd::Stalled(idle_timeout)),
-    }
-}
-
-async fn send_range(
-    wr: &mut WriteHalf,
-    file: &File,
-    mut pos: u64,
-    mut len: u64,
-    idle_timeout: Duration,
-) -> Result<(), SendEnd> {
-    while len > 0 {
-        let step = len.min(SEND_STEP);
-        let deadline = clock::now() + idle_timeout;
-        let sent = task::wait(
-            || "the peer to read records".into(),
-            clock::timeout_at(deadline, wr.send_file(file, pos, step)),
-        );
-        match sent.await {
-            Ok(done) => done?,
-            Err(_) => return Err(SendEnd::Stalled(idle_timeout)),
-        }
-        pos += step;
-        len -= step;
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
-    use norn_env::disk::{Disk, Open};
+    use bytes::Bytes;
 
     use super::*;
     use crate::metrics::Metrics;
@@ -453,24 +323,13 @@ mod tests {
         let made = async move { Response::bytes(Bytes::from(vec![0; len])) };
         let in_flight = Budget::new("requests", 1).acquire_beyond(1);
         let timer = Metrics::new(&[]).request_started(None);
-        QueuedReply { reply: Reply::Pending(Box::pin(made)), timer, _in_flight: in_flight, response: None }
-    }
-
-    #[test]
-    #[allow(clippy::disallowed_methods, reason = "the test needs a file in the page cache")]
-    fn copies_of_ranges_take_at_most_half_of_the_memory_until_they_are_sent() {
-        norn_env::testing::run_on_real_disk(|| async {
-            let root = tempfile::tempdir().unwrap();
-            std::fs::write(root.path().join("f"), [0; 100]).unwrap();
-            let file = Disk::open(root.path()).unwrap().open_file("f", Open::Read).await.unwrap();
-            let memory = Budget::new("memory", 1000);
-            let copies: Vec<_> = (0..20).filter_map(|_| read_if_cached(&file, 0, 100, &memory)).collect();
-            // Not each file system can say what is cached.
-            let expected = if file.read_cached(0, 100).is_some() { 5 } else { 0 };
-            assert_eq!((copies.len(), memory.in_flight()), (expected, 100 * expected as u64));
-            drop(copies);
-            assert_eq!(memory.in_flight(), 0);
-        });
+        QueuedReply {
+            reply: Reply::Pending(Box::pin(made)),
+            timer,
+            _in_flight: in_flight,
+            charge: None,
+            response: None,
+        }
     }
 
     #[test]
@@ -482,13 +341,14 @@ mod tests {
                 assert!(tx.try_send(pending(600)).is_ok());
             }
 
+            let holdings = Holdings::default();
             let mut outgoing = vec![];
             let others = memory.acquire_beyond(1000);
-            assert!(add_ready_replies(&mut queue, &mut outgoing, &memory).is_none());
+            assert!(add_ready_replies(&mut queue, &mut outgoing, &memory, &holdings).is_none());
             assert!(outgoing.is_empty(), "other connections use all of it");
             drop(others);
             for made in [2usize, 1, 0] {
-                assert!(add_ready_replies(&mut queue, &mut outgoing, &memory).is_none());
+                assert!(add_ready_replies(&mut queue, &mut outgoing, &memory, &holdings).is_none());
                 assert_eq!((outgoing.len(), memory.in_flight()), (made, 600 * made as u64));
                 // The responses are sent.
                 outgoing.clear();

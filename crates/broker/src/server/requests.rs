@@ -31,6 +31,10 @@ const SLOW_PEER_JITTER_MS: u64 = 2000;
 /// A large Produce names its first partition within this many bytes. Otherwise it is charged like other large requests.
 const FIRST_PARTITION_WITHIN: usize = 1024;
 
+/// A request up to this length that is not charged to a log directory does not wait for memory. A connection has one at a time.
+/// Otherwise an ordinary Fetch would queue behind very large requests, which are decoded one by one.
+const COUNTED_BYTES_MAX: usize = 64 << 10;
+
 /// How often a throttled connection checks whether its peer has disconnected.
 const ABANDONMENT_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -127,6 +131,9 @@ impl Requests<'_> {
     async fn admit_large(&mut self) -> Result<Option<LargeRequest>, ReadEnd> {
         let Some((len, frame_start)) = self.frames.large() else { return Ok(None) };
         let budgets = &self.ctx.budgets;
+        if len as u64 > budgets.request_bytes_max() {
+            return Err(ReadEnd::TooLarge { len, max: budgets.request_bytes_max() });
+        }
         let budget = match api::memory_budget(frame_start, &self.ctx.replicas.table(), budgets) {
             Some(budget) => budget,
             None if frame_start.len() < FIRST_PARTITION_WITHIN => return Ok(None),
@@ -134,7 +141,14 @@ impl Requests<'_> {
         };
         self.is_overdue = self.pace(frame_start, len).await?;
 
-        let admitted = self.admission.admit_large(frame_start, len, budget);
+        let admission = self.admission;
+        let admitted = async {
+            if len <= COUNTED_BYTES_MAX && budget.is(budgets.large()) {
+                admission.admit_counted(frame_start, len, budgets.requests()).await
+            } else {
+                admission.admit_large(frame_start, len, budget).await
+            }
+        };
         let admitted = clock::timeout_at(clock::now() + REQUEST_TIMEOUT, admitted);
         select! {
             _ = self.shutdown.signaled() => Err(ReadEnd::Shutdown),

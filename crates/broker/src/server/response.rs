@@ -4,7 +4,10 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::fetch::Part;
 
-use crate::{budgets::Reservation, tier::remote::Shortage};
+use crate::{
+    budgets::{Holdings, LongResponses, Reservation},
+    tier::remote::Shortage,
+};
 
 /// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.
@@ -12,6 +15,8 @@ use crate::{budgets::Reservation, tier::remote::Shortage};
 pub(crate) struct Response {
     pub(super) parts: Result<Vec<Part<File>>, Unsent>,
     pub(super) reservation: Option<Box<Reservation>>,
+    /// The bytes of its records. They are in files, or have their own budgets.
+    record_bytes: u64,
     /// Signals when the cache that holds the response's tiered records is short of memory.
     pub(super) shortage: Option<Shortage>,
 }
@@ -25,7 +30,7 @@ pub(super) enum Unsent {
 
 impl Response {
     fn new(parts: Result<Vec<Part<File>>, Unsent>) -> Self {
-        Response { parts, reservation: None, shortage: None }
+        Response { parts, reservation: None, record_bytes: 0, shortage: None }
     }
 
     pub fn bytes(bytes: Bytes) -> Self {
@@ -39,6 +44,46 @@ impl Response {
     /// Keeps the reservation in which the response was built until the response is sent.
     pub fn holding(self, reservation: Reservation) -> Self {
         Response { reservation: reservation.complete().map(Box::new), ..self }
+    }
+
+    /// States how many of the response's bytes are records.
+    pub fn with_record_bytes(self, record_bytes: u64) -> Self {
+        Response { record_bytes, ..self }
+    }
+
+    /// Returns whether the response may wait for its client: it is short, or it has its memory. Otherwise it must be
+    /// [admitted](Self::admit).
+    pub(super) fn try_admit(&mut self, holdings: &Holdings) -> bool {
+        let bytes = self.bytes_without_records();
+        if let Some(reservation) = &mut self.reservation {
+            if reservation.covers(bytes) {
+                reservation.hand_over(bytes, holdings);
+                return true;
+            }
+            self.reservation = None;
+        }
+        !LongResponses::is_long(bytes)
+    }
+
+    /// Waits for the memory of a long response. The caller keeps the memory of the request meanwhile, which holds back the
+    /// requests that would make more such responses.
+    pub(super) async fn admit(self, memory: &LongResponses, holdings: &Holdings) -> Self {
+        let bytes = self.bytes_without_records();
+        let mut reservation = memory.reservation();
+        if !reservation.reserve(bytes).await {
+            return Response::without_memory();
+        }
+        reservation.hand_over(bytes, holdings);
+        self.holding(reservation)
+    }
+
+    fn bytes_without_records(&self) -> usize {
+        self.size().saturating_sub(self.record_bytes) as usize
+    }
+
+    /// A long response that got no memory in time. The connection is closed, and the client retries.
+    pub fn without_memory() -> Self {
+        Response::withheld("no memory for a long response became free in time (queued.max.request.bytes)")
     }
 
     /// Marks a response with tiered records. During this shortage, the peer must read the response or is disconnected.

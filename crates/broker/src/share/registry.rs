@@ -42,15 +42,11 @@ const QUEUE_LEN: usize = 256;
 /// The share-partitions in use on one broker. Each takes about 10 kB.
 const SHARE_PARTITIONS_MAX: u64 = 100_000;
 
-/// The partitions in all share sessions of one broker. Clients may name any, and each takes about 200 bytes.
-const SESSION_PARTITIONS_MAX: u64 = 1_000_000;
-
 /// The share-partitions of this broker. The tasks end when this is dropped.
 pub(crate) struct Shares {
     context: Arc<ShareContext>,
     /// `group.share.max.share.sessions`
     pub session_slots: Budget,
-    pub session_partitions: Budget,
     task_slots: Budget,
     // Never locked across an await.
     tasks: Mutex<Tasks>,
@@ -90,13 +86,7 @@ impl Shares {
             remote,
             metrics: metrics.clone(),
         };
-        Shares {
-            context: Arc::new(context),
-            session_slots,
-            session_partitions: Budget::new("partitions of share sessions", SESSION_PARTITIONS_MAX),
-            task_slots,
-            tasks: Mutex::default(),
-        }
+        Shares { context: Arc::new(context), session_slots, task_slots, tasks: Mutex::default() }
     }
 
     pub fn settings(&self, image: &Image, group: &str) -> GroupSettings {

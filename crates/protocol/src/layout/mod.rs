@@ -191,8 +191,10 @@ impl Checker<'_> {
                 self.reader.take(len.unwrap_or(0)).map(drop)
             }
             Kind::Bytes => {
-                let len = self.reader.long_len(self.flexible)?;
-                self.reader.take(len.unwrap_or(0)).map(drop)
+                let len = self.reader.long_len(self.flexible)?.unwrap_or(0);
+                self.reader.take(len)?;
+                self.size.opaque_bytes += len;
+                Ok(())
             }
             Kind::List(element) => {
                 for _ in 0..self.array(*element)? {

@@ -21,6 +21,8 @@ const NAME_BYTES_PER_BYTE: usize = 16;
 pub struct Size {
     /// The length of the request's body.
     pub bytes: usize,
+    /// The part of `bytes` in byte strings, such as records.
+    pub opaque_bytes: usize,
     /// The elements of all its arrays, and its tagged fields.
     pub elements: usize,
     /// The elements that are neither a number nor a partition without records.
@@ -57,7 +59,7 @@ pub enum Excess {
 }
 
 impl Size {
-    /// The body length up to which a request cannot exceed any limit, so that it need not be measured.
+    /// The body length up to which a request cannot exceed any limit.
     pub const HARMLESS_BYTES: usize = 4096;
 
     /// Counts an array of `len` elements below names of `enclosing_bytes`.

@@ -61,7 +61,7 @@ const AFTER_SECONDS: &[&str] = &[
 ];
 const AFTER_A_MINUTE: &[&str] = &[
     "fetch sessions",
-    "orphaned sessions",
+    "fetch_sessions",
     "the expiry of a session",
     "use of the tier cache",
     "norn_tier_cache_used_bytes",

@@ -170,6 +170,7 @@ struct ActiveSession {
     /// The consumer's rack, if the consumer may be sent to another replica.
     rack: Option<Rack>,
     access: Access,
+    client: Arc<Client>,
 }
 
 async fn active_session(
@@ -183,7 +184,7 @@ async fn active_session(
     // A request before version 7 has no epoch, and decodes with the final one.
     if !matches!(request.session_epoch, INITIAL_EPOCH | FINAL_EPOCH) {
         let lease = table.take(client, request.session_id).await.ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        return update_session(replicas, version, lease, request).await;
+        return update_session(replicas, table, version, client, lease, request).await;
     }
 
     let mut yielder = Yielder::default();
@@ -203,13 +204,23 @@ async fn active_session(
     let session = Arc::new(Mutex::new(FetchSession::new(subscriptions, by_id)));
     let lease = opens_session.then(|| sessions::open(table, client, &session)).flatten();
     let id = session.lock().id;
-    Ok(ActiveSession { session, lease, id, incremental: false, rack: None, access: Access::default() })
+    Ok(ActiveSession {
+        session,
+        lease,
+        id,
+        incremental: false,
+        rack: None,
+        access: Access::default(),
+        client: client.clone(),
+    })
 }
 
 /// Applies an incremental request to its session.
 async fn update_session(
     replicas: &Replicas,
+    table: &FetchSessions,
     version: i16,
+    client: &Arc<Client>,
     lease: Lease<Shared>,
     request: &FetchRequest,
 ) -> Result<ActiveSession, ErrorCode> {
@@ -242,7 +253,8 @@ async fn update_session(
         yielder.tick().await;
         session.lock().subscriptions.set(key, partition);
     }
-    if session.lock().subscriptions.len() > SESSION_PARTITIONS_MAX {
+    let is_too_large = session.lock().subscriptions.len() > SESSION_PARTITIONS_MAX;
+    if is_too_large || !sessions::reserve(table, &session) {
         // The client then sends all its partitions again, and gets a response without a session.
         lease.close();
         return Err(ErrorCode::FetchSessionIdNotFound);
@@ -254,6 +266,7 @@ async fn update_session(
         incremental: true,
         rack: None,
         access: Access::default(),
+        client: client.clone(),
     })
 }
 
@@ -288,7 +301,9 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
     // The cloned receiver also reports tables published since the partitions were looked up.
     let table = replicas.tables.clone();
     let stopping = replicas.stopping.clone();
-    let mut wakeup = Wakeup { ready, table, stopping, recalled: active.lease.as_ref().map(Lease::recalled) };
+    let recalled = active.lease.as_ref().map(Lease::recalled);
+    let mut wakeup = Wakeup { ready, table, stopping, recalled };
+    let began = clock::now();
     let mut collector = Collector::default();
     let mut tiered_until = None;
     let mut has_waited_with_records = false;
@@ -311,7 +326,11 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         has_waited_with_records |= collector.bytes > collector.copied;
         let has_unresolved = active.session.lock().subscriptions.has_unresolved();
         let rules_changed = active.access.rules_changed(rules.as_ref());
-        let is_woken = wakeup.wait(has_unresolved, rules_changed, deadline).await;
+        let is_woken = select! {
+            // First, so that a partition that keeps changing cannot prolong the poll.
+            () = active.client.memory_recalled(began) => break,
+            is_woken = wakeup.wait(has_unresolved, rules_changed, deadline) => is_woken,
+        };
         rescue::inspect(|| {
             if !wakeup.is_interrupted() {
                 lost_wakeups::report(&active.session.lock().subscriptions, &collector);
@@ -413,6 +432,7 @@ fn respond(
     // KIP-951: an error that names the new leader also contains its address.
     let endpoints = leaders.into_iter().filter_map(|node| endpoint(replicas, listener, node)).collect();
     encode(responder, FetchResponse { session_id: active.id, topics, endpoints, ..FetchResponse::default() })
+        .with_record_bytes(collector.bytes)
         .yielding_to(collector.loads.holds_chunks.then(|| replicas.remote.shortage()))
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use norn_env::{clock::Duration, rand, sync::Mutex};
+use norn_env::{budget::Permit, clock::Duration, rand, sync::Mutex};
 use norn_protocol::ErrorCode;
 
 use super::subscription::Subscriptions;
@@ -15,6 +15,9 @@ use crate::api::{
 /// The maximum number of sessions per connection. A client uses one session, so any others have been abandoned.
 const SESSIONS_MAX: usize = 8;
 
+/// The memory of a session is reserved in steps of this size, so that most changes need no new permit.
+const STEP_BYTES: usize = 8 << 10;
+
 /// A fetch session. Only the request that has the session's lease locks it.
 pub(crate) type Shared = Arc<Mutex<FetchSession>>;
 
@@ -25,11 +28,6 @@ impl Kind for Shared {
 
     /// This timeout is longer than a client's reconnect backoff.
     const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
-    const ORPHAN_PARTITIONS_MAX: u64 = 100_000;
-
-    fn partitions(&self) -> usize {
-        self.lock().subscriptions.len()
-    }
 
     /// Drops the cached permissions. ACLs may name hosts, so a permission is valid for only one connection.
     fn change_connection(&mut self) {
@@ -38,7 +36,7 @@ impl Kind for Shared {
 }
 
 /// Gives the session an id, and closes the oldest of this connection if it has too many. `None` if no slot is free
-/// (`max.incremental.fetch.session.cache.slots`). The session then serves one request, as in Kafka.
+/// (`max.incremental.fetch.session.cache.slots`), or no memory. The session then serves one request, as in Kafka.
 pub(super) fn open(
     table: &Arc<FetchSessions>,
     client: &Arc<Client>,
@@ -50,16 +48,35 @@ pub(super) fn open(
         table.close(client, opened.pop_front()?);
     }
 
+    if !reserve(table, session) {
+        return None;
+    }
+
     let id = loop {
         let id = 1 + rand::below(i32::MAX as u64 - 1) as i32;
         if !table.contains(client, id) {
             break id;
         }
     };
-    let lease = table.open(client, id, session.clone()).ok()?;
+    let Ok(lease) = table.open(client, id, session.clone()) else {
+        session.lock().memory = None;
+        return None;
+    };
     opened.push_back(id);
     session.lock().id = id;
     Some(lease)
+}
+
+/// Reserves the memory for the session's current partitions. Returns false if the table has too little.
+pub(super) fn reserve(table: &FetchSessions, session: &Shared) -> bool {
+    let mut session = session.lock();
+    let bytes = (session.subscriptions.bytes() / STEP_BYTES + 1) * STEP_BYTES;
+    if session.memory.as_ref().map(Permit::amount) != Some(bytes as u64) {
+        // Release the former permit first, because the new one replaces it.
+        session.memory = None;
+        session.memory = table.reserve(bytes);
+    }
+    session.memory.is_some()
 }
 
 #[derive(Debug)]
@@ -70,11 +87,12 @@ pub(crate) struct FetchSession {
     pub by_id: bool,
     next_epoch: i32,
     pub subscriptions: Subscriptions,
+    memory: Option<Permit>,
 }
 
 impl FetchSession {
     pub fn new(subscriptions: Subscriptions, by_id: bool) -> Self {
-        FetchSession { id: 0, by_id, next_epoch: 1, subscriptions }
+        FetchSession { id: 0, by_id, next_epoch: 1, subscriptions, memory: None }
     }
 
     /// Checks the epoch of an incremental request and increments it. It wraps to 1, as 0 opens a session.

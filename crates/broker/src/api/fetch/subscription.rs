@@ -24,12 +24,22 @@ use crate::{
 /// Debug builds check up to this number of slots for each response.
 const CHECKED_SLOTS_MAX: usize = 32;
 
+/// The memory of one subscription in all maps of its session, without the name of its topic.
+const SUBSCRIPTION_BYTES: usize = 512;
+
 /// A partition as the client names it: by topic name up to version 12, by topic id from 13 on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PartitionKey {
     pub name: Option<Arc<str>>,
     pub id: TopicId,
     pub index: i32,
+}
+
+impl PartitionKey {
+    /// The memory of a subscription with this key.
+    fn bytes(&self) -> usize {
+        SUBSCRIPTION_BYTES + self.name.as_ref().map_or(0, |name| name.len())
+    }
 }
 
 /// The client's fetch parameters for one partition.
@@ -97,6 +107,8 @@ pub(crate) struct Subscriptions {
     /// Slots whose partitions are not in the table.
     unresolved: BTreeSet<u32>,
     next_slot: u32,
+    /// The memory of all subscriptions.
+    bytes: usize,
     ready: Arc<ReadySet>,
     /// Slots to read next: their partition or request changed, or they may have more data.
     pub(super) pending: BTreeSet<u32>,
@@ -118,6 +130,7 @@ impl Subscriptions {
             slots: BTreeMap::new(),
             unresolved: BTreeSet::new(),
             next_slot: 0,
+            bytes: 0,
             ready: Arc::default(),
             pending: BTreeSet::new(),
             collected: BTreeMap::new(),
@@ -129,6 +142,10 @@ impl Subscriptions {
 
     pub fn len(&self) -> usize {
         self.slots.len()
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn slots(&self) -> &BTreeMap<u32, Subscription> {
@@ -192,6 +209,7 @@ impl Subscriptions {
 
         let slot = self.next_slot;
         self.next_slot += 1;
+        self.bytes += key.bytes();
         self.by_key.insert(key.clone(), slot);
         let partition = Err(ErrorCode::UnknownTopicOrPartition);
         self.slots.insert(
@@ -205,6 +223,7 @@ impl Subscriptions {
     pub fn remove(&mut self, key: &PartitionKey) {
         norn_env::sometimes!("fetch session forgets a partition");
         if let Some(slot) = self.by_key.remove(key) {
+            self.bytes -= key.bytes();
             self.pending.remove(&slot);
             self.unresolved.remove(&slot);
             if let Some(Subscription { partition: Ok(partition), .. }) = self.slots.remove(&slot) {

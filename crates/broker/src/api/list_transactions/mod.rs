@@ -29,7 +29,7 @@ use super::{
     Access, Call, Yielder,
 };
 use crate::{
-    budgets::Budgets,
+    budgets::{Budgets, Reservation},
     coordinator::{await_response, CoordinatorHandle},
     server::Reply,
     transactions::{TxnCoordinators, TxnMachine},
@@ -37,6 +37,9 @@ use crate::{
 
 /// The maximum number of ids that a coordinator lists per query.
 const PAGE_IDS_MAX: usize = 1024;
+
+/// The memory for one transaction until the response is encoded, without its id.
+const TRANSACTION_BYTES: usize = 192;
 
 pub(super) async fn handle(
     call: Call,
@@ -49,15 +52,16 @@ pub(super) async fn handle(
     let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
     let threads = budgets.matching().clone();
+    let mut memory = budgets.long_responses().reservation();
     Reply::Pending(Box::pin(async move {
         let unknown = request.state_filters.iter().filter(|name| !State::is_name(name)).cloned().collect();
         let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
-        let listed = list_all(&transactions, &request, access, &threads, deadline).await;
+        let listed = list_all(&transactions, &request, access, &threads, deadline, &mut memory).await;
         let response = match listed {
             Ok(listed) => response.with_transaction_states(listed),
             Err(error) => response.with_error_code(error.code()),
         };
-        responder.respond(&response)
+        responder.respond(&response).holding(memory)
     }))
 }
 
@@ -67,13 +71,14 @@ async fn list_all(
     access: Access,
     threads: &Budget,
     deadline: Instant,
+    memory: &mut Reservation,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());
     let pattern = pattern.map(Pattern::compile).transpose()?;
     let filter = Filter::new(request, access);
     let mut listed = vec![];
     for coordinator in transactions.coordinators.all() {
-        match list(&coordinator, &filter, deadline).await {
+        match list(&coordinator, &filter, deadline, memory).await {
             Ok(of_one) => listed.extend(of_one),
             // The coordinator has just ended.
             Err(ErrorCode::NotCoordinator) => {}
@@ -99,6 +104,7 @@ async fn list(
     coordinator: &CoordinatorHandle<TxnMachine>,
     filter: &Filter,
     deadline: Instant,
+    memory: &mut Reservation,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
     let mut listed = vec![];
     let mut yielder = Yielder::default();
@@ -109,15 +115,21 @@ async fn list(
         };
         let response = coordinator.query(deadline, read).await?;
         let page = await_response(response, deadline).await.flatten()?;
+        let mut bytes = 0;
         for (id, txn) in &page {
             yielder.tick().await;
             if filter.admits(id, txn) {
+                bytes += TRANSACTION_BYTES + id.len();
                 let state = TransactionState::default()
                     .with_transactional_id(TransactionalId(borrowed_str_bytes(id)));
                 let state = state.with_producer_id(ProducerId(txn.producer.id.0));
                 listed.push(state.with_transaction_state(str_bytes(txn.state.name())));
             }
         }
+        if !memory.add(bytes).await {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+
         let is_full = page.len() == PAGE_IDS_MAX;
         match page.last() {
             Some((last, _)) if is_full => after = Some(last.clone()),

@@ -251,10 +251,11 @@ const NETWORK: [ConfigDef; 8] = [
         Long,
         "-1",
         Allowed::Any,
-        "Maximum memory for the requests of all connections. Then the broker stops reading more. Half of it is for records, \
-         in equal shares for the log directories. Unsent responses may use half as much in addition. -1 means 64 MiB for \
-         each 4 of num.network.threads, from 64 to 512 MiB, and at least 16 MiB for each log directory. It grows \
-         to at most 64 MiB for each GiB of the memory limit.",
+        "Maximum memory for the received requests of all connections. Then the broker stops reading more. Half of it is for \
+         records, in equal shares for the log directories. The limits for decoded requests, responses and sessions follow this \
+         value, and together they may use about eight times as much. -1 means 64 MiB for each 4 of num.network.threads, from \
+         64 to 512 MiB, and at least 16 MiB for each log directory. That default shrinks until all buffers fit into half of the \
+         node's memory.",
     ),
     with_default(
         "max.incremental.fetch.session.cache.slots",

@@ -28,23 +28,31 @@ const BYTES_AT_ONCE: usize = 128 << 10;
 /// is unnecessary while another thread runs the other tasks. On a busy machine, each handoff may start a thread.
 const STEPS_AT_ONCE: usize = 32;
 
-/// Checks that a request's cost is in proportion to its length. Returns whether it is large, or the reason to close its connection.
-pub(in crate::api) fn admit(key: ApiKey, head: &RequestHead) -> Result<bool, String> {
-    if head.body.len() <= Size::HARMLESS_BYTES {
-        return Ok(false);
-    }
-
+/// Checks that a request's cost is in proportion to its length. Returns its counts, or the reason to close its connection.
+pub(in crate::api) fn admit(key: ApiKey, head: &RequestHead) -> Result<Size, String> {
     // A Produce body consists mostly of records, which the measurement skips.
     let is_long = key != ApiKey::Produce && head.body.len() > BYTES_AT_ONCE;
     let size = task::compute(is_long, || layout::measure(key, head.version, &head.body));
-    let size = size.map_err(|error| {
-        RequestError::Body { key, version: head.version, reason: error.to_string() }.to_string()
-    })?;
+    let size = match size {
+        Ok(size) => size,
+        // The decoder reports the error, and may name its cause more precisely.
+        Err(_) if head.body.len() <= Size::HARMLESS_BYTES => Size::default(),
+        Err(error) => {
+            return Err(
+                RequestError::Body { key, version: head.version, reason: error.to_string() }.to_string()
+            );
+        }
+    };
     size.admit().map_err(|excess| format!("a {key:?} request is refused, since {excess}"))?;
-    Ok(match key {
+    Ok(size)
+}
+
+/// Returns whether a request has too many elements to be handled on the executor's thread.
+pub(in crate::api) fn is_large(key: ApiKey, size: &Size) -> bool {
+    match key {
         ApiKey::Produce | ApiKey::Fetch => size.elements > PARTITIONS_AT_ONCE,
         _ => size.elements > ELEMENTS_AT_ONCE,
-    })
+    }
 }
 
 /// Runs a handler. If its request is large, another thread serves all other tasks during each step of the handler and of its

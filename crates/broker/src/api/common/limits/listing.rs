@@ -73,9 +73,20 @@ impl<T: Encodable + Default> Listing<T> {
             && self.entries.push_within(&entry, bytes_max)
     }
 
+    /// Reserves memory for entries of `bytes` in total, before any is added. Returns false if it does not become free in time.
+    pub async fn reserve(&mut self, bytes: usize) -> bool {
+        self.reservation.reserve(bytes).await
+    }
+
+    /// Returns the memory of the response, for a handler that collects an entry page by page. `None` if the response is full.
+    pub fn reservation(&mut self) -> Option<&mut Reservation> {
+        (self.refused == 0).then_some(&mut self.reservation)
+    }
+
     /// Adds an entry regardless of the budget, for responses whose size is bounded in another way.
     pub async fn add_beyond(&mut self, entry: T) {
         self.entries.push_within(&entry, usize::MAX);
+        drop(entry);
         self.tick().await;
     }
 
@@ -131,15 +142,15 @@ mod tests {
     use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
 
     use super::*;
-    use crate::config::Threads;
+    use crate::{budgets::MemoryPlan, config::Threads};
 
     #[test]
     fn nothing_is_described_after_the_first_entry_without_space() {
         norn_env::testing::run(|| async {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
-            let budgets =
-                Budgets::new(None, Threads { workers: 1, lanes: 1, disk: Default::default() }, None, []);
+            let threads = Threads { workers: 1, lanes: 1, disk: Default::default() };
+            let budgets = Budgets::new(MemoryPlan::new(None, None, threads, 1), []);
             let mut listing = Listing::new(responder, &budgets);
             let mut described = 0;
             for _ in 0..10 {

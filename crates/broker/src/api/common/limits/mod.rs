@@ -1,6 +1,7 @@
 //! Bounds the memory and the time that one request can take, and applies client quotas.
 
 pub(in crate::api) mod charged;
+pub(in crate::api) mod footprint;
 pub(in crate::api) mod large;
 pub(in crate::api) mod listing;
 pub(in crate::api) mod repeats;

@@ -5,8 +5,8 @@
 //! ends a long poll.
 //!
 //! A session ends when its client closes or replaces it, when it is idle, or soon after all its connections have ended. A session
-//! without connections is an *orphan*, and is evicted for a new session if the table is full. Each session has a small task that
-//! expires it.
+//! without connections is an *orphan*, and is evicted if another session needs its slot or its memory. Each session has a small
+//! task that expires it.
 
 use std::{
     collections::BTreeMap,
@@ -37,10 +37,6 @@ pub(crate) trait Kind: Send + Sync + 'static {
 
     /// How long an orphan waits for a new connection.
     const ORPHAN_TIMEOUT: Duration;
-    /// The maximum total number of partitions in orphaned sessions. Connection limits do not bound their memory.
-    const ORPHAN_PARTITIONS_MAX: u64;
-
-    fn partitions(&self) -> usize;
 
     /// Returns the time until which the session must not expire as idle, even without requests.
     fn needed_until(&self) -> Option<Instant> {
@@ -55,7 +51,7 @@ type Key<S> = (Principal, <S as Kind>::Id);
 
 pub(crate) struct Sessions<S: Kind> {
     slots: Budget,
-    orphan_partitions: Budget,
+    memory: Budget,
     // Never locked across an await.
     entries: Mutex<BTreeMap<Key<S>, Entry<S>>>,
 }
@@ -78,7 +74,6 @@ struct Orphan {
     until: Instant,
     /// Dropped when a connection continues the session, which wakes the session's task.
     adopted: ShutdownTrigger,
-    _partitions: Permit,
 }
 
 enum State<S> {
@@ -110,10 +105,22 @@ pub(crate) struct Lease<S: Kind> {
 }
 
 impl<S: Kind> Sessions<S> {
-    /// Creates an empty table. Each session takes one permit of `slots`.
-    pub fn new(slots: Budget) -> Arc<Self> {
-        let orphan_partitions = Budget::new("partitions of orphaned sessions", S::ORPHAN_PARTITIONS_MAX);
-        Arc::new(Sessions { slots, orphan_partitions, entries: Mutex::new(BTreeMap::new()) })
+    /// Creates an empty table. Each session takes one permit of `slots`, and [reserves](Self::reserve) its bytes in `memory`.
+    pub fn new(slots: Budget, memory: Budget) -> Arc<Self> {
+        Arc::new(Sessions { slots, memory, entries: Mutex::new(BTreeMap::new()) })
+    }
+
+    /// Reserves memory for a session, and evicts orphans if that is necessary. `None` if the sessions in use leave too little.
+    pub fn reserve(&self, bytes: usize) -> Option<Permit> {
+        if bytes as u64 > self.memory.limit() {
+            return None;
+        }
+        loop {
+            if let Some(permit) = self.memory.try_acquire(bytes) {
+                return Some(permit);
+            }
+            self.evict_orphan()?;
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key<S>, Entry<S>>> {
@@ -237,7 +244,7 @@ impl<S: Kind> Sessions<S> {
     fn review(&self, key: &Key<S>, identity: &Arc<()>) -> Option<(Shutdown, Instant)> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key).filter(|entry| Arc::ptr_eq(&entry.identity, identity))?;
-        let next = entry.review(&self.orphan_partitions, clock::now());
+        let next = entry.review(clock::now());
         entry.check_invariants();
         let _ended = next.is_none().then(|| entries.remove(key));
         drop(entries);
@@ -282,7 +289,7 @@ impl<S: Kind> Entry<S> {
     }
 
     /// Returns the signal and the time that trigger the next expiry check, or `None` if the session has expired.
-    fn review(&mut self, orphan_partitions: &Budget, now: Instant) -> Option<(Shutdown, Instant)> {
+    fn review(&mut self, now: Instant) -> Option<(Shutdown, Instant)> {
         self.connections.retain(|(_, closing)| !closing.is_signaled());
         let closing = self.connections.first().map(|(_, closing)| closing.clone());
         let session = match &self.state {
@@ -296,9 +303,7 @@ impl<S: Kind> Entry<S> {
             return (now < until).then_some((closing, until));
         }
         if self.orphan.is_none() {
-            let _partitions = orphan_partitions.try_acquire(session.partitions().max(1))?;
-            self.orphan =
-                Some(Orphan { until: now + S::ORPHAN_TIMEOUT, adopted: task::shutdown().0, _partitions });
+            self.orphan = Some(Orphan { until: now + S::ORPHAN_TIMEOUT, adopted: task::shutdown().0 });
         }
         let orphan = self.orphan.as_ref().filter(|orphan| now < orphan.until)?;
         Some((orphan.adopted.subscribe(), orphan.until))
@@ -352,20 +357,19 @@ mod tests {
     use super::*;
 
     #[derive(Default)]
-    struct Moves(usize);
+    struct Moves(usize, Option<Permit>);
 
     impl Kind for Moves {
         type Id = u8;
         const ORPHAN_TIMEOUT: Duration = Duration::from_secs(60);
-        const ORPHAN_PARTITIONS_MAX: u64 = 10;
-
-        fn partitions(&self) -> usize {
-            6
-        }
 
         fn change_connection(&mut self) {
             self.0 += 1;
         }
+    }
+
+    fn table(slots: u64) -> Arc<Sessions<Moves>> {
+        Sessions::new(Budget::new("sessions", slots), Budget::new("memory", 100))
     }
 
     fn client(user: &str) -> Arc<Client> {
@@ -384,13 +388,13 @@ mod tests {
         let mut entries = table.lock();
         let then = clock::now() + Duration::from_secs(seconds);
         let entry = entries.get_mut(&(Principal::user(user), id));
-        entry.is_some_and(|entry| entry.review(&table.orphan_partitions, then).is_some())
+        entry.is_some_and(|entry| entry.review(then).is_some())
     }
 
     #[test]
     fn another_connection_of_the_principal_recalls_a_session() {
         norn_env::testing::run(|| async {
-            let table = Sessions::new(Budget::new("sessions", 2));
+            let table = table(2);
             let first = client("a");
             let second = client("a");
             let stranger = client("b");
@@ -409,9 +413,9 @@ mod tests {
     #[test]
     fn a_replaced_session_does_not_return() {
         norn_env::testing::run(|| async {
-            let table = Sessions::new(Budget::new("sessions", 1));
+            let table = table(1);
             let client = client("a");
-            let replaced = table.open(&client, 1, Moves(7)).ok().unwrap();
+            let replaced = table.open(&client, 1, Moves(7, None)).ok().unwrap();
             assert!(open(&table, &client, 1) && replaced.recalled().is_signaled());
             replaced.close();
             assert_eq!(table.take(&client, 1).await.unwrap().0, 0);
@@ -421,7 +425,7 @@ mod tests {
     #[test]
     fn a_session_ends_when_it_is_idle_or_soon_after_its_last_connection() {
         norn_env::testing::run(|| async {
-            let table = Sessions::new(Budget::new("sessions", 1));
+            let table = table(1);
             let first = client("a");
             let second = client("a");
             assert!(open(&table, &first, 1) && table.take(&second, 1).await.is_some());
@@ -433,15 +437,30 @@ mod tests {
     }
 
     #[test]
-    fn orphans_are_bounded_and_make_way_for_new_sessions() {
+    fn orphans_make_way_for_new_sessions() {
         norn_env::testing::run(|| async {
-            let table = Sessions::new(Budget::new("sessions", 2));
+            let table = table(2);
             let gone = client("a");
             let next = client("b");
             assert!(open(&table, &gone, 1) && open(&table, &gone, 2) && !open(&table, &next, 1));
             drop(gone);
-            assert_eq!([1, 2].into_iter().filter(|id| lasts(&table, "a", *id, 0)).count(), 1);
+            assert!(lasts(&table, "a", 1, 0) && lasts(&table, "a", 2, 0));
             assert!(open(&table, &next, 1));
+        });
+    }
+
+    #[test]
+    fn sessions_share_their_memory_and_an_orphan_loses_its_part() {
+        norn_env::testing::run(|| async {
+            let table = table(2);
+            let gone = client("a");
+            assert!(table.reserve(101).is_none());
+            let lease = table.open(&gone, 1, Moves(0, table.reserve(60))).ok().unwrap();
+            assert!(lease.1.is_some() && table.reserve(60).is_none());
+            drop(lease);
+            drop(gone);
+            assert!(lasts(&table, "a", 1, 0));
+            assert!(table.reserve(60).is_some());
         });
     }
 }

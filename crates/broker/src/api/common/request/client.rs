@@ -13,7 +13,14 @@ use norn_env::{
     task::{self, Shutdown, ShutdownTrigger},
 };
 
-use crate::security::{audit::Audit, quotas::Throttle};
+use crate::{
+    budgets::ConnectionMemory,
+    security::{audit::Audit, quotas::Throttle},
+};
+
+/// How long a long poll may wait while other requests need the memory of its connection: the default `fetch.max.wait.ms`. A
+/// consumer with default settings therefore polls no more often while memory is short.
+const POLL_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// Offset commits that are at most this far apart are treated as a consumer's progress, not as an administrative reset.
 const COMMIT_PAUSE_MAX: Duration = Duration::from_secs(60);
@@ -30,6 +37,7 @@ pub(crate) struct Client {
     /// The ids of the fetch sessions that the client opened most recently, oldest first.
     pub fetch_sessions: Mutex<VecDeque<i32>>,
     pub produce_gaps: Mutex<Gaps>,
+    pub memory: ConnectionMemory,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
     /// When the client's SASL session ends.
@@ -49,6 +57,7 @@ impl Client {
             is_java: OnceLock::new(),
             fetch_sessions: Mutex::default(),
             produce_gaps: Mutex::default(),
+            memory: ConnectionMemory::default(),
             closing: task::shutdown().0,
             throttle: Arc::default(),
             session_end: Mutex::default(),
@@ -65,6 +74,12 @@ impl Client {
     /// Returns a signal that fires when the connection stops reading requests, or ends.
     pub fn closing(&self) -> Shutdown {
         self.closing.subscribe()
+    }
+
+    /// Completes when a long poll that began at `began` must end, so that other requests get the connection's memory.
+    pub async fn memory_recalled(&self, began: Instant) {
+        let left = (began + POLL_WAIT_MIN).saturating_duration_since(clock::now());
+        self.memory.holdings.wanted_after(left).await;
     }
 
     pub fn note_software(&self, name: &str) {

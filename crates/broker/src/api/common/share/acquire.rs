@@ -223,6 +223,7 @@ impl<'a> LongPoll<'a> {
             () = stopping.signaled() => {}
             () = closing.signaled() => {}
             () = recalled.signaled() => {}
+            () = self.request.client.memory_recalled(self.want.received) => {}
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use norn_core::{controller::Failure, metadata::GroupSettings};
 use norn_env::{
-    budget::{Budget, Permit},
+    budget::Permit,
     clock::{Duration, Instant},
 };
 use norn_protocol::{types::PartitionId, ErrorCode};
@@ -25,6 +25,10 @@ use crate::{
 
 /// The maximum number of partitions in one session.
 const PARTITIONS_MAX: usize = 100_000;
+
+/// The memory of a session without its ids and partitions, and that of each partition.
+const SESSION_BYTES: usize = 2048;
+const SLOT_BYTES: usize = 256;
 
 pub(super) struct Slot {
     pub id: PartitionId,
@@ -55,6 +59,7 @@ pub(crate) struct Session {
     ready: Arc<ReadySet>,
     /// The group's settings during the last long poll that ran to its end.
     settings: Option<GroupSettings>,
+    _memory: Permit,
 }
 
 impl Kind for Session {
@@ -63,11 +68,6 @@ impl Kind for Session {
     /// A closing client may drop the connection of its long poll first, and open another for its last acknowledgements. The
     /// records of a crashed member also stay locked for this long.
     const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3);
-    const ORPHAN_PARTITIONS_MAX: u64 = 10 * PARTITIONS_MAX as u64;
-
-    fn partitions(&self) -> usize {
-        self.slots.len()
-    }
 
     fn needed_until(&self) -> Option<Instant> {
         self.slots.values().filter_map(|slot| slot.locked_until).max()
@@ -78,8 +78,9 @@ impl Kind for Session {
 }
 
 impl Session {
-    pub(super) fn new() -> Self {
-        Session {
+    pub(super) fn new(id: &SessionId, table: &ShareSessions) -> Result<Self, Failure> {
+        let memory = reserve(table, SESSION_BYTES + id.group.len() + id.member.len())?;
+        Ok(Session {
             next_epoch: 1,
             turn: None,
             slots: BTreeMap::new(),
@@ -90,11 +91,12 @@ impl Session {
             cursor: 0,
             ready: Arc::default(),
             settings: None,
-        }
+            _memory: memory,
+        })
     }
 
-    /// Adds a partition. The budget `partitions` counts the partitions of all sessions.
-    pub fn add(&mut self, id: PartitionId, partitions: &Budget) -> Result<(), Failure> {
+    /// Adds a partition, with memory from `table`.
+    pub fn add(&mut self, id: PartitionId, table: &ShareSessions) -> Result<(), Failure> {
         if let Some(slot) = self.by_id.get(&id) {
             if self.forgotten.remove(slot) {
                 self.pending.insert(*slot);
@@ -106,14 +108,7 @@ impl Session {
             return Err(Failure { code: ErrorCode::InvalidRequest, message });
         }
 
-        let Some(permit) = partitions.try_acquire(1) else {
-            let limit = partitions.limit();
-            let message = format!(
-                "The share sessions of this broker have reached their limit of {limit} partitions: add \
-                 brokers."
-            );
-            return Err(Failure { code: ErrorCode::ShareSessionLimitReached, message });
-        };
+        let permit = reserve(table, SLOT_BYTES)?;
         while self.slots.contains_key(&self.next_slot) {
             self.next_slot = self.next_slot.wrapping_add(1);
         }
@@ -200,20 +195,32 @@ impl Session {
     }
 }
 
+fn reserve(table: &ShareSessions, bytes: usize) -> Result<Permit, Failure> {
+    table.reserve(bytes).ok_or_else(|| Failure {
+        code: ErrorCode::ShareSessionLimitReached,
+        message: "The share sessions of this broker have used up their memory: raise queued.max.request.bytes, or add \
+                  brokers."
+            .to_owned(),
+    })
+}
+
 #[cfg(test)]
 mod tests {
+    use norn_env::budget::Budget;
     use norn_protocol::types::{PartitionIndex, TopicId};
 
     use super::*;
 
     #[test]
-    fn sessions_share_one_limit_on_their_partitions() {
-        let partitions = Budget::new("partitions", 2);
+    fn sessions_share_one_limit_on_their_memory() {
+        let memory = Budget::new("memory", 2 * (SESSION_BYTES + SLOT_BYTES) as u64);
+        let table = ShareSessions::new(Budget::new("sessions", 2), memory);
+        let id = SessionId { group: "".into(), member: "".into() };
         let add = |session: &mut Session, index: i32| {
-            session.add((TopicId::NONE, PartitionIndex(index)), &partitions).err().map(|failure| failure.code)
+            session.add((TopicId::NONE, PartitionIndex(index)), &table).err().map(|failure| failure.code)
         };
-        let mut first = Session::new();
-        let mut second = Session::new();
+        let mut first = Session::new(&id, &table).unwrap();
+        let mut second = Session::new(&id, &table).unwrap();
         assert_eq!([add(&mut first, 0), add(&mut first, 0), add(&mut second, 0)], [None; 3]);
         assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
         drop(first);

@@ -22,7 +22,10 @@ pub(crate) struct SessionId {
 /// Opens a session, replacing any earlier session of the member.
 pub(in crate::api) fn open(request: &ShareRequest) -> Result<Lease<Session>, Failure> {
     let ShareRequest { id, client, sessions, .. } = request;
-    sessions.open(client, id.clone(), Session::new()).map_err(|_| Failure {
+    // Close the earlier session first, so that its memory is free.
+    sessions.close(client, id.clone());
+    let session = Session::new(id, sessions)?;
+    sessions.open(client, id.clone(), session).map_err(|_| Failure {
         code: ErrorCode::ShareSessionLimitReached,
         message: format!(
             "This broker has reached its limit of {} share sessions (group.share.max.share.sessions).",
