@@ -1,9 +1,11 @@
 //! System calls that `std::fs` does not offer. They use libc's functions, as `std::fs` does, and never raw system
 //! calls, so that a preloaded library can observe them or make them fail.
 
+use std::ffi::{CStr, CString};
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
@@ -107,16 +109,72 @@ pub(super) fn pread_nowait(_: &fs::File, _: &mut Vec<u8>, _: usize, _: u64) -> i
     Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP))
 }
 
-/// Starts to write the file's dirty pages, without waiting for them. An I/O error stays pending for the next fdatasync, because
-/// only the flags that wait consume it.
+/// Starts to write the file's dirty pages, without waiting for them. As in PostgreSQL, an error counts as a failed fsync, because
+/// the kernel may have dropped the pages.
 #[cfg(target_os = "linux")]
-pub(super) fn start_write_back(file: &fs::File) {
+pub(super) fn start_write_back(file: &fs::File) -> io::Result<()> {
     // SAFETY: a call without pointers.
-    let _only_a_hint = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+    match retry(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) }) {
+        Err(error) if error.raw_os_error() != Some(libc::ENOSYS) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(not(target_os = "linux"))]
-pub(super) fn start_write_back(_: &fs::File) {}
+pub(super) fn start_write_back(_: &fs::File) -> io::Result<()> {
+    Ok(())
+}
+
+/// Looks up the fields in `mask`. Unlike stat(2), this asks no server, and leaves the timestamps alone: once those are read, Linux
+/// logs a new one with the next write.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+fn statx(path: &CStr, mask: libc::c_uint) -> io::Result<libc::statx> {
+    let mut stat = std::mem::MaybeUninit::<libc::statx>::zeroed();
+    let flags = libc::AT_STATX_DONT_SYNC;
+    // SAFETY: a terminated path and a place for the result.
+    retry(|| unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), flags, mask, stat.as_mut_ptr()) })?;
+    // SAFETY: statx succeeded; besides, zeros are a valid value.
+    Ok(unsafe { stat.assume_init() })
+}
+
+/// The inode number of the file at `path`.
+pub(super) fn inode(path: &CStr) -> io::Result<u64> {
+    use std::os::unix::fs::MetadataExt;
+    // An old kernel or a seccomp filter may reject statx, so stat(2) confirms each failure.
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if let Ok(stat) = statx(path, libc::STATX_INO) {
+        return Ok(stat.stx_ino);
+    }
+    Ok(fs::metadata(std::ffi::OsStr::from_bytes(path.to_bytes()))?.ino())
+}
+
+/// The id of the mount that contains `path`, which no other mount gets until a reboot. `None` before Linux 6.8.
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub(super) fn unique_mount_id(path: &Path) -> Option<u64> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    let stat = statx(&path, libc::STATX_MNT_ID_UNIQUE).ok()?;
+    (stat.stx_mask & libc::STATX_MNT_ID_UNIQUE != 0).then_some(stat.stx_mnt_id)
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+pub(super) fn unique_mount_id(_: &Path) -> Option<u64> {
+    None
+}
+
+#[cfg(all(target_os = "linux", target_env = "gnu"))]
+pub(super) fn is_tmpfs(path: &Path) -> bool {
+    let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
+    let mut stat = std::mem::MaybeUninit::<libc::statfs>::zeroed();
+    // SAFETY: a terminated path and a place for the result, of which zeros are a valid value.
+    unsafe {
+        libc::statfs(path.as_ptr(), stat.as_mut_ptr()) == 0 && stat.assume_init().f_type == libc::TMPFS_MAGIC
+    }
+}
+
+#[cfg(not(all(target_os = "linux", target_env = "gnu")))]
+pub(super) fn is_tmpfs(_: &Path) -> bool {
+    false
+}
 
 pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     if len == 0 {
@@ -142,8 +200,7 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
 }
 
 pub(crate) fn space(root: &Path) -> io::Result<Space> {
-    use std::os::unix::ffi::OsStrExt;
-    let path = std::ffi::CString::new(root.as_os_str().as_bytes())?;
+    let path = CString::new(root.as_os_str().as_bytes())?;
     let mut stat = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
     // SAFETY: a terminated path and a place for the result.
     retry(|| unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) })?;

@@ -158,6 +158,11 @@ impl Descriptor {
     }
 
     #[cfg(not(madsim))]
+    pub async fn check_name(&self) -> io::Result<()> {
+        self.wait("look up", self.back.check_name()).await
+    }
+
+    #[cfg(not(madsim))]
     pub async fn bring_in(&self, pos: u64, len: u64) -> io::Result<()> {
         self.wait("read", self.back.bring_in(pos, len)).await
     }

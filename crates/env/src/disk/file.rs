@@ -104,7 +104,7 @@ impl File {
     }
 
     /// Like [`File::write_at`], for one of many files that are written at the same time. Short writes share a job of the disk's
-    /// threads.
+    /// threads. Includes [`File::check_name`].
     pub async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_with_others(pos, bufs).await
@@ -112,7 +112,7 @@ impl File {
 
     /// Like [`File::write_at`], but also starts an fsync right after the write. The caller gets its result from
     /// [`File::sync_data`] as usual. This saves two thread switches if the caller syncs immediately, and wastes an fsync
-    /// otherwise.
+    /// otherwise. Includes [`File::check_name`].
     pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_and_begin_sync(pos, bufs).await
@@ -121,6 +121,7 @@ impl File {
     /// Runs [`File::write_at`] and then [`File::sync_data`] as one job on the disk's threads, so the caller is woken once. An error
     /// may come from the fsync, so the caller must never retry. A failure does not empty the [cache
     /// note](super::Disk::with_cache_note), because a file that is synced with every write has no earlier unsynced writes to lose.
+    /// Includes [`File::check_name`].
     pub async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let (open, _change) = self.begin_change().await?;
         open.write_and_sync(pos, bufs).await
@@ -135,6 +136,14 @@ impl File {
             Kind::Cached(file) => file.sync_data().await,
             Kind::Closed(path) => Err(removed(path)),
         }
+    }
+
+    /// Fails if the file's path no longer leads to it, so that a restart would not find its bytes. No other process changes a
+    /// simulated disk while a broker runs, so the check is skipped there.
+    pub async fn check_name(&self) -> io::Result<()> {
+        #[cfg(not(madsim))]
+        self.read(|open| async move { open.check_name().await }).await?;
+        Ok(())
     }
 
     /// Sets the length: truncates the file, or extends it with zeros.

@@ -30,6 +30,10 @@ mod boot_id;
 #[cfg(not(madsim))]
 pub(crate) mod calls;
 #[cfg(not(madsim))]
+mod name_check;
+#[cfg(not(madsim))]
+mod obstacle;
+#[cfg(not(madsim))]
 mod open_file;
 #[cfg(not(madsim))]
 mod page_cache;
@@ -175,9 +179,9 @@ impl Disk {
         Ok(DirLock { _held: self.wait("lock", name, self.back.lock(name)).await? })
     }
 
-    /// Returns an id that changes whenever the disk loses power or is detached. While the id is unchanged, even unsynced writes
-    /// survive a process crash. Returns `None` if the system provides no such id.
-    pub fn boot_id(&self) -> Option<String> {
+    /// Returns an id that changes whenever the disk may have lost its page cache, as by a power loss or an unmount. While the id is
+    /// unchanged, even unsynced writes survive a process crash.
+    pub fn boot_id(&self) -> String {
         self.back.boot_id()
     }
 
@@ -308,8 +312,8 @@ impl Disk {
         .await
     }
 
-    /// Asks the operating system to start writing these files. This is a hint that makes nothing durable, so a
-    /// simulated disk ignores it.
+    /// Asks the operating system to start writing these files. This makes nothing durable, so a simulated disk ignores it. After
+    /// an error, the file's next [`File::sync_data`] fails.
     pub async fn start_write_back(&self, _files: &[File]) {
         #[cfg(not(madsim))]
         {

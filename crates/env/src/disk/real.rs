@@ -9,12 +9,14 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::calls::{allocate, space, start_write_back, write_all};
+use super::name_check::NameCheck;
+use super::obstacle::obstacle;
 use super::open_file::OpenFile;
 use super::page_cache::PageCache;
 use super::pending_reads::PendingReads;
@@ -61,11 +63,34 @@ struct Opened {
     /// Serialises fsyncs. Linux reports an error to only one of two concurrent calls, and the other must not return before
     /// `sync_failed` is set.
     syncing: Mutex<()>,
+    /// Set by the first check, since most files are only read.
+    name: OnceLock<NameCheck>,
 }
 
 impl Opened {
     fn write(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.pages.watch(pos, || write_all(&self.file, pos, bufs))
+    }
+
+    fn check_name(&self) -> io::Result<()> {
+        if let Some(name) = self.name.get() {
+            return name.run();
+        }
+        let name = NameCheck::new(self.disk.0.root.join(&*self.path), &self.file)?;
+        self.name.get_or_init(|| name).run()
+    }
+
+    /// Writes bytes that a restart must find.
+    fn write_named(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+        self.write(pos, bufs)?;
+        self.check_name()
+    }
+
+    fn start_write_back(&self) {
+        if let Err(error) = start_write_back(&self.file) {
+            tracing::warn!(file = &*self.path, %error, "the write-back of a file failed, and so will its next sync");
+            self.sync_failed.store(true, Ordering::Release);
+        }
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -76,23 +101,6 @@ impl Opened {
         }
         synced
     }
-}
-
-/// Explains why a directory cannot be created where "File exists" is unclear: the path is a file or a dangling symbolic link.
-fn obstacle(root: &Path) -> Option<io::Error> {
-    let missing_or_no_dir = |path: &&Path| fs::metadata(path).map_or(true, |found| !found.is_dir());
-    let at = root.ancestors().filter(missing_or_no_dir).find(|path| fs::symlink_metadata(path).is_ok())?;
-    let (kind, what) = match (fs::read_link(at), fs::metadata(at)) {
-        (Ok(target), Err(error)) if error.kind() == io::ErrorKind::NotFound => {
-            (error.kind(), format!("is a symbolic link to {}, which does not exist", target.display()))
-        }
-        (Ok(target), Err(error)) => (
-            error.kind(),
-            format!("is a symbolic link to {}, which cannot be followed: {error}", target.display()),
-        ),
-        _ => (io::ErrorKind::NotADirectory, "is not a directory".to_owned()),
-    };
-    Some(io::Error::new(kind, format!("{} {what}", at.display())))
 }
 
 /// Keeps the lock while its descriptor is open.
@@ -148,7 +156,7 @@ impl Disk {
         .await
     }
 
-    pub(super) fn boot_id(&self) -> Option<String> {
+    pub(super) fn boot_id(&self) -> String {
         super::boot_id::of(&self.0.root)
     }
 
@@ -167,7 +175,7 @@ impl Disk {
             .await?;
         let file = OpenFile::new(file, &self.0.pool);
         let pages = PageCache::new();
-        let (sync_failed, syncing) = Default::default();
+        let (sync_failed, syncing, name) = Default::default();
         Ok(File(Arc::new(Opened {
             disk: self.clone(),
             path: path.into(),
@@ -175,6 +183,7 @@ impl Disk {
             pages,
             sync_failed,
             syncing,
+            name,
         })))
     }
 
@@ -263,7 +272,7 @@ impl Disk {
     pub(super) async fn start_write_back(&self, files: Vec<File>) {
         let start_all = move || {
             for file in files {
-                start_write_back(&file.0.file);
+                file.0.start_write_back();
             }
             Ok(())
         };
@@ -376,12 +385,14 @@ impl File {
     }
 
     pub(super) async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        if bufs.iter().map(Bytes::len).sum::<usize>() > ROUND_WRITE_MAX {
-            return self.write_at(pos, bufs).await;
-        }
+        let is_long = bufs.iter().map(Bytes::len).sum::<usize>() > ROUND_WRITE_MAX;
         let opened = self.0.clone();
+        let write = move || opened.write_named(pos, bufs);
+        if is_long {
+            return self.0.disk.run(Lane::Write, write).await;
+        }
         let Shared { pool, rounds, .. } = &*self.0.disk.0;
-        rounds.write(pool, Box::new(move || opened.write(pos, bufs))).await
+        rounds.write(pool, Box::new(write)).await
     }
 
     /// Writes, then syncs on the same thread. Returns the outcome of the sync as a future.
@@ -392,19 +403,24 @@ impl File {
     ) -> io::Result<impl Future<Output = io::Result<()>>> {
         let written = self.0.clone();
         let sync = self.0.clone();
-        let write = move || written.write(pos, bufs);
+        let write = move || written.write_named(pos, bufs);
         self.0.disk.0.pool.run_then(Lane::Write, write, move || sync.sync_data()).await
     }
 
     pub(super) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let opened = self.0.clone();
-        let both = move || opened.write(pos, bufs).and_then(|()| opened.sync_data());
+        let both = move || opened.write_named(pos, bufs).and_then(|()| opened.sync_data());
         self.0.disk.run(Lane::Write, both).await
     }
 
     pub(super) async fn sync_data(&self) -> io::Result<()> {
         let opened = self.0.clone();
         self.0.disk.run(Lane::Sync, move || opened.sync_data()).await
+    }
+
+    pub(super) async fn check_name(&self) -> io::Result<()> {
+        let opened = self.0.clone();
+        self.0.disk.run(Lane::Write, move || opened.check_name()).await
     }
 
     pub(super) fn sync_has_failed(&self) -> bool {

@@ -375,13 +375,12 @@ async fn lock(files: &Files) -> Result<DirLock, DirError> {
 /// Returns whether the lock file contains the current boot id.
 async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
     let noted = files.read(LOCK).await?;
-    let now = files.disk.boot_id();
-    Ok(noted.is_some_and(|noted| now.is_some_and(|now| noted == now)))
+    Ok(noted.is_some_and(|noted| noted == files.disk.boot_id()))
 }
 
 /// Writes the current boot id into the lock file. It needs no fsync, since it only matters until the next reboot.
 async fn note_boot(files: &Files) -> Result<(), DirError> {
-    let Some(id) = files.disk.boot_id() else { return Ok(()) };
+    let id = files.disk.boot_id();
     let write = async {
         let file = files.disk.open_file(LOCK, Open::Write).await?;
         let len = id.len() as u64;

@@ -140,6 +140,7 @@ impl Wal {
         let write = || self.file.write_at(self.active.bytes, pieces.clone());
         reserve::with(&self.disk, write).await.map_err(WalError::disk("writing", path()))?;
         self.file.sync_data().await.map_err(WalError::disk("syncing", path()))?;
+        self.file.check_name().await.map_err(WalError::disk("writing", path()))?;
         self.active.bytes += length;
 
         let max_index = records.iter().map(|record| record.index).max().unwrap_or(0);

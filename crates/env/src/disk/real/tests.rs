@@ -141,3 +141,49 @@ fn an_open_without_a_descriptor_finally_fails_and_names_the_limit() {
     assert!(error.contains("ulimit -n"), "{error}");
     assert!(tries > 2, "{tries}");
 }
+
+#[test]
+fn appends_fail_once_the_path_no_longer_leads_to_the_file() {
+    let harms: [fn(&Path); 4] = [
+        |root| fs::remove_dir_all(root.join("log")).unwrap(),
+        |root| fs::rename(root.join("log"), root.join("moved")).unwrap(),
+        |root| fs::rename(root.join("log/other"), root.join("log/segment")).unwrap(),
+        |root| {
+            fs::hard_link(root.join("log/segment"), root.join("backup")).unwrap();
+            fs::remove_file(root.join("log/segment")).unwrap();
+        },
+    ];
+    for harm in harms {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Disk::open(dir.path()).unwrap();
+        run(move || async move {
+            disk.create_dir_all("log").await.unwrap();
+            disk.open_file("log/other", Open::CreateNew).await.unwrap();
+            let file = disk.open_file("log/segment", Open::CreateNew).await.unwrap();
+            let bytes = |len| vec![Bytes::from(vec![7; len])];
+            file.write_with_others(0, bytes(1)).await.unwrap();
+
+            harm(disk.root());
+            assert!(file.write_with_others(1, bytes(1)).await.is_err());
+            assert!(file.write_with_others(1, bytes(ROUND_WRITE_MAX + 1)).await.is_err());
+            assert!(file.write_and_begin_sync(1, bytes(1)).await.is_err());
+            assert!(file.write_and_sync(1, bytes(1)).await.is_err());
+            assert!(file.check_name().await.unwrap_err().to_string().contains("deleted or renamed"));
+        });
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_failed_write_back_counts_as_a_failed_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    // sync_file_range fails on a character device.
+    std::os::unix::fs::symlink("/dev/null", dir.path().join("device")).unwrap();
+    let disk = Disk::open(dir.path()).unwrap();
+    run(|| async move {
+        let failing = disk.open_file("device", Open::Write).await.unwrap();
+        let working = disk.open_file("file", Open::CreateNew).await.unwrap();
+        disk.start_write_back(vec![failing.clone(), working.clone()]).await;
+        assert!(failing.sync_has_failed() && !working.sync_has_failed());
+    });
+}

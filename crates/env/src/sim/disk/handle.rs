@@ -103,8 +103,8 @@ impl Disk {
         .await
     }
 
-    pub(crate) fn boot_id(&self) -> Option<String> {
-        Some(self.process.sim.with(self.process.node, |node| node.stats.power_losses).to_string())
+    pub(crate) fn boot_id(&self) -> String {
+        self.process.sim.with(self.process.node, |node| node.stats.power_losses).to_string()
     }
 
     pub(crate) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {

@@ -63,7 +63,7 @@ impl InFlight {
     }
 
     /// Starts the write-back of all files before their fdatasyncs, so that the file system commits its own log about once instead of
-    /// once for every few files. Each file still gets its own fdatasync, and only that counts: the write-back affects speed alone.
+    /// once for every few files. Each file still gets its own fdatasync, which also reports a failed write-back.
     fn begin_set(&mut self, files: Vec<File>, syncs: Vec<Action>) {
         norn_env::sometimes!("segments synced as a set");
         let deadline = clock::now() + SET_TIMEOUT;
