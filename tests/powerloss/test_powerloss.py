@@ -216,6 +216,8 @@ def lose_what_was_never_synced(machine):
     machine.lose_power()
     shutil.rmtree(metadata)
     kept.rename(metadata)
+    # Without its syncs, the journal may be corrupt too.
+    (machine.data / "accept-lost-records").touch()
     for load in loads:
         load.stopping.set()
         load.thread.join()

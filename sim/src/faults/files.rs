@@ -1,9 +1,11 @@
 //! Corrupts or removes a log's auxiliary files while the broker is stopped. The broker must rebuild each file from the records,
 //! so the checks tolerate only logged errors that name the file.
 
+use bytes::Bytes;
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
+use norn_log::dir::ACCEPT_LOSS_FILE;
 use norn_log::frames;
 use serde::{Deserialize, Serialize};
 
@@ -85,6 +87,10 @@ impl FaultInjector {
             } else {
                 disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8)
             };
+            if let Some((root, _)) = file.path.split_once("/.journal/") {
+                // The segments are synced, so a power loss costs no records. Only the operator can know that.
+                disks.put(host.key, &format!("{root}/{ACCEPT_LOSS_FILE}"), Bytes::new());
+            }
             disks.sync_all(host.key);
             tracing::info!(target: "norn_sim::fault", "corrupted {}", file.path);
             self.count(fault);

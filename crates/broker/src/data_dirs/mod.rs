@@ -3,6 +3,7 @@
 //! - `open`: which of them are usable? This is checked at startup, before any log is opened.
 //! - `found_logs`: which logs do they contain, and which partitions are those?
 //! - `old_copies`: is one of them older than the directory that this node last used?
+//! - `trust`: may their logs lack records, and may the broker start with them?
 //! - `replicas`: are the replicas in the directories that the metadata image names (KIP-858)?
 //! - `status`: are they online, and how large are their volumes? Requests report this.
 //! - `free_space`: do they have space for more records?
@@ -18,13 +19,15 @@ mod open;
 mod replicas;
 mod stalls;
 mod status;
+mod trust;
 mod unavailable;
 
 pub(crate) use found_logs::{find_logs, had_metadata, LogsOnDisk};
 pub(crate) use free_space::{fit_defaults, FreeSpace};
-pub(crate) use old_copies::{disown_old_copies, is_outdated, note_run};
+pub(crate) use old_copies::{is_outdated, note_run};
 pub(crate) use open::{close_unused, ids, note_boot, open_all, OpenDirs};
 pub(crate) use replicas::{find_missing_dirs, report_moved};
 pub(crate) use stalls::{DirStall, DirStalls};
 pub(crate) use status::{DataDir, DataDirs};
+pub(crate) use trust::{check_before_registration, check_short_logs, resign_untrusted};
 pub(crate) use unavailable::UnavailableDirs;

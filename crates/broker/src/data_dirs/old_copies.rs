@@ -31,31 +31,14 @@ use uuid::Uuid;
 /// The total timeout for recording a run in all directories.
 const NOTE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Assigns a new id to each directory that has missed a run of this node, and removes the recorded runs. `former` is the
-/// registration that the caller is about to replace.
-pub(crate) async fn disown_old_copies(
-    dirs: &mut [LogDir],
+/// Returns whether the directory has missed a run of this node. `former` is the registration that the caller is about to replace.
+pub(super) async fn has_missed_run(
+    dir: &LogDir,
     former: Option<&Broker>,
     recovery: u32,
-) -> Result<(), DirError> {
-    for dir in dirs {
-        let is_old = match (dir.last_run().await?, former) {
-            (Some(run), Some(former)) => has_missed(run, dir.meta().directory_id, former, recovery),
-            _ => false,
-        };
-        if is_old {
-            norn_env::sometimes!("old copy of a data directory found");
-            warn!(
-                "{} is an old copy: this node has run since the copy was made. Its replicas can become \
-                 leaders again once they have caught up with other replicas. If the current directory \
-                 still exists, stop this broker and mount that one",
-                dir.disk().root().display()
-            );
-            dir.renew_id().await?;
-        }
-        dir.forget_run().await?;
-    }
-    Ok(())
+) -> Result<bool, DirError> {
+    let (Some(run), Some(former)) = (dir.last_run().await?, former) else { return Ok(false) };
+    Ok(has_missed(run, dir.meta().directory_id, former, recovery))
 }
 
 /// Returns whether the `former` registration used a later state of the directory than the state that recorded `run`.

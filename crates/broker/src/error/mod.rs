@@ -6,7 +6,7 @@ use std::io;
 
 pub use migration::MigrationError;
 use norn_core::startup::identity::{Duplicate, Refusal};
-use norn_log::dir::DirError;
+use norn_log::dir::{DirError, ACCEPT_LOSS_FILE};
 use norn_quorum::QuorumError;
 
 use crate::{config::ConfigError, security::tls::KeysError};
@@ -36,6 +36,13 @@ pub enum BrokerError {
     Disk { dir: String, source: io::Error },
     #[error(transparent)]
     Dir(#[from] DirError),
+    #[error(
+        "{dir} may lack acknowledged records: its journal ({dir}/.journal) is missing or corrupt, and nothing shows that its logs \
+         were synced. No other replica can lead {partitions} of its partitions, such as {first}. If the directory is a copy, copy \
+         it again with its hidden files (cp -a). To accept the loss instead, run this and start the node again: \
+         touch {dir}/{ACCEPT_LOSS_FILE}"
+    )]
+    LostJournal { dir: String, partitions: usize, first: String },
     #[error(transparent)]
     Migration(#[from] MigrationError),
     #[error(transparent)]
@@ -85,6 +92,7 @@ impl BrokerError {
                 | BrokerError::Settings(_)
                 | BrokerError::JaasFile { .. }
                 | BrokerError::Identity(_)
+                | BrokerError::LostJournal { .. }
                 | BrokerError::OtherVoters { .. }
                 | BrokerError::Quorum(
                     QuorumError::MembershipEnded

@@ -98,22 +98,27 @@ async fn register(
     }
 
     let recovery = quorum.members().borrow().recovery();
-    let former = image.borrow().broker(NodeId(config.node_id)).cloned();
-    let disowning = data_dirs::disown_old_copies(&mut open.dirs, former.as_ref(), recovery);
-    progress.step(StartStep::Register, disowning).await?;
+    let node = NodeId(config.node_id);
+    let latest = image.borrow().clone();
+    let checking =
+        data_dirs::check_before_registration(&mut open.dirs, &logs.identified, &latest, node, recovery);
+    let lost_unsynced = progress.step(StartStep::Register, checking).await?;
 
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
-    let registration = registration(config, incarnation, &open.dirs, endpoint);
+    let registration = registration(config, incarnation, &open.dirs, endpoint, lost_unsynced);
     let registering = async {
         let controller = Controller::register(quorum.clone(), sender, calls, image, registration).await?;
+        if let Err(refusal) = data_dirs::resign_untrusted(&open.dirs, &logs.identified, &controller).await {
+            return Ok(Err(refusal));
+        }
         let run = LastRun { recovery, epoch: controller.broker_epoch() };
         futures::future::join(data_dirs::note_boot(&open.dirs), data_dirs::note_run(&open.dirs, run)).await;
         data_dirs::report_moved(&controller, &logs.identified, &open.dirs).await?;
-        Ok::<Controller, RequestError>(controller)
+        Ok::<Result<Controller, BrokerError>, RequestError>(Ok(controller))
     };
-    let leaving = Failure::from(NodeError::Leaving { node: NodeId(config.node_id) });
+    let leaving = Failure::from(NodeError::Leaving { node });
     let controller = match progress.step(StartStep::Register, registering).await {
-        Ok(controller) => controller,
+        Ok(trusted) => trusted?,
         Err(RequestError::Stopped) => return Err(quorum_ended(quorum_task.await)),
         Err(RequestError::Failed(failure)) if failure == leaving => {
             return Err(QuorumError::MembershipEnded.into());
@@ -124,7 +129,6 @@ async fn register(
         }
         Err(error) => return Err(BrokerError::Register(error.to_string())),
     };
-    let node = controller.node();
     let unavailable = &mut open.unavailable;
     data_dirs::find_missing_dirs(&controller.image(), node, &logs.identified, &open.dirs, unavailable);
 
@@ -168,6 +172,7 @@ fn registration(
     incarnation: Uuid,
     dirs: &[LogDir],
     endpoint: Option<Endpoint>,
+    lost_unsynced: bool,
 ) -> Registration {
     Registration {
         node: NodeId(config.node_id),
@@ -181,7 +186,7 @@ fn registration(
         features: levels::supported(config),
         logs_max: replicas_max(config, dirs.len()),
         min_insync_replicas: config.topics.min_insync_replicas,
-        lost_unsynced: dirs.iter().any(|dir| dir.report().lost_unsynced).then_some(config.storage.flush_mode),
+        lost_unsynced: lost_unsynced.then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,
         authorization: config.is_broker().then(|| Box::new(config.acl.authorization())),
     }

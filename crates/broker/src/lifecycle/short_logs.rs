@@ -1,11 +1,10 @@
 //! Aborts startup if a local log lacks committed records, and the controller would elect that replica as leader.
 
-use std::collections::BTreeSet;
-
 use norn_log::dir::LogDir;
 
 use super::startup::Partitions;
 use crate::{
+    data_dirs,
     error::BrokerError,
     health::{Progress, StartStep},
 };
@@ -28,16 +27,5 @@ pub(super) async fn check(
     if progress.shutdown.is_signaled() {
         return Err(BrokerError::StartCancelled);
     }
-    let Some(first) = short.first() else { return Ok(()) };
-
-    let copies: BTreeSet<usize> = short.iter().map(|log| log.dir).collect();
-    for dir in copies {
-        dirs[dir].renew_id().await?;
-    }
-    Err(BrokerError::Register(format!(
-        "{} is an old copy: {}. Mount the current directory if it still exists. Otherwise start this node again: partitions that \
-         have no other in-sync replica then stay offline until an unclean election",
-        dirs[first.dir].disk().root().display(),
-        first.evidence
-    )))
+    data_dirs::check_short_logs(dirs, &short).await
 }

@@ -59,6 +59,7 @@ pub(crate) use mailbox::message::{
     CleanerRequest, CoordinatorIncarnation, LeaderQuestion, MirroredAppend, Origin, PassStart, Produce,
     Produced, ReceivedAppend, TxnMembership,
 };
+pub(crate) use manager::committed::ShortLog;
 pub(crate) use manager::readiness::{wait_until_all_open, wait_until_led};
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use norn_core::replica::Acks;

@@ -17,6 +17,7 @@ mod last_run;
 mod listing;
 mod log_state;
 mod logs;
+mod lost_journal;
 mod meta_properties;
 mod metadata_log;
 mod migration;
@@ -37,6 +38,7 @@ pub use last_run::LastRun;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
 pub use logs::MovedLog;
+pub use lost_journal::ACCEPT_LOSS_FILE;
 pub use meta_properties::{Meta, METADATA_DIR};
 pub use migration::{
     check_migratable, check_migrated, ConvertSnapshot, OlderDir, OlderFrame, OlderLogs, RecoveryPoints,
@@ -49,6 +51,7 @@ use self::group_commit::queue::{Queue, Submission, Submit};
 use self::group_commit::GroupCommitTask;
 use self::health::HealthSender;
 use self::log_state::LogStates;
+use self::lost_journal::JournalState;
 use self::names::Names;
 use crate::durability::{GroupCommitHandle, LogKey, SyncError};
 use crate::format_version::{DirFormat, META_FILE};
@@ -63,7 +66,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
 /// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], from which
-/// startup detects a reboot; see [`LogDir::note_boot`]. A failed fsync empties the file, since that also loses unsynced writes.
+/// startup detects a lost page cache; see [`LogDir::note_boot`]. A failed fsync empties the file, since that also loses unsynced writes.
 pub const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
@@ -82,8 +85,13 @@ pub struct DirReport {
     pub new: bool,
     /// The last shutdown was clean: logs that it closed need no scan.
     pub clean: bool,
-    /// The last process has not synced all logs, and the machine has rebooted since, or a sync has failed. Unsynced writes may be lost.
+    /// The last process has not synced all logs, and the page cache may have been lost since, or a sync has failed.
     pub lost_unsynced: bool,
+    /// The journal was found missing or corrupt after such a loss, so the logs may lack flushed records too. Each startup reports
+    /// this until [`LogDir::forget_lost_journal`].
+    pub lost_journal: bool,
+    /// The directory has an [`ACCEPT_LOSS_FILE`].
+    pub is_loss_accepted: bool,
     pub journal_frames: u64,
     /// Bytes that the replay of the journal wrote to segments.
     pub bytes_replayed: u64,
@@ -163,7 +171,7 @@ impl LogDir {
 
         // Without a clean-shutdown marker, this replays the journal into the segments and syncs them. Only then may the
         // journal's files be used again.
-        let LastProcess { next_sequence, logs, closed, written, newest_journal_file, is_journal_corrupt } =
+        let LastProcess { next_sequence, logs, closed, written, newest_journal_file, journal_state } =
             last_process(&files, config.journal, &mut report).await?;
 
         // A log that no clean shutdown has closed may have unsynced writes from an earlier, killed process. The previous boot id
@@ -171,9 +179,10 @@ impl LogDir {
         let is_synced = report.new || (report.clean && closed.len() == logs.len());
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
+        lost_journal::note(&files, journal_state, &logs, &mut report).await?;
 
         // A new directory has no journal yet, and has lost nothing. Its logs keep their recorded epochs if they are reopened.
-        let is_journal_corrupt = is_journal_corrupt && !report.new;
+        let is_journal_corrupt = journal_state != JournalState::Intact && !report.new;
 
         // The new checkpoint below hides that the journal was corrupt. So that fact is made durable first, for the logs
         // that this process may never open.
@@ -362,7 +371,7 @@ struct LastProcess {
     written: BTreeMap<Arc<str>, Offset>,
     /// The journal file with the latest frame.
     newest_journal_file: Option<String>,
-    is_journal_corrupt: bool,
+    journal_state: JournalState,
 }
 
 async fn lock(files: &Files) -> Result<DirLock, DirError> {
@@ -423,8 +432,8 @@ async fn last_process(
         logs: plan.logs,
         written: plan.written,
         closed: BTreeSet::new(),
+        journal_state: JournalState::of(&journal),
         newest_journal_file: journal.newest_file,
-        is_journal_corrupt: journal.frames == 0 || !journal.corrupt.is_empty(),
     })
 }
 

@@ -2,6 +2,7 @@
 
 mod corrupt_journal;
 mod identity;
+mod lost_journal;
 mod many_logs;
 mod power_loss;
 mod truncation;

@@ -29,6 +29,8 @@ pub(in crate::dir) struct ReplayReport {
     pub newest_file: Option<String>,
     /// Frames that were once durable, and are corrupt or missing: file and position.
     pub corrupt: Vec<(String, u64)>,
+    /// Whether all files of the ring exist.
+    pub has_all_files: bool,
 }
 
 /// Replays the journal into the segments and syncs them.
@@ -72,7 +74,8 @@ pub(in crate::dir) async fn read_plan(
         return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
     }
 
-    let JournalContent { frames, corruptions, newest } = read_files(files, config).await?;
+    let JournalContent { frames, corruptions, newest, has_all_files } = read_files(files, config).await?;
+    report.has_all_files = has_all_files;
     report.newest_file = newest.map(|(_, path)| path);
     report.frames = frames.len() as u64;
     let mut plan = replay_plan::plan(frames);
@@ -102,6 +105,7 @@ struct JournalContent {
     corruptions: Vec<CorruptFrames>,
     /// The sequence of the latest frame, and its file.
     newest: Option<(u64, String)>,
+    has_all_files: bool,
 }
 
 async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalContent, DirError> {
@@ -126,12 +130,13 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
         }
     }
 
+    let missing: Vec<String> =
+        (0..config.files).map(ring_files::path).filter(|file| !paths.contains(file)).collect();
+    content.has_all_files = missing.is_empty();
     if content.newest.is_some() {
-        for file in (0..config.files).map(ring_files::path) {
-            if !paths.contains(&file) {
-                norn_env::sometimes!("rare: journal file is missing");
-                content.corruptions.push(CorruptFrames { file, at: 0, before: u64::MAX });
-            }
+        for file in missing {
+            norn_env::sometimes!("rare: journal file is missing");
+            content.corruptions.push(CorruptFrames { file, at: 0, before: u64::MAX });
         }
     }
     content.frames.sort_by_key(|(sequence, _)| *sequence);

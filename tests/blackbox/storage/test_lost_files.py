@@ -1,0 +1,154 @@
+"""A node that may lack acknowledged records does not lead with them, and none is acknowledged into a deleted file."""
+
+import shutil
+import subprocess
+
+import pytest
+from broker import Broker, Cluster, admin_of, partitions_of, start
+from commands import Commands
+from confluent_kafka import Producer
+from confluent_kafka.admin import NewTopic
+from waiting import TIMEOUT_S, wait_for
+
+
+def create(node, *replicas):
+    admin = admin_of(node.bootstrap)
+    admin.create_topics([NewTopic("orders", 1, replica_assignment=[list(replicas)])])["orders"].result(TIMEOUT_S)
+
+
+def orders(node):
+    return partitions_of(admin_of(node.bootstrap), "orders")[0]
+
+
+def write(node, value):
+    Commands(node.bootstrap).done("topic", "produce", "orders", input=f"{value}\n")
+
+
+def copy_without_hidden_files(node):
+    """Replaces the data directory as `cp -r data/* new` would. Returns the original."""
+    original = node.data.rename(node.directory / "original")
+    shutil.copytree(original, node.data, ignore=shutil.ignore_patterns(".*"))
+    return original
+
+
+def test_a_replica_without_its_journal_gives_way_to_an_intact_one(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        create(first, 1, 2)
+        write(first, "one")
+        assert second.stop() == 0
+        first.kill()
+        third.kill()
+        copy_without_hidden_files(first)
+        # After a power loss, only the journal may have had the record.
+        (first.data / "orders-0" / f"{0:020}.log").write_bytes(b"")
+
+        start(first, third)
+        first.wait_for_log("may lack acknowledged records")
+        assert orders(first).leader == -1
+        second.start()
+        wait_for(lambda: len(orders(first).isrs) == 2)
+        assert Commands(first.bootstrap).values("orders") == ["one"]
+
+
+@pytest.mark.parametrize("remedy", ["copy the hidden files", "accept the loss"])
+def test_the_last_replica_does_not_start_without_its_journal(tmp_path, remedy):
+    accepted = tmp_path / "data" / "accept-lost-records"
+    with Broker(tmp_path) as broker:
+        create(broker, 1)
+        write(broker, "one")
+        broker.kill()
+        original = copy_without_hidden_files(broker)
+        for _ in range(2):
+            assert broker.launch().wait(TIMEOUT_S) == 2
+            assert f"touch {accepted}" in broker.log()
+
+        if remedy == "accept the loss":
+            accepted.touch()
+        else:
+            shutil.copytree(original / ".journal", broker.data / ".journal", dirs_exist_ok=True)
+        broker.start()
+        assert not accepted.exists()
+        broker.kill()
+        broker.start()
+        assert Commands(broker.bootstrap).values("orders") == ["one"]
+
+
+def is_acknowledged(node):
+    errors = []
+    producer = Producer({"bootstrap.servers": node.bootstrap, "retries": 0, "log_level": 0})
+    producer.produce("orders", "later", partition=0, on_delivery=lambda error, _: errors.append(error))
+    # The client keeps a record whose partition has no leader.
+    wait_for(lambda: producer.poll(0.1) or "deleted or renamed" in node.log())
+    producer.flush(0.5)
+    producer.purge()
+    producer.flush(TIMEOUT_S)
+    return any(error is None for error in errors)
+
+
+HARMS = {
+    "log deleted": lambda data: shutil.rmtree(data / "orders-0"),
+    "log renamed": lambda data: (data / "orders-0").rename(data.parent / "moved"),
+    "segment deleted": lambda data: (data / "orders-0" / f"{0:020}.log").unlink(),
+}
+
+
+@pytest.mark.parametrize("harm", HARMS)
+def test_no_record_is_acknowledged_into_a_file_that_a_restart_would_not_find(tmp_path, harm):
+    with Broker(tmp_path) as broker:
+        create(broker, 1)
+        write(broker, "one")
+        HARMS[harm](broker.data)
+        assert not is_acknowledged(broker)
+        wait_for(lambda: "offline" in broker.get("/healthz")[1])
+        broker.kill()
+
+
+def test_a_deleted_journal_takes_its_directory_offline(tmp_path):
+    with Broker(tmp_path) as broker:
+        create(broker, 1)
+        write(broker, "one")
+        shutil.rmtree(broker.data / ".journal")
+        # A write that is synced in its segment is safe, and reaches the journal a little later.
+        is_acknowledged(broker)
+        wait_for(lambda: "the journal .journal/" in broker.log() and "deleted or renamed" in broker.log())
+        broker.kill()
+
+
+def test_no_change_is_committed_to_a_deleted_metadata_log(tmp_path):
+    with Broker(tmp_path) as broker:
+        shutil.rmtree(broker.data / "__cluster_metadata")
+        admin = admin_of(broker.bootstrap)
+        created = admin.create_topics([NewTopic("orders", 1)])["orders"]
+        assert broker.process.wait(TIMEOUT_S) == 1
+        assert "deleted or renamed" in broker.log()
+        assert not created.done() or created.exception()
+
+
+@pytest.mark.root
+def test_a_remount_counts_as_a_lost_page_cache_and_a_process_crash_does_not(tmp_path):
+    def run(*words):
+        return subprocess.run(words, check=True, capture_output=True, text=True).stdout.strip()
+
+    def boot_id_after_a_crash():
+        broker.start()
+        broker.kill()
+        return (broker.data / ".lock").read_text()
+
+    broker = Broker(tmp_path)
+    image = tmp_path / "image"
+    broker.data.mkdir()
+    run("truncate", "-s", "1G", image)
+    run("mkfs.ext4", "-q", image)
+    # The device stays attached, so only the mount changes.
+    device = run("losetup", "--find", "--show", image)
+    try:
+        run("mount", device, broker.data)
+        first = boot_id_after_a_crash()
+        assert boot_id_after_a_crash() == first
+        run("umount", broker.data)
+        run("mount", device, broker.data)
+        assert boot_id_after_a_crash() != first
+    finally:
+        subprocess.run(["umount", "--lazy", broker.data], check=False)
+        run("losetup", "--detach", device)
