@@ -168,7 +168,8 @@ impl Follower {
 /// Returns whether a line announces a fault after which a broker must recover its state.
 fn ends_a_process(line: &LogLine) -> bool {
     let kind = line.message.split(' ').next().unwrap_or_default();
-    line.target == "norn_sim::fault" && ["kill", "restart", "graceful-stop", "power-loss"].contains(&kind)
+    line.target == "norn_sim::fault"
+        && ["kill", "restart", "graceful-stop", "power-loss", "remount", "partial-copy"].contains(&kind)
 }
 
 fn number(line: &LogLine, field: &str) -> Option<i64> {

@@ -291,6 +291,7 @@ impl FaultInjector {
                 "log-damage",
                 "bad-start",
                 "lost-majority",
+                "partial-copy",
             ]) || log.newest.image().reassignments().next().is_some()
                 || log.periods.iter().any(|period| {
                     period.fault.kind() == "reassign"

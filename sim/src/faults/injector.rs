@@ -371,6 +371,8 @@ impl FaultInjector {
             Fault::DiskFull { .. } => self.disk_full(fault).await,
             Fault::DiskReplace { .. } => self.disk_replace(fault).await,
             Fault::DiskRestore { .. } => self.disk_restore(fault).await,
+            Fault::Remount { broker, down_ms } => self.remount(fault, broker, down_ms).await,
+            Fault::PartialCopy { .. } => self.partial_copy(fault).await,
             Fault::BitFlip { .. } => self.bit_flip(fault),
             Fault::SegmentLoss { .. } => self.segment_loss(fault).await,
             Fault::LogDamage { .. } => self.log_damage(fault).await,

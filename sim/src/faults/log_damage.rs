@@ -141,8 +141,9 @@ impl FaultInjector {
     /// Returns whether the broker's journal still shows what its logs contained, and all other replicas are valid.
     fn keeps_evidence(&self, broker: usize) -> bool {
         let fault_log = self.fault_log();
-        let is_of_journal =
-            |fault: &Fault| matches!(fault, Fault::FileDamage { file: FileKind::Journal, .. });
+        let is_of_journal = |fault: &Fault| {
+            matches!(fault, Fault::FileDamage { file: FileKind::Journal, .. } | Fault::PartialCopy { .. })
+        };
         fault_log.corrupted.is_empty()
             && !self.brokers[broker].met_failing_disk()
             && !fault_log.applied.iter().any(|fault| is_of_journal(fault) && fault.broker() == Some(broker))

@@ -28,6 +28,7 @@ pub mod store;
 mod tests;
 pub mod tls;
 pub mod unsynced;
+mod volumes;
 
 use std::collections::BTreeMap;
 
@@ -250,6 +251,11 @@ pub enum Fault {
     /// The next upload within `for_ms` is corrupted in the store, if the disks are certain to keep its records. `choice` selects
     /// the byte.
     StoreDamage { harm: ObjectHarm, choice: u64, for_ms: u64 },
+    /// The process is killed, and its file systems are mounted again without a reboot. Unsynced writes are lost or torn.
+    Remount { broker: usize, down_ms: u64 },
+    /// After a remount, a data directory is replaced by a copy without its hidden files. If the broker then refuses to start, the
+    /// operator copies the journal too.
+    PartialCopy { broker: usize, dir: usize, down_ms: u64 },
 }
 
 /// How a replica that lacks committed records may be elected.

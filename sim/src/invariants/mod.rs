@@ -58,8 +58,8 @@ use crate::world::{BrokerHost, Exit};
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
 /// The faults that destroy flushed records on a disk.
-const DAMAGES: [&str; 6] =
-    ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "segment-loss"];
+const DAMAGES: [&str; 7] =
+    ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "partial-copy", "segment-loss"];
 
 /// A broken invariant is an error.
 ///

@@ -13,7 +13,7 @@ use norn_protocol::types::{NodeId, Offset, PartitionId};
 use super::{ensure, Checked, Process};
 
 /// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
-pub(super) const DISK_FAULTS: [&str; 14] = [
+pub(super) const DISK_FAULTS: [&str; 15] = [
     "bad-start",
     "bit-flip",
     "disk-error",
@@ -26,6 +26,7 @@ pub(super) const DISK_FAULTS: [&str; 14] = [
     "file-damage",
     "log-damage",
     "log-stall",
+    "partial-copy",
     "segment-loss",
     "write-stall",
 ];

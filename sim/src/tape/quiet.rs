@@ -26,6 +26,7 @@ impl Timed {
             Fault::DiskRestore { age_ms, .. } => age_ms,
             Fault::DiskError { stays_ms, .. } => stays_ms,
             Fault::AtProbe { .. } | Fault::AtUnsynced { .. } | Fault::LostMajority { .. } => UNSTATED_MS,
+            Fault::PartialCopy { .. } => UNSTATED_MS,
             Fault::SecureCluster => 3 * UNSTATED_MS,
             _ => 0,
         };

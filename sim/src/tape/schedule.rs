@@ -153,6 +153,8 @@ pub(super) fn fault(
         "graceful-stop" => Fault::GracefulStop { broker, down_ms },
         "reconfigure" => Fault::Reconfigure { broker, settings: config::changes(rng), down_ms },
         "power-loss" => Fault::PowerLoss { broker, down_ms },
+        "remount" => Fault::Remount { broker, down_ms },
+        "partial-copy" => Fault::PartialCopy { broker, dir: dir_from(0), down_ms: for_ms.min(1_000) },
         "disk-slow" => Fault::DiskSlow { broker, factor: slowdown(rng, world), for_ms },
         "disk-stall" => {
             let dirs = world.brokers[broker].dir_count();

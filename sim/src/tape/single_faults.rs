@@ -23,7 +23,9 @@ const ENABLED_IF_DENSE: f64 = 0.3;
 /// These kinds destroy data only in a healthy cluster. They come first, so that the sequences overlap their repair.
 const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
 /// These kinds need a node that serves, and the files that it has written in some time.
-const LAST: [&str; 2] = ["file-damage", "bad-start"];
+const LAST: [&str; 3] = ["file-damage", "bad-start", "partial-copy"];
+/// No sequence has these kinds, which are variants of its steps.
+const VARIANTS: [&str; 1] = ["remount"];
 /// These kinds change the same key files, so each waits for the one before it.
 const OF_KEYS: [&str; 3] = ["tls-file-damage", "tls-expiry", "tls-rotation"];
 /// These kinds disturb no client, so they also suit a world whose faults only delay.
@@ -52,6 +54,8 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         "disk-slow" if compares_disks_soon(tape) => 0.25,
         "snapshot is lost" => 0.2,
         "file-damage" => 0.18,
+        "partial-copy" => 0.1,
+        "remount" => 0.08,
         "bad-start" if tape.world.brokers[0].dir_count() > 1 => 0.08,
         "order to truncate is late" | "peer-reset" => 0.12,
         "disk-replace" | "metadata-damage" | "lost-majority" | "disk-slow" => 0.07,
@@ -87,7 +91,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     // A fault that begins in the first half of the sequences mostly ends with them.
     let early_ms = burst_ms.start..(burst_ms.start + burst_ms.end).div_ceil(2);
     let placed = [&FIRST[..], &LAST[..], &OF_KEYS[..]].concat();
-    for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)) {
+    for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)).chain(VARIANTS) {
         if !placed.contains(&kind) {
             inject(tape, weather, kind, early_ms.clone());
         }

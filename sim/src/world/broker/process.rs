@@ -18,6 +18,7 @@ use crate::world::security::Secured;
 
 /// The codes of the errors with which a process may end.
 impl Exit {
+    pub const JOURNAL_LOST: &'static str = "journal-lost";
     pub const KEYS_UNUSABLE: &'static str = "keys-unusable";
     pub const REMOVED: &'static str = "node-removed";
     pub const SNAPSHOT_CORRUPT: &'static str = "metadata-snapshot-corrupt";
@@ -41,6 +42,7 @@ impl End {
     fn format(prefix: &str, error: BrokerError) -> Self {
         let end = Self::without_code(format!("{prefix}{error}"));
         match error {
+            BrokerError::LostJournal { .. } => Self { code: Exit::JOURNAL_LOST, ..end },
             BrokerError::Keys { .. } => Self { code: Exit::KEYS_UNUSABLE, ..end },
             BrokerError::Unclean(_) => Self { code: Exit::UNCLEAN, ..end },
             BrokerError::Quorum(QuorumError::MembershipEnded) => Self { code: Exit::REMOVED, ..end },

@@ -14,13 +14,14 @@ use crate::faults::store::ObjectHarm;
 use crate::tape::Tape;
 
 /// The faults that may destroy committed records on the disks. Together with a corrupt object, they could leave no copy.
-const LOSSES: [&str; 8] = [
+const LOSSES: [&str; 9] = [
     "bit-flip",
     "disk-replace",
     "disk-restore",
     "file-damage",
     "log-damage",
     "lost-majority",
+    "partial-copy",
     "segment-loss",
     "unclean-election",
 ];
