@@ -5,12 +5,13 @@
 //! it has acknowledged, and from then on it only acknowledges records that they have (`norn_core::replica`).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::join_all;
 use norn_core::{
     controller::{ControllerError, Election, Failure, ReachRequest, Request, Response, TierRequest},
     health::Partitions,
-    metadata::Image,
+    metadata::{FeatureLevel, Image},
     replica::Handover,
 };
 use norn_env::{
@@ -28,7 +29,7 @@ use tracing::{info, warn};
 
 use crate::{
     controller::{Controller, RequestError},
-    partition::{PartitionService, PartitionTable},
+    partition::{Partition, PartitionService, PartitionTable},
     rpc::{Answer, Calls, DrainRequest, DrainResponse, Handler, PartitionValue},
     status::Board,
 };
@@ -42,7 +43,9 @@ const CALL_MARGIN: Duration = Duration::from_secs(1);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a shutdown waits for followers that are making progress. Together with the other shutdown steps, this fits within the
 /// grace period set in `deploy/`.
-const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(35);
+const SHUTDOWN_TIME_MAX: Duration = Duration::from_secs(33);
+/// How long a shutdown then waits for the controller to remove the followers that still lack records from their ISRs.
+const SHRINK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the controller may take to elect. This is far less than `ELECTED_WITHIN`.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a drained leader stays drained while it waits for the election. This is the longest time that the quorum may take to
@@ -61,7 +64,7 @@ enum Successor {
     AnyInSync,
 }
 
-/// Drains all leaders on this broker. Afterwards a warning names the partitions that may lose records.
+/// Drains all leaders on this broker. Followers that do not catch up in time leave the ISR, so that they are not elected.
 pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
     let began = clock::now();
     let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
@@ -92,15 +95,33 @@ pub(crate) async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
         deadline = (deadline + SHUTDOWN_TIMEOUT).min(began + SHUTDOWN_TIME_MAX);
     }
 
-    let mut undrained = Partitions::default();
-    for (leader, ..) in drains {
-        undrained.add(format_args!("{}-{}", leader.topic(), leader.index()));
+    exclude_lagging(drains.into_iter().map(|(leader, ..)| &**leader), deadline - began).await;
+}
+
+/// Removes the followers that still lack acknowledged records after `waited` from the ISRs of these leaders.
+async fn exclude_lagging(leaders: impl Iterator<Item = &Partition>, waited: Duration) {
+    let deadline = clock::now() + SHRINK_TIMEOUT;
+    let shrinks: Vec<_> =
+        leaders.map(|leader| (leader, leader.drain(Handover::ShutdownTimedOut, LeaderEpoch::NONE))).collect();
+    let mut shrunk = Partitions::default();
+    let mut at_risk = Partitions::default();
+    for (leader, shrink) in shrinks {
+        let what = || "followers that lack records to leave the ISR".into();
+        let is_shrunk = task::wait(what, clock::timeout_at(deadline, shrink)).await.is_ok();
+        let partitions = if is_shrunk { &mut shrunk } else { &mut at_risk };
+        partitions.add(format_args!("{}-{}", leader.topic(), leader.index()));
     }
-    if undrained.count > 0 {
+
+    if shrunk.count > 0 {
         warn!(
-            "the followers of {undrained} still lack records after {:?}. The shutdown continues, and the \
-             next leaders may lose records that were acknowledged with acks=1",
-            deadline - began
+            "the followers of {shrunk} still lack acknowledged records after {waited:?}, and are out of the ISR. A partition \
+             without another in-sync replica has no leader until this broker starts again"
+        );
+    }
+    if at_risk.count > 0 {
+        warn!(
+            "the followers of {at_risk} still lack records after {waited:?}, and no controller has removed them from the ISR. \
+             The shutdown counts as a crash, so the next leaders may lose records that were acknowledged with acks=1"
         );
     }
 }
@@ -173,11 +194,11 @@ pub(crate) async fn elect_preferred(
 ) -> Vec<Result<(), Failure>> {
     let mut results = Vec::with_capacity(partitions.len());
     for partitions in partitions.chunks(MOVES_MAX) {
-        let rejected = reject_undrained(controller, partitions, deadline).await;
+        let (image, rejected) = reject_undrained(controller, partitions, deadline).await;
         let ready: Vec<PartitionId> =
             partitions.iter().copied().filter(|id| !rejected.contains_key(id)).collect();
         let mut elected =
-            elect(controller, ready, deadline.min(clock::now() + ELECTION_TIMEOUT)).await.into_iter();
+            elect(controller, &image, ready, deadline.min(clock::now() + ELECTION_TIMEOUT)).await.into_iter();
         let unanswered = || Err(RequestError::DeadlineExceeded.into());
         results.extend(partitions.iter().map(|id| match rejected.get(id) {
             Some(failure) => Err(failure.clone()),
@@ -187,8 +208,10 @@ pub(crate) async fn elect_preferred(
     results
 }
 
+/// Requests the election. `image` has the leaders that were drained.
 async fn elect(
     controller: &Controller,
+    image: &Image,
     partitions: Vec<PartitionId>,
     deadline: Instant,
 ) -> Vec<Result<(), Failure>> {
@@ -196,7 +219,13 @@ async fn elect(
     if count == 0 {
         return vec![];
     }
-    let request = Request::ElectLeaders { election: Election::Preferred, partitions };
+    let leader_epoch = |(topic, index): &PartitionId| {
+        let partition = image.topic(*topic).and_then(|topic| topic.partition(*index));
+        partition.map_or(LeaderEpoch::NONE, |partition| partition.leader_epoch)
+    };
+    let can_name = image.has_level(FeatureLevel::SAFE_DEFAULTS);
+    let drained = can_name.then(|| partitions.iter().map(leader_epoch).collect());
+    let request = Request::ElectLeaders { election: Election::Preferred, partitions, drained };
     match controller.request(request, deadline).await {
         Ok(Response::Items(results)) => results,
         Ok(other) => vec![Err(RequestError::unexpected(&other).into()); count],
@@ -204,13 +233,13 @@ async fn elect(
     }
 }
 
-/// Drains the leaders, and returns the partitions to leave out of the election request. The controller might have a newer ISR
-/// than this node, and so replace a leader that was not drained.
+/// Drains the leaders, and returns their image and the partitions to leave out of the election request. The controller might
+/// have a newer ISR than this node, and so replace a leader that was not drained.
 async fn reject_undrained(
     controller: &Controller,
     partitions: &[PartitionId],
     deadline: Instant,
-) -> BTreeMap<PartitionId, Failure> {
+) -> (Arc<Image>, BTreeMap<PartitionId, Failure>) {
     let deadline = deadline.min(clock::now() + DRAIN_TIMEOUT + CALL_MARGIN);
     let mut images = controller.images();
     loop {
@@ -223,7 +252,7 @@ async fn reject_undrained(
         let is_outdated =
             async { images.wait_for(|newer| partitions.iter().any(|id| is_void(newer, *id))).await.is_ok() };
         select! {
-            rejected = drain_leaders(controller, &image, partitions, deadline) => return rejected,
+            rejected = drain_leaders(controller, &image, partitions, deadline) => return (image.clone(), rejected),
             true = is_outdated => {}
         }
     }

@@ -189,6 +189,8 @@ pub enum ReplicaObservation {
     Deleted(Offset),
     /// A pass of the cleaner begins, which takes the records below this offset.
     Cleans(Offset),
+    /// The leader of this epoch resigns. It does so as planned unless its writes hang or fail.
+    Resigned { epoch: LeaderEpoch, is_planned: bool },
     /// The leader sends an AlterPartition request.
     IsrRequested { request: u64, partition_epoch: PartitionEpoch, isr: Vec<(NodeId, BrokerEpoch)> },
     /// The controller has rejected that request.

@@ -116,7 +116,7 @@ impl PartitionCheck {
                 return self.check_electable(image);
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
-            ReplicaObservation::AcknowledgedByLeader(_) => {}
+            ReplicaObservation::AcknowledgedByLeader(_) | ReplicaObservation::Resigned { .. } => {}
             ReplicaObservation::Cleans(end) => return self.check_cleaned(process.node, *end, image),
             ReplicaObservation::LogStart(start) => replica.log_start = Some(*start),
             ReplicaObservation::Deleted(start) => {

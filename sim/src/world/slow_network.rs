@@ -99,7 +99,7 @@ async fn copy(
     let ids = [leader, follower].map(|host| host.node().0);
     client_hosts::on_host(TOPIC, host_numbers::SLOW_NETWORK, produce_batch(seed, bootstrap, ids, bytes))
         .await;
-    // A leader that resigns for its slow disk loses a batch that only it has.
+    // A leader that resigns because its writes hang loses a batch that only it has.
     while has_batch(leader) && !has_batch(follower) {
         clock::sleep(POLL_PAUSE).await;
     }

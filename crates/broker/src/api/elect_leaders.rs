@@ -65,7 +65,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         let mut results = if election == Election::Preferred {
             ItemResults::Each(handover::elect_preferred(controller, partitions, deadline).await.into_iter())
         } else {
-            let request = Request::ElectLeaders { election, partitions: partitions.to_vec() };
+            let request = Request::ElectLeaders { election, partitions: partitions.to_vec(), drained: None };
             ItemResults::from(controller.request(request, deadline).await)
         };
         for _ in partitions {

@@ -419,27 +419,28 @@ impl Controller {
         leader_epoch: LeaderEpoch,
         is_offline: bool,
     ) {
-        self.request_until_decided(self.resignation(topic, partition, leader_epoch, is_offline)).await;
+        self.request_until_decided(self.resignation(topic, partition, leader_epoch, is_offline, None)).await;
     }
 
     /// Like [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its
     /// disk with the partition, whose producers should not wait until the broker is fenced. The attempt renews the session, so
-    /// callers must not repeat it.
+    /// callers must not repeat it. Only the `successors` may be elected, if there are any. Returns whether the controller agreed.
     pub async fn resign_at_once(
         &self,
         topic: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
         is_offline: bool,
-    ) {
-        let request = self.resignation(topic, partition, leader_epoch, is_offline);
+        successors: Option<Vec<NodeId>>,
+    ) -> bool {
+        let request = self.resignation(topic, partition, leader_epoch, is_offline, successors);
         if self.quorum().is_stalled {
             let attempt = self.send_numbered(request.clone(), clock::now() + DECISION_TIMEOUT).await;
             if attempt.is_ok() {
-                return;
+                return true;
             }
         }
-        self.request_until_decided(request).await;
+        self.request_until_decided(request).await
     }
 
     fn resignation(
@@ -448,11 +449,20 @@ impl Controller {
         partition: i32,
         leader_epoch: LeaderEpoch,
         is_offline: bool,
+        successors: Option<Vec<NodeId>>,
     ) -> Request {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
         let partition = PartitionIndex(partition);
-        Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline }
+        Request::ResignLeadership {
+            topic,
+            partition,
+            node,
+            broker_epoch,
+            leader_epoch,
+            is_offline,
+            successors,
+        }
     }
 
     /// Reports that a replica is no longer offline, and can lead. Repeats the request until the controller has decided.
@@ -471,12 +481,12 @@ impl Controller {
         self.request_until_decided(Request::ReplicaLost { topic, partition, node, broker_epoch }).await;
     }
 
-    async fn request_until_decided(&self, request: Request) {
+    async fn request_until_decided(&self, request: Request) -> bool {
         let mut retries = Retries::begin("get a decision", Awaited::Metadata);
         loop {
             match self.request(request.clone(), clock::now() + DECISION_TIMEOUT).await {
-                Ok(_) => return,
-                Err(error) if error.is_decision() => return,
+                Ok(_) => return true,
+                Err(error) if error.is_decision() => return false,
                 Err(error) => warn!("no answer from the controller, retrying {request:?}: {error}"),
             }
             wait(|| "the next attempt to reach the controller".into(), retries.pause(DECISION_PAUSE)).await;

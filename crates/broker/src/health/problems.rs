@@ -76,10 +76,7 @@ impl Problems {
     /// Returns the problems that every node can read from the metadata.
     pub fn for_cluster(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
-        let leaderless = Some(image.partition_totals().leaderless).filter(|count| *count > 0);
-        let leaderless =
-            leaderless.map(|count| format!("{count} partitions have no leader: producers are rejected"));
-        leaderless
+        describe_leaderless(&image)
             .into_iter()
             .chain(self.factors.short_topics(&image).iter().map(ShortTopic::to_string))
             .chain(mirror::status::halts(&image))
@@ -154,4 +151,29 @@ impl Problems {
         let offline = self.dirs.iter().filter(|(_, health)| matches!(*health.borrow(), Health::Offline(_)));
         offline.count() + self.lost.iter().count()
     }
+}
+
+/// Describes the partitions without a leader, if there are any.
+fn describe_leaderless(image: &Image) -> Option<String> {
+    let count = image.partition_totals().leaderless;
+    if count == 0 {
+        return None;
+    }
+
+    let problem = format!("{count} partitions have no leader: producers are rejected");
+    for topic in image.topics() {
+        for (index, partition) in topic.partitions() {
+            if partition.leader.is_some() || partition.elr.is_empty() {
+                continue;
+            }
+            let Some(node) = image.stopped_member(partition) else { continue };
+            return Some(format!(
+                "{problem}. Start broker {node}, which was shut down as the last in-sync replica, or give up its acks=1 \
+                 records with `kafka-leader-election.sh --election-type unclean --topic {} --partition {} \
+                 --bootstrap-server HOST:PORT`",
+                topic.name, index.0
+            ));
+        }
+    }
+    Some(problem)
 }

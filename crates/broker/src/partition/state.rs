@@ -18,7 +18,7 @@ use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
 };
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::{
     actor::log_state::{opened_log, LogOrder, LogState},
@@ -264,6 +264,11 @@ impl PartitionState {
                 self.leadership.resign(&self.context, epoch, is_offline);
                 self.publisher.invalidate_if(self.availability.is_stalled());
             }
+            Action::ResignTo { epoch, successors, is_drained } => {
+                self.note_resignation();
+                self.leadership.resign_to(&self.context, epoch, successors, is_drained);
+            }
+            Action::ReportNoSuccessor => self.report_no_successor(),
             Action::Send { to, message } => {
                 self.replication.send(&self.context, &self.replica, self.log.snapshot(), to, message);
             }
@@ -284,16 +289,7 @@ impl PartitionState {
             }
             Action::Restart { start, lost } => self.log.order(LogOrder::Restart { start, lost }),
             Action::DeleteRecords { start } => self.log.order(LogOrder::DeleteRecords { start }),
-            Action::ReportSlowDisk { time, others } => {
-                norn_env::sometimes!("disk is slower than those of the other replicas");
-                warn!(
-                    log = %self.context.id,
-                    "the disk is slow: it flushes records in {time:?}, and those of the other replicas in {others:?}. This replica \
-                     leaves the ISR while enough others are in it. If norn_log_file_write_backs_total keeps rising, writes wait \
-                     because too few files may be open: raise the limit of open files (ulimit -n). Otherwise check the disk, or raise \
-                     log.dir.slow.factor"
-                );
-            }
+            Action::ReportSlowDisk { time, others } => self.report_slow_disk(time, others),
             Action::GiveUpEligibility => self.compaction.give_up_eligibility(&self.context),
             Action::TakeOffline(reason) => self.take_offline(Failure::Lasting, &reason),
         }

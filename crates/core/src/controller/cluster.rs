@@ -6,17 +6,30 @@ use uuid::Uuid;
 use super::acls;
 use super::bounds;
 use super::draft::Draft;
+use super::eligible::{elect_returned, overdue_elections, without_log};
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
 use super::nodes::{clear_settings, NodeError};
 use super::reach;
 use super::reassignment::complete_ready;
 use super::replication::{
-    change, change_partitions, clear_eligible, elect_returned, flush_mode, lowers_min_insync_replicas,
-    partition,
+    change, change_partitions, clear_eligible, flush_mode, lowers_min_insync_replicas, partition,
 };
+use super::sessions::Sessions;
 use crate::acl::RegisteredAuthorization;
 use crate::metadata::{Broker, ConfigResource, FlushMode, Image, Partition, Record};
+
+impl Image {
+    /// The broker's registration, if its current epoch is this one.
+    pub(super) fn broker_in(&self, node: NodeId, epoch: BrokerEpoch) -> Result<&Broker, ControllerError> {
+        let broker = self.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
+        if broker.epoch == epoch {
+            Ok(broker)
+        } else {
+            Err(ControllerError::StaleBrokerEpoch { node, current: broker.epoch })
+        }
+    }
+}
 
 /// Sets the cluster's id and feature level, if they are not set yet.
 pub(super) fn form(
@@ -125,7 +138,7 @@ fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registrat
         if is_left && is_synced {
             return next;
         }
-        let next = next.as_ref().unwrap_or(partition).without_log(node);
+        let next = without_log(image, topic.id, next.as_ref().unwrap_or(partition), node);
         (next != *partition).then_some(next)
     });
 }
@@ -139,11 +152,13 @@ pub(super) fn fence(draft: &mut Draft<'_>, node: NodeId, epoch: BrokerEpoch) {
     }
 }
 
-/// Unfences a broker at its own request. It becomes the leader of partitions without one, if it is in their ISR or ELR.
+/// Unfences a broker at its own request. It becomes the leader of partitions without one, if it is in their ISR, or in their
+/// ELR while no member of the ISR is awaited.
 ///
 /// The unfence record is written last, so that a retry completes the elections if the controller fails over in between.
 pub(super) fn unfence(
     draft: &mut Draft<'_>,
+    sessions: &Sessions,
     node: NodeId,
     epoch: BrokerEpoch,
 ) -> Result<Response, ControllerError> {
@@ -152,7 +167,7 @@ pub(super) fn unfence(
         return Err(ControllerError::ShuttingDown { node });
     }
     if present.fenced {
-        change_partitions(draft, |image, _, partition| elect_returned(image, partition, node));
+        change_partitions(draft, |image, _, partition| elect_returned(image, sessions, partition, node));
         // The broker's registration may have lowered `min.insync.replicas`.
         complete_ready(draft);
         draft.write_splitting(&Record::BrokerRegistrationChange { node, epoch, fenced: false });
@@ -192,6 +207,7 @@ pub(super) fn shut_down(
 /// members.
 pub(super) fn set_directories(
     draft: &mut Draft<'_>,
+    sessions: &Sessions,
     node: NodeId,
     epoch: BrokerEpoch,
     directories: Vec<Uuid>,
@@ -200,6 +216,9 @@ pub(super) fn set_directories(
     if draft.image().broker_in(node, epoch)?.directories != directories {
         draft.write_splitting(&Record::BrokerDirectories { node, epoch, directories });
         remove_ineligible(draft);
+        for record in overdue_elections(draft.image(), sessions) {
+            draft.write_splitting(&record);
+        }
     }
     Ok(Response::Done)
 }
@@ -208,19 +227,21 @@ pub(super) fn set_directories(
 /// `AssignReplicasToDirs`).
 pub(super) fn assign_directories(
     draft: &mut Draft<'_>,
+    sessions: &Sessions,
     node: NodeId,
     epoch: BrokerEpoch,
     replicas: &[(TopicId, PartitionIndex, Uuid)],
 ) -> Result<Response, ControllerError> {
     draft.image().broker_in(node, epoch)?;
     let assign = |(topic, index, directory): &(TopicId, PartitionIndex, Uuid)| {
-        assign_directory(draft, node, *topic, *index, *directory).map_err(Failure::from)
+        assign_directory(draft, sessions, node, *topic, *index, *directory).map_err(Failure::from)
     };
     Ok(Response::Items(replicas.iter().map(assign).collect()))
 }
 
 fn assign_directory(
     draft: &mut Draft<'_>,
+    sessions: &Sessions,
     node: NodeId,
     topic: TopicId,
     index: PartitionIndex,
@@ -244,7 +265,7 @@ fn assign_directory(
     if !image.is_alive(node) {
         return Ok(());
     }
-    if let Some(next) = elect_returned(image, present, node) {
+    if let Some(next) = elect_returned(image, sessions, present, node) {
         change(draft, topic, index, next)?;
     }
     Ok(())
@@ -286,6 +307,8 @@ fn without_ineligible(
     if eligible(leader) || (serves(leader) && !has_successor) {
         (next.isr != partition.isr).then(|| partition.with_isr(next.isr))
     } else {
-        Some(reach::elect(image, topic, &next, eligible))
+        // The ELR may lack records that the last member has acknowledged before its clean shutdown.
+        let is_awaited = !has_successor && image.stopped_member(&next).is_some();
+        Some(reach::elect(image, topic, &next, |node| !is_awaited && eligible(node)))
     }
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -71,17 +71,19 @@ impl Election {
     }
 }
 
-/// Handles ElectLeaders.
+/// Handles ElectLeaders. `drained` has the leader epoch of each partition in which the sender has drained its leader.
 pub(super) fn elect_leaders(
     draft: &mut Draft<'_>,
     sessions: &Sessions,
     election: Election,
     partitions: &[(TopicId, PartitionIndex)],
+    drained: Option<&[LeaderEpoch]>,
 ) -> Response {
-    let elect = |(topic, index): &(TopicId, PartitionIndex)| {
-        elect(draft, sessions, election, *topic, *index).map_err(Failure::from)
+    let elect = |(at, (topic, index)): (usize, &(TopicId, PartitionIndex))| {
+        let drained = drained.map(|epochs| epochs.get(at).copied().unwrap_or(LeaderEpoch::NONE));
+        elect(draft, sessions, election, *topic, *index, drained).map_err(Failure::from)
     };
-    Response::Items(partitions.iter().map(elect).collect())
+    Response::Items(partitions.iter().enumerate().map(elect).collect())
 }
 
 fn elect(
@@ -90,13 +92,17 @@ fn elect(
     election: Election,
     topic: TopicId,
     index: PartitionIndex,
+    drained: Option<LeaderEpoch>,
 ) -> Result<(), ControllerError> {
     let image = draft.image();
     let partition = partition(image, topic, index)?;
     if !election.is_needed(partition) {
         return Err(ControllerError::ElectionNotNeeded);
     }
+    let is_drained =
+        partition.leader.is_none() || drained.is_none_or(|epoch| epoch == partition.leader_epoch);
     match election {
+        Election::Preferred if !is_drained => Err(ControllerError::PreferredLeaderNotAvailable),
         Election::Preferred => {
             let can_lead = |node| {
                 let is_worse =

@@ -72,6 +72,13 @@ impl Request {
     /// Returns the lowest feature level at which every controller supports this request. Below that level, the request must not
     /// be sent.
     pub fn level(&self) -> FeatureLevel {
+        if matches!(
+            self,
+            Request::ResignLeadership { successors: Some(_), .. }
+                | Request::ElectLeaders { drained: Some(_), .. }
+        ) {
+            return FeatureLevel::SAFE_DEFAULTS;
+        }
         if let Request::Tier(request) = self {
             return request.level();
         }

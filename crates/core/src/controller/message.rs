@@ -272,8 +272,7 @@ pub enum Request {
     AlterPartitions {
         changes: Vec<IsrChange>,
     },
-    /// A leader resigns because a write or fsync has failed or is hanging. Another in-sync replica becomes leader, if there is
-    /// one.
+    /// A leader resigns because of its disk. Another in-sync replica becomes leader, if there is one.
     ResignLeadership {
         topic: TopicId,
         partition: PartitionIndex,
@@ -282,6 +281,9 @@ pub enum Request {
         leader_epoch: LeaderEpoch,
         /// Whether the leader's log can no longer be written. A leader whose disk only hangs is better than none.
         is_offline: bool,
+        /// The replicas that have all acknowledged records. Only these may be elected. Needs feature level 9.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        successors: Option<Vec<NodeId>>,
     },
     /// A replica's log that was offline is open again: it leads in a new epoch if the partition has no leader.
     ReplicaOnline {
@@ -301,6 +303,9 @@ pub enum Request {
     ElectLeaders {
         election: Election,
         partitions: Vec<(TopicId, PartitionIndex)>,
+        /// For each partition, the epoch of the leader that was drained. A later leader is not replaced. Needs feature level 9.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        drained: Option<Vec<LeaderEpoch>>,
     },
     /// AlterPartitionReassignments (KIP-455).
     Reassign {

@@ -11,6 +11,7 @@ mod cluster;
 mod configs;
 mod draft;
 mod elections;
+mod eligible;
 mod error;
 mod internal;
 mod invariants;
@@ -68,7 +69,7 @@ pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
 use mutations::{Meter, Mutations};
-use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
+use norn_protocol::types::NodeId;
 use sessions::Sessions;
 
 /// The maximum number of request results that are stored per broker. It exceeds the number of requests that a broker can have in
@@ -409,15 +410,17 @@ fn decide(
         Request::FormCluster { cluster_id, feature_level } => cluster::form(draft, cluster_id, feature_level),
         Request::Upgrade(upgrade) => levels::upgrade(draft, &upgrade),
         Request::RegisterBroker(registration) => cluster::register(draft, registration),
-        Request::UnfenceBroker { node, broker_epoch } => cluster::unfence(draft, node, broker_epoch),
+        Request::UnfenceBroker { node, broker_epoch } => {
+            cluster::unfence(draft, sessions, node, broker_epoch)
+        }
         Request::BeginShutdown { node, broker_epoch, fence } => {
             cluster::shut_down(draft, node, broker_epoch, fence)
         }
         Request::SetDirectories { node, broker_epoch, directories } => {
-            cluster::set_directories(draft, node, broker_epoch, directories)
+            cluster::set_directories(draft, sessions, node, broker_epoch, directories)
         }
         Request::AssignDirectories { node, broker_epoch, replicas } => {
-            cluster::assign_directories(draft, node, broker_epoch, &replicas)
+            cluster::assign_directories(draft, sessions, node, broker_epoch, &replicas)
         }
         Request::CreateTopics { topics, protect_internal, .. } => {
             let full = sessions.full_brokers();
@@ -438,28 +441,34 @@ fn decide(
             replication::alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr)
         }
         Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
-        Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline } => {
-            let replica = (topic, partition);
-            let offline = |other| (other == node && is_offline) || sessions.is_offline(other, replica);
-            let resigned =
-                replication::resign(draft, topic, partition, node, broker_epoch, leader_epoch, offline)?;
-            if is_offline {
-                sessions.replica_offline(draft.image(), node, replica);
-            }
-            Ok(resigned)
+        Request::ResignLeadership {
+            topic,
+            partition,
+            node,
+            broker_epoch,
+            leader_epoch,
+            is_offline,
+            successors,
+        } => {
+            draft.image().broker_in(node, broker_epoch)?;
+            replication::resign(
+                draft,
+                sessions,
+                (topic, partition),
+                node,
+                leader_epoch,
+                is_offline,
+                successors,
+            )
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
-            let elected = replication::replica_online(draft, topic, partition, node, broker_epoch);
-            if elected.is_ok() {
-                sessions.replica_online(node, (topic, partition));
-            }
-            elected
+            replication::replica_online(draft, sessions, topic, partition, node, broker_epoch)
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
             replication::replica_lost(draft, topic, partition, node, broker_epoch)
         }
-        Request::ElectLeaders { election, partitions } => {
-            Ok(elections::elect_leaders(draft, sessions, election, &partitions))
+        Request::ElectLeaders { election, partitions, drained } => {
+            Ok(elections::elect_leaders(draft, sessions, election, &partitions, drained.as_deref()))
         }
         Request::Reassign { moves, may_change_factor } => Ok(reassign(draft, &moves, may_change_factor)),
         Request::ChangeNodes(request) => nodes::decide(draft, request),
@@ -473,26 +482,5 @@ fn decide(
         Request::CreateAcls { acls } => acls::create(draft, acls),
         Request::DeleteAcls { acls } => acls::delete(draft, acls),
         Request::Barrier => draft.write(&[Record::NoOp]).map(|()| Response::Done),
-    }
-}
-
-impl Image {
-    /// The `min.insync.replicas` that the controller applies to the partitions of a topic.
-    pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
-        replication::min_insync_replicas(self, topic)
-    }
-
-    /// The broker's registration, if its current epoch is this one.
-    fn broker_in(
-        &self,
-        node: NodeId,
-        epoch: BrokerEpoch,
-    ) -> Result<&crate::metadata::Broker, ControllerError> {
-        let broker = self.broker(node).ok_or(ControllerError::UnknownBroker { node })?;
-        if broker.epoch == epoch {
-            Ok(broker)
-        } else {
-            Err(ControllerError::StaleBrokerEpoch { node, current: broker.epoch })
-        }
     }
 }

@@ -4,13 +4,15 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::draft::Draft;
+use super::eligible::{elect_returned, without_log};
 use super::error::ControllerError;
 use super::message::{Failure, IsrChange, Response};
 use super::reach;
 use super::reassignment::handed_over;
+use super::sessions::Sessions;
 use crate::metadata::{
     ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
 };
@@ -65,31 +67,45 @@ pub(super) fn alter_partitions(draft: &mut Draft<'_>, changes: Vec<IsrChange>) -
     Response::Items(changes.into_iter().map(decide).collect())
 }
 
-/// Replaces a leader that cannot write any more. A leader whose disk only hangs remains if no other replica can lead: the ISR
-/// may have shrunk since it sent its request.
+/// Replaces a leader that resigns. Unless it is offline, it remains if no other replica can lead: the ISR may have shrunk since
+/// it sent its request.
 ///
-/// `is_offline` says which other replicas have resigned as offline. They are not elected.
+/// If the leader names `successors`, only those may be elected. Replicas that have resigned as offline are never elected.
 pub(super) fn resign(
     draft: &mut Draft<'_>,
-    topic: TopicId,
-    index: PartitionIndex,
+    sessions: &mut Sessions,
+    id: PartitionId,
     node: NodeId,
-    broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
-    is_offline: impl Fn(NodeId) -> bool,
+    is_offline: bool,
+    successors: Option<Vec<NodeId>>,
 ) -> Result<Response, ControllerError> {
+    let (topic, index) = id;
     let image = draft.image();
-    image.broker_in(node, broker_epoch)?;
     let partition = partition_in(image, topic, index, leader_epoch)?;
     if partition.leader != Some(node) {
         return Err(ControllerError::StaleLeaderEpoch { current: partition.leader_epoch });
     }
-    let can_follow = |other| other != node && !is_offline(other) && image.is_eligible(partition, other);
+
+    let is_successor = |other| {
+        successors.as_ref().is_none_or(|named| named.contains(&other) && partition.isr.contains(&other))
+    };
+    let can_follow = |other| {
+        other != node
+            && is_successor(other)
+            && !sessions.is_offline(other, id)
+            && image.is_eligible(partition, other)
+    };
     let next = reach::elect(image, topic, &partition.without(node), can_follow);
-    if next.leader.is_none() && !is_offline(node) {
+    if next.leader.is_none() && !is_offline && !sessions.is_offline(node, id) {
         return Err(ControllerError::NoSuccessor);
     }
-    change(draft, topic, index, next)
+
+    let resigned = change(draft, topic, index, next)?;
+    if is_offline {
+        sessions.replica_offline(draft.image(), node, id);
+    }
+    Ok(resigned)
 }
 
 /// Takes a replica whose log has lost records out of ISR and ELR. It stays if no other replica has every committed record.
@@ -103,7 +119,7 @@ pub(super) fn replica_lost(
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
     let partition = partition(image, topic, index)?;
-    let mut next = partition.without_log(node);
+    let mut next = without_log(image, topic, partition, node);
     if next == **partition {
         return Ok(Response::Done);
     }
@@ -116,6 +132,7 @@ pub(super) fn replica_lost(
 /// Elects a replica whose log is open again, if its partition has no leader.
 pub(super) fn replica_online(
     draft: &mut Draft<'_>,
+    sessions: &mut Sessions,
     topic: TopicId,
     index: PartitionIndex,
     node: NodeId,
@@ -124,27 +141,14 @@ pub(super) fn replica_online(
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
     let partition = partition(image, topic, index)?;
+    sessions.replica_online(node, (topic, index));
     if !image.is_alive(node) {
         return Ok(Response::Done);
     }
-    match elect_returned(image, partition, node) {
+    match elect_returned(image, sessions, partition, node) {
         Some(next) => change(draft, topic, index, next),
         None => Ok(Response::Done),
     }
-}
-
-/// Returns the partition with the newly available replica on `node` as leader. Returns `None` if the partition has a leader, or
-/// if that replica may lack committed records.
-pub(super) fn elect_returned(image: &Image, partition: &Partition, node: NodeId) -> Option<Partition> {
-    let is_complete = partition.isr.contains(&node) || partition.elr.contains(&node);
-    if partition.leader.is_some() || !is_complete || !image.has_directory(partition, node) {
-        return None;
-    }
-    let is_leaving = |other: &NodeId| *other != node && !image.is_eligible(partition, *other);
-    let leaving = partition.isr.iter().copied().filter(is_leaving);
-    let next = leaving.fold(partition.clone(), |next, other| next.without(other));
-    // No other member of the ISR can lead, or it would have been elected already.
-    Some(next.elect(|other| other == node))
 }
 
 pub(super) fn partition(
@@ -215,6 +219,13 @@ pub(super) fn change_partitions(
                 draft.write_splitting(&record_of_change(topic.id, index, partition, next, *min_isr));
             }
         }
+    }
+}
+
+impl Image {
+    /// The `min.insync.replicas` that the controller applies to the partitions of a topic.
+    pub fn min_insync_replicas_of(&self, topic: TopicId) -> usize {
+        min_insync_replicas(self, topic)
     }
 }
 

@@ -34,6 +34,7 @@ use std::time::Duration;
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 
 use super::cluster;
+use super::eligible::overdue_elections;
 use super::error::ControllerError;
 use super::message::{Action, Asked, Registration, Request, Response, SessionEvent};
 use super::{Answer, ControllerConfig, Leadership};
@@ -122,6 +123,11 @@ impl Sessions {
             session.suspicion = Some(Suspicion::default());
         }
         Sessions { own: config.node, unheard_ticks_max, silent_ticks_max, sessions }
+    }
+
+    /// Whether the node's process may be running.
+    pub fn has(&self, node: NodeId) -> bool {
+        self.sessions.contains_key(&node)
     }
 
     /// The registration's session, if it has one.
@@ -320,6 +326,17 @@ impl Leadership {
             self.execute(config, successor, actions);
         }
         self.write(|draft| cluster::fence(draft, node, epoch), actions);
+
+        // Partitions may have waited for this broker to complete its startup.
+        let elections = overdue_elections(self.state.image(), &self.sessions);
+        self.write(
+            |draft| {
+                for record in &elections {
+                    draft.write_splitting(record);
+                }
+            },
+            actions,
+        );
     }
 
     /// Whether a request is a registration while another incarnation of the node has a session. That incarnation is probed

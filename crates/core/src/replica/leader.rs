@@ -1,12 +1,14 @@
 //! The leader's role: replicates to followers, advances the high watermark, maintains the ISR, and answers pending requests.
 
 mod invariants;
+mod resignation;
 
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
+pub(super) use self::resignation::Resignation;
 use super::departure::Departure;
 use super::disk_times::LongestDiskTimes;
 use super::epochs::{EpochEnd, EpochStart};
@@ -39,8 +41,7 @@ pub(super) struct Leader {
     until_deleted: PendingAcks,
     /// When the high watermark no longer waits for replicas that are about to join the ISR; `None` if it does not.
     waits_for_joiners_until: Option<Instant>,
-    /// Whether this leader has resigned because its disk hangs, is slow or is full. It leads on until the image shows another leader.
-    has_resigned: bool,
+    resignation: Resignation,
     departure: Departure,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     acknowledged: Offset,
@@ -70,7 +71,7 @@ impl Leader {
             until_committed: PendingAcks::default(),
             until_deleted: PendingAcks::default(),
             waits_for_joiners_until: None,
-            has_resigned: false,
+            resignation: Resignation::NotDue,
             departure: Departure::NotDue,
             acknowledged: start,
             is_superseded: false,
@@ -137,7 +138,7 @@ impl Leader {
             followers: &self.followers,
             isr_requests: &self.isr_requests,
             acknowledged: self.acknowledged,
-            has_resigned: self.has_resigned,
+            resignation: self.resignation,
             is_departing: self.departure == Departure::Draining,
         }
     }
@@ -174,9 +175,8 @@ impl Leader {
         self.lead.partition_epoch = partition.partition_epoch;
         self.isr_requests = IsrRequests::default();
         self.departure = Departure::NotDue;
+        self.resignation.follow_image();
 
-        // The same leader epoch: the controller found no successor, so the leader may resign again.
-        self.has_resigned = false;
         self.followers.retain(|node| partition.replicas.contains(node));
         for follower in self.followers.values_mut() {
             follower.follow_image(self.lead, now, actions);
@@ -287,26 +287,7 @@ impl Leader {
         for follower in self.followers.values_mut() {
             follower.tick(self.lead, now, actions);
         }
-        if self.resigns_at(shared).is_some_and(|at| at <= now) {
-            self.resign(actions);
-        }
-    }
-
-    /// Resigns if `node` is in the ISR and lacks records. Returns whether this call has resigned.
-    pub fn resign_if_awaiting(&mut self, node: NodeId, shared: &Shared, actions: &mut Vec<Action>) -> bool {
-        let is_member = shared.isr().any(|member| *member == node);
-        let is_behind = self.followers.get(&node).is_some_and(|peer| peer.flushed < Some(shared.log.end));
-        let resigns = is_member && is_behind && !self.has_resigned;
-        if resigns {
-            self.resign(actions);
-        }
-        resigns
-    }
-
-    /// Asks the controller for another leader, since this replica's disk hangs, is slow or is full.
-    fn resign(&mut self, actions: &mut Vec<Action>) {
-        self.has_resigned = true;
-        actions.push(Action::Resign { epoch: self.lead.epoch, is_offline: false });
+        self.resign_if_stalled(shared, now, actions);
     }
 
     pub fn next_deadline(&self, shared: &Shared) -> Option<Instant> {
@@ -316,6 +297,7 @@ impl Leader {
             self.until_deleted.next_deadline(),
             shared.handovers.next_deadline(),
             self.departure.next_deadline(),
+            self.resignation.next_deadline(),
             self.followers.values().filter_map(Progress::next_deadline).min(),
             self.isr_requests.next_deadline(),
             self.next_lag(shared),
@@ -332,15 +314,6 @@ impl Leader {
         }
         let members = shared.isr().filter_map(|node| self.followers.get(node));
         members.filter_map(|member| member.lags_at(shared.log.end, shared.settings.lag_time_max)).min()
-    }
-
-    /// When the leader resigns because a disk operation takes too long. `None` if no other replica is in sync.
-    fn resigns_at(&self, shared: &Shared) -> Option<Instant> {
-        let has_successor = shared.isr().any(|node| *node != shared.node);
-        if self.has_resigned || !has_successor {
-            return None;
-        }
-        shared.stalls_at()
     }
 
     /// Advances the high watermark, answers requests, replicates, and adapts the ISR, as far as the current state allows.
@@ -364,12 +337,9 @@ impl Leader {
             cleaned.everywhere = cleaned.everywhere.max(least.unwrap_or(Offset::ZERO));
         }
 
+        self.advance_resignation(shared, now, actions);
         self.answer(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
-        let is_slow = is_excluded_as_slow(shared.node, &self.followers, shared, now);
-        if !self.has_resigned && (is_slow || self.successors(shared).have_more_space(now)) {
-            self.resign(actions);
-        }
         self.replicate(shared, now, actions);
         self.alter_isr(shared, now, actions);
     }

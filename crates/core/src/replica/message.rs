@@ -85,6 +85,17 @@ pub enum AlterOutcome {
     Unknown,
 }
 
+/// The outcome of an [`Action::ResignTo`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ResignOutcome {
+    /// A successor is elected; the image will show it.
+    Accepted,
+    /// The controller has rejected this request, and will not carry it out later.
+    Rejected,
+    /// The request was not sent. It cannot name successors at this feature level, and some possible successors lack records.
+    Unsupported,
+}
+
 /// An input of the replica.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -131,6 +142,8 @@ pub enum Event {
     Received { from: NodeId, message: Message },
     /// The outcome of an AlterPartition request. Each request gets one.
     AlterPartitionAnswered { request: u64, outcome: AlterOutcome },
+    /// The outcome of the latest [`Action::ResignTo`].
+    ResignationAnswered { epoch: LeaderEpoch, outcome: ResignOutcome },
     /// Another replica is about to be elected. It must not lack records that were acknowledged with `acks=1`.
     HandOver(Handover),
     /// Time has passed. The task sends it at [`super::Replica::next_deadline`].
@@ -146,9 +159,14 @@ pub enum Action {
     AdvanceHighWatermark(Offset),
     /// Answer a waiting request: with the base offset of its records or the log start, or an error. Each slot once.
     Answer { slot: Slot, result: Result<Offset, ErrorCode> },
-    /// Ask the controller to elect another leader for this partition (`ResignLeadership`), until it has decided. A replica that
-    /// is not offline remains the leader if no other one can lead.
+    /// Ask the controller to elect any other leader (`ResignLeadership`), until it has decided, because writes hang or fail. A
+    /// replica that is not offline remains the leader if no other one can lead.
     Resign { epoch: LeaderEpoch, is_offline: bool },
+    /// Ask the controller to elect one of the `successors`, which have all acknowledged records, until it has decided.
+    /// `is_drained`: all other possible successors have those records too.
+    ResignTo { epoch: LeaderEpoch, successors: Vec<NodeId>, is_drained: bool },
+    /// Tell the operator that the leader stays despite its disk, because no successor has all acknowledged records.
+    ReportNoSuccessor,
     /// Write the records of the Append that was just received. The records of an Append without this action are dropped.
     AppendReceived,
     /// Truncate the log to `end`, and store the high watermark with that. `lost`: committed records that are lost, which only

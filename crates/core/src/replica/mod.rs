@@ -42,7 +42,9 @@ pub use cleaned::{Cleaned, LeaderCleaned};
 pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};
 pub use follower::Followed;
-pub use message::{Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, Settings, Slot};
+pub use message::{
+    Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, ResignOutcome, Settings, Slot,
+};
 pub use peer::{Append, Body, DiskReport, Message, OpenId};
 pub use reads::{Following, ReadReplica};
 pub use state::Replica;

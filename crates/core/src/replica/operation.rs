@@ -31,10 +31,10 @@ impl Replica {
     }
 
     /// A read that hangs or fails on this node's disk blocks the messages to `follower`. A leader that waits for this follower cannot
-    /// commit, so it resigns as it does for a write that hangs.
+    /// commit, so it resigns once another replica has all acknowledged records.
     pub fn replication_stalled(&mut self, follower: NodeId, now: Instant, actions: &mut Vec<Action>) {
         let Role::Leader(leader) = &mut self.role else { return };
-        if leader.resign_if_awaiting(follower, &self.shared, actions) {
+        if leader.resign_if_awaiting(follower, &self.shared, now) {
             self.read_failed(now, actions);
         }
     }

@@ -64,12 +64,15 @@ impl Shared {
         self.partition.iter().flat_map(|partition| &partition.isr)
     }
 
-    /// Whether the committed ISR is large enough for `acks=all`, and thus for the high watermark to advance (KAFKA-15583). The
-    /// replication factor bounds `min.insync.replicas`.
+    /// `min.insync.replicas`, bounded by the replication factor.
+    pub fn min_isr(&self) -> usize {
+        let factor = self.partition.as_deref().map_or(usize::MAX, Partition::replication_factor);
+        self.settings.min_insync_replicas.min(factor)
+    }
+
+    /// Whether the committed ISR is large enough for `acks=all`, and thus for the high watermark to advance (KAFKA-15583).
     pub fn has_min_isr(&self) -> bool {
-        self.partition.as_ref().is_some_and(|partition| {
-            partition.isr.len() >= self.settings.min_insync_replicas.min(partition.replication_factor())
-        })
+        self.partition.as_ref().is_some_and(|partition| partition.isr.len() >= self.min_isr())
     }
 
     /// When the disk begins to count as stalled, unless the oldest operation or flush ends before.

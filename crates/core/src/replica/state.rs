@@ -194,6 +194,16 @@ impl Replica {
         self.leader().is_none_or(|leader| leader.successors(&self.shared).are_drained())
     }
 
+    /// Whether a shutdown may ask the controller to move this partition.
+    pub fn can_shut_down(&self) -> bool {
+        self.leader().is_none_or(|leader| leader.successors(&self.shared).allow_shutdown())
+    }
+
+    /// Whether a handover needs this follower outside the ISR, because it lacks acknowledged records.
+    pub fn is_excluded_by_handover(&self, follower: NodeId) -> bool {
+        self.leader().is_some_and(|leader| leader.successors(&self.shared).excludes(follower))
+    }
+
     /// Whether this replica leads and is drained, and the preferred one is another member of the ISR. A preferred replica with
     /// less headroom does not count, since it would hand the partition back.
     pub fn awaits_preferred(&self) -> bool {
@@ -318,6 +328,11 @@ impl Replica {
             Event::AlterPartitionAnswered { request, outcome } => {
                 if let Role::Leader(leader) = &mut self.role {
                     leader.alter_partition_answered(request, outcome, now);
+                }
+            }
+            Event::ResignationAnswered { epoch, outcome } => {
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.resignation_answered(epoch, outcome, now);
                 }
             }
         }

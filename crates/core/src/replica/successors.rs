@@ -14,7 +14,8 @@
 //! The possible successors are the maximal ISR, and the eligible leader replicas (KIP-966) that are
 //! connected. During a shutdown, new acknowledgements also wait for the stopped eligible replicas, since one
 //! of them may start first. A slow follower cannot block a shutdown forever: after a timeout it leaves the
-//! ISR, provided that another member has all acknowledged records.
+//! ISR, provided that another member has all acknowledged records. If none has them in the end, all leave,
+//! and the partition waits for this broker's return.
 //!
 //! # A leader without a controller
 //!
@@ -30,6 +31,7 @@ use norn_protocol::types::{NodeId, Offset};
 use super::disk_space::{headroom_of, is_responsive, successor_headroom};
 use super::followers::Followers;
 use super::isr::IsrRequests;
+use super::leader::Resignation;
 use super::progress::Progress;
 use super::shared::Shared;
 
@@ -40,6 +42,8 @@ pub enum Handover {
     Preferred { until: Instant },
     /// The broker shuts down. Members of the ISR that still lack acknowledged records at this time leave it, if another has them.
     Shutdown { waits_until: Instant },
+    /// The shutdown waits no longer. All members of the ISR that lack acknowledged records leave it.
+    ShutdownTimedOut,
 }
 
 /// The handovers of a replica. They outlast leader epochs: a broker may be elected while it shuts down.
@@ -51,6 +55,7 @@ pub(super) struct Handovers {
     is_shutting_down: bool,
     /// `None` once a shutdown has waited long enough for slow members of the ISR.
     waits_until: Option<Instant>,
+    has_shutdown_timed_out: bool,
 }
 
 impl Handovers {
@@ -61,6 +66,10 @@ impl Handovers {
             Handover::Shutdown { waits_until } => {
                 self.is_shutting_down = true;
                 self.waits_until = Some(waits_until);
+            }
+            Handover::ShutdownTimedOut => {
+                self.is_shutting_down = true;
+                self.has_shutdown_timed_out = true;
             }
         }
     }
@@ -100,8 +109,7 @@ pub(super) struct Successors<'a> {
     pub isr_requests: &'a IsrRequests,
     /// The end of the records that this leader or an earlier one may have acknowledged for `acks=1`.
     pub acknowledged: Offset,
-    /// Whether the leader has asked for a successor because of its disk. That cannot wait for a drain.
-    pub has_resigned: bool,
+    pub resignation: Resignation,
     /// Whether the leader hands over because it is moved away.
     pub is_departing: bool,
 }
@@ -109,7 +117,7 @@ pub(super) struct Successors<'a> {
 impl Successors<'_> {
     fn is_handing_over(&self) -> bool {
         let handovers = &self.shared.handovers;
-        self.has_resigned
+        self.resignation.is_under_way()
             || self.is_departing
             || handovers.is_shutting_down
             || handovers.any_until.is_some()
@@ -142,10 +150,25 @@ impl Successors<'_> {
         self.common_end(false).is_none_or(|end| end >= self.acknowledged)
     }
 
+    /// Whether a shutdown has nothing more to wait for. The controller then elects only members of the ISR, so a sole member
+    /// also waits for a replica that is about to join.
+    pub fn allow_shutdown(&self) -> bool {
+        if self.shared.handovers.has_shutdown_timed_out {
+            return self.members().all(|node| self.has_acknowledged(node));
+        }
+        let is_joining = self.shared.isr().count() == 1 && self.members().next().is_some();
+        self.are_drained() && !is_joining
+    }
+
+    /// The other members of the committed ISR that have all acknowledged records.
+    pub fn complete_members(&self) -> Vec<NodeId> {
+        let others = self.shared.isr().copied().filter(|node| *node != self.shared.node);
+        others.filter(|node| self.has_acknowledged(*node)).collect()
+    }
+
     /// Whether a drain would be short: each other member of the ISR has all acknowledged records, or had all a moment ago.
     pub fn are_close(&self, now: Instant) -> bool {
-        self.members()
-            .all(|node| self.end_on(node) >= self.acknowledged || self.was_just_caught_up(node, now))
+        self.members().all(|node| self.has_acknowledged(node) || self.was_just_caught_up(node, now))
     }
 
     /// Whether a follower cannot be elected, and is not about to join the ISR either.
@@ -170,26 +193,34 @@ impl Successors<'_> {
         first.is_some_and(|first| headroom_of(*first, self.followers, self.shared) < self.shared.headroom)
     }
 
-    /// Whether each member that the controller may elect has more headroom than the leader, and all acknowledged records.
+    /// Whether each member that the controller may elect has more headroom than the leader.
     pub fn have_more_space(&self, now: Instant) -> bool {
         let Some(needed) = successor_headroom(self.followers, self.shared, now) else { return false };
-        let can_take_over = |member: &Progress| {
-            member.headroom == needed
-                && is_responsive(member, self.shared, now)
-                && self.end_on(member.node) >= self.acknowledged
-        };
+        let can_take_over =
+            |member: &Progress| member.headroom == needed && is_responsive(member, self.shared, now);
         self.members().all(|node| self.followers.get(&node).is_some_and(can_take_over))
     }
 
-    /// Whether a shutdown needs this follower outside the ISR, since its election would lose acknowledged records.
+    /// Whether a handover needs this follower outside the ISR, since its election would lose acknowledged records.
     pub fn excludes(&self, node: NodeId) -> bool {
         let handovers = &self.shared.handovers;
-        let has_all = |node| self.end_on(node) >= self.acknowledged;
-        if !handovers.is_shutting_down || has_all(node) {
+        let Some(partition) = &self.shared.partition else { return false };
+        let is_leaving = handovers.is_shutting_down || self.resignation.is_under_way();
+        let is_preferred = handovers.preferred_until.is_some() && partition.replicas.first() == Some(&node);
+        if (!is_leaving && !is_preferred) || self.has_acknowledged(node) {
             return false;
         }
-        let is_member = self.shared.isr().any(|member| *member == node);
-        !is_member || (handovers.waits_until.is_none() && self.members().any(has_all))
+        if !partition.isr.contains(&node) || handovers.has_shutdown_timed_out {
+            return true;
+        }
+
+        let complete = self.complete_members().len();
+        if handovers.is_shutting_down && handovers.waits_until.is_none() {
+            return complete > 0;
+        }
+        // Below the minimum, a removed member would stay eligible for election.
+        let keeps_min_isr = complete + 1 >= self.shared.min_isr();
+        matches!(self.resignation, Resignation::Shrinking { .. }) && complete > 0 && keeps_min_isr
     }
 
     /// Returns the service that the leader gives clients while it has no controller. `is_superseded`: a follower has named a
@@ -234,6 +265,11 @@ impl Successors<'_> {
             |node: &NodeId| self.followers.get(node).is_some_and(|follower| follower.broker_epoch.is_some());
         let counted = eligible.filter(|node| with_stopped || is_connected(node));
         self.members().chain(counted).map(|node| self.end_on(node)).min()
+    }
+
+    /// Whether a replica is known to have all acknowledged records.
+    fn has_acknowledged(&self, node: NodeId) -> bool {
+        self.end_on(node) >= self.acknowledged
     }
 
     /// The end of the records that a possible successor is known to have. An electable replica has all committed records, even before

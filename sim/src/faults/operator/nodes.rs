@@ -145,10 +145,14 @@ impl Operator {
     /// Returns whether some partition has no other possible leader. The operator then restarts the dead node, and removes it
     /// while it runs.
     fn has_only_copy(&self, node: NodeId) -> bool {
+        let image = self.newest.image();
         let is_only = |partition: &Arc<Partition>| {
-            partition.leader.is_none() && partition.isr.union(&partition.elr).all(|other| *other == node)
+            let is_awaited = image.stopped_member(partition) == Some(node);
+            let has_no_other = partition.isr.union(&partition.elr).all(|other| *other == node);
+            partition.leader.is_none() && (is_awaited || has_no_other)
         };
-        self.newest.image().topics().any(|topic| topic.partitions().any(|(_, partition)| is_only(partition)))
+        let mut topics = image.topics();
+        topics.any(|topic| topic.partitions().any(|(_, partition)| is_only(partition)))
     }
 
     /// An initial voter that loses its metadata log needs the address of a live member in its settings. Its voter list is enough

@@ -84,8 +84,9 @@ pub(in crate::partition) fn poll_event(state: &mut PartitionState, cx: &mut Cont
 async fn next_answer(state: &mut PartitionState) {
     select! {
         answer = state.replication.next_answer(&state.context), if state.replication.request_count() > 0 => state.step(answer),
-        () = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
+        answer = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
             state.publisher.invalidate_if(state.availability.is_stalled());
+            state.step(answer);
         }
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
         () = state.expiry.answered(), if state.expiry.is_asking() => {}

@@ -1,9 +1,9 @@
 //! Reports the disk's behaviour to a partition's replica and its stall detector. Every operation on the log is timed here.
 
 use norn_core::replica::Headroom;
-use norn_env::clock;
+use norn_env::clock::{self, Duration};
 use norn_protocol::types::NodeId;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::partition::state::PartitionState;
 
@@ -85,6 +85,29 @@ impl PartitionState {
         if self.availability.is_stalled() && self.leadership.decline_election(&self.context, &self.replica) {
             norn_env::sometimes!("replica elected during a hanging operation resigns");
             self.publisher.invalidate();
+        }
+    }
+
+    pub fn report_slow_disk(&self, time: Duration, others: Duration) {
+        norn_env::sometimes!("disk is slower than those of the other replicas");
+        warn!(
+            log = %self.context.id,
+            "the disk is slow: it flushes records in {time:?}, and those of the other replicas in {others:?}. This replica \
+             leaves the ISR while enough others are in it. If norn_log_file_write_backs_total keeps rising, writes wait \
+             because too few files may be open: raise the limit of open files (ulimit -n). Otherwise check the disk, or raise \
+             log.dir.slow.factor"
+        );
+    }
+
+    /// Logs once per leader epoch that the leader cannot resign.
+    pub fn report_no_successor(&mut self) {
+        if self.leadership.note_stay(&self.replica) {
+            warn!(
+                log = %self.context.id,
+                "this broker stays the leader although its disk is slow, full or unreadable, because the other replicas lack \
+                 records that it has acknowledged with acks=1. It resigns once they have caught up. To fail over now and lose \
+                 those records, kill the broker with SIGKILL"
+            );
         }
     }
 

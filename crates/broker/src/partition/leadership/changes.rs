@@ -3,21 +3,29 @@
 use std::sync::Arc;
 
 use futures::{future::BoxFuture, FutureExt};
-use norn_core::{metadata, replica::Replica};
+use norn_core::{
+    metadata::{self, FeatureLevel},
+    replica::{Event, Replica, ResignOutcome},
+};
 use norn_env::clock;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use tracing::debug;
 
-use crate::partition::{context::PartitionContext, disk::availability::Availability};
+use crate::{
+    partition::{context::PartitionContext, disk::availability::Availability},
+    ReplicaObservation,
+};
 
 /// A partition's deferred election and pending resignation.
 #[derive(Default)]
 pub(in crate::partition) struct Leadership {
     /// An assignment that starts a leader epoch, deferred until the write in progress ends.
     deferred_assignment: Option<Arc<metadata::Partition>>,
-    resigning: Option<BoxFuture<'static, LeaderEpoch>>,
+    resigning: Option<BoxFuture<'static, (LeaderEpoch, ResignOutcome)>>,
     /// The state of the partition in which [`Self::decline_election`] last resigned.
     declined: Option<metadata::PartitionEpoch>,
+    /// The last epoch in which the leader found no successor.
+    stayed_in: Option<LeaderEpoch>,
 }
 
 impl Leadership {
@@ -65,17 +73,54 @@ impl Leadership {
         self.resigning.is_some()
     }
 
-    /// Asks the controller to elect another leader, and retries until it has decided.
+    /// Asks the controller to elect any other leader, and retries until it has decided.
     pub fn resign(&mut self, context: &PartitionContext, epoch: LeaderEpoch, is_offline: bool) {
+        context.observe(|| ReplicaObservation::Resigned { epoch, is_planned: false });
+        self.request(context, epoch, is_offline, None);
+    }
+
+    /// Like [`Self::resign`], but only the `successors` may be elected. `is_drained`: all other possible successors have the
+    /// acknowledged records too, so an older controller may choose among them.
+    pub fn resign_to(
+        &mut self,
+        context: &PartitionContext,
+        epoch: LeaderEpoch,
+        successors: Vec<NodeId>,
+        is_drained: bool,
+    ) {
+        let can_name = context.controller.image().has_level(FeatureLevel::SAFE_DEFAULTS);
+        if !can_name && !is_drained {
+            self.resigning = Some(std::future::ready((epoch, ResignOutcome::Unsupported)).boxed());
+            return;
+        }
+        context.observe(|| ReplicaObservation::Resigned { epoch, is_planned: true });
+        let is_offline = false;
+        self.request(context, epoch, is_offline, can_name.then_some(successors));
+    }
+
+    fn request(
+        &mut self,
+        context: &PartitionContext,
+        epoch: LeaderEpoch,
+        is_offline: bool,
+        successors: Option<Vec<NodeId>>,
+    ) {
         let controller = context.controller.clone();
-        let id = context.id.clone();
-        self.resigning = Some(
-            async move {
-                controller.resign_at_once(id.topic_id, id.partition, epoch, is_offline).await;
-                epoch
+        let (topic, index) = context.id.partition_id();
+        let resigning = async move {
+            if controller.resign_at_once(topic, index.0, epoch, is_offline, successors).await {
+                (epoch, ResignOutcome::Accepted)
+            } else {
+                (epoch, ResignOutcome::Rejected)
             }
-            .boxed(),
-        );
+        };
+        self.resigning = Some(resigning.boxed());
+    }
+
+    /// Records that the leader has found no successor. Returns whether that is the first time in its epoch.
+    pub fn note_stay(&mut self, replica: &Replica) -> bool {
+        let epoch = replica.leads_in();
+        std::mem::replace(&mut self.stayed_in, epoch) != epoch
     }
 
     /// Resigns if this replica is elected but does not lead yet, and another one is in sync. Returns whether it did, which is at most
@@ -111,13 +156,14 @@ impl Leadership {
     }
 
     /// Waits until the controller has decided on the resignation. Pending forever if there is none. Cancel-safe.
-    pub async fn resigned(&mut self, context: &PartitionContext) {
-        let epoch = match &mut self.resigning {
+    pub async fn resigned(&mut self, context: &PartitionContext) -> Event {
+        let (epoch, outcome) = match &mut self.resigning {
             Some(request) => request.await,
             None => std::future::pending().await,
         };
         self.resigning = None;
         norn_env::sometimes!("leadership resigned");
-        debug!(log = %context.id, %epoch, "resigned leadership");
+        debug!(log = %context.id, %epoch, ?outcome, "resigned leadership");
+        Event::ResignationAnswered { epoch, outcome }
     }
 }

@@ -154,7 +154,7 @@ impl Replication {
     }
 
     /// Whether `isr` lacks a member that has spent most of `replica.lag.time.max.ms` waiting for one read of this broker's disk.
-    /// Shorter reads do not count, since a busy sender is nearly always reading.
+    /// Shorter reads do not count, since a busy sender is nearly always reading. Nor do members that a handover removes.
     fn removes_blocked_follower(
         &self,
         context: &PartitionContext,
@@ -164,7 +164,8 @@ impl Replication {
         let Some(partition) = replica.partition() else { return false };
         let stays = |node: &NodeId| isr.iter().any(|(member, _)| member == node);
         let blocked = self.blocked_by_read(context, context.limits.lag / 2);
-        blocked.iter().any(|node| partition.isr.contains(node) && !stays(node))
+        let mut removed = blocked.iter().filter(|node| partition.isr.contains(node) && !stays(node));
+        removed.any(|node| !replica.is_excluded_by_handover(*node))
     }
 
     /// The replicas whose messages wait behind a read of this broker's disk that has taken `time`.

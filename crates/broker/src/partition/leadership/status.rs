@@ -58,7 +58,7 @@ impl StatusMessages {
 
 fn add_bounded(drains: &mut Vec<Drain>, drain: Drain) {
     drains.retain(|drain| !drain.reply.is_closed());
-    if drains.len() < DRAINS_MAX || matches!(drain.handover, Handover::Shutdown { .. }) {
+    if drains.len() < DRAINS_MAX || !matches!(drain.handover, Handover::Preferred { .. }) {
         drains.push(drain);
     }
 }
@@ -165,7 +165,7 @@ impl LeaderStatus {
         // A late request may arrive when this replica already follows its successor, and so leads in no epoch.
         let is_epoch_over = replica.partition().is_some_and(|known| known.leader_epoch > drain.epoch);
         let is_drained = match drain.handover {
-            Handover::Shutdown { .. } => replica.is_drained(),
+            Handover::Shutdown { .. } | Handover::ShutdownTimedOut => replica.can_shut_down(),
             Handover::Preferred { .. } if is_epoch_over => return,
             Handover::Preferred { .. } if drain.admits_any => {
                 leads_in == Some(drain.epoch) && replica.is_drained()

@@ -6,6 +6,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 
 use super::requests::outcomes;
 use super::Images;
+use crate::controller::eligible::awaits_member;
 use crate::controller::sessions::Sessions;
 use crate::controller::{Election, Request, Response};
 use crate::metadata::{Image, Partition, KNOWN_MEMBER};
@@ -27,12 +28,22 @@ pub(super) fn check_accepted(
                 check_isr(images, &Request::from(change.clone()), is_ok);
             }
         }
-        Request::ElectLeaders { election, partitions } => {
+        Request::ElectLeaders { election, partitions, drained } => {
             for (id, is_ok) in outcomes(partitions, response, |id| *id) {
-                check_election(images, sessions, *election, *id, is_ok);
+                let Some((former, _)) = images.partition(*id) else { continue };
+                let is_drained = drained.as_ref().is_none_or(|epochs| {
+                    partitions.iter().zip(epochs).any(|drained| drained == (id, &former.leader_epoch))
+                });
+                if is_drained || former.leader.is_none() {
+                    check_election(images, sessions, *election, *id, is_ok);
+                } else {
+                    assert!(!is_ok, "a leader that was not drained must stay: {former:?}");
+                }
             }
         }
-        Request::ResignLeadership { topic, partition, node, leader_epoch, is_offline, .. } => {
+        Request::ResignLeadership {
+            topic, partition, node, leader_epoch, is_offline, successors, ..
+        } => {
             let id = (*topic, *partition);
             let Some((former, next)) = images.partition(id) else { return };
             assert_eq!(
@@ -41,7 +52,11 @@ pub(super) fn check_accepted(
                 "only the current leader may resign"
             );
             let can_follow = |other: &NodeId| {
-                other != node && images.before.is_eligible(former, *other) && !sessions.is_offline(*other, id)
+                let is_named = |named: &Vec<NodeId>| named.contains(other) && former.isr.contains(other);
+                other != node
+                    && successors.as_ref().is_none_or(is_named)
+                    && images.before.is_eligible(former, *other)
+                    && !sessions.is_offline(*other, id)
             };
             let is_noted = sessions.is_offline(*node, id);
             match next.leader {
@@ -66,13 +81,13 @@ pub(super) fn check_accepted(
                 !sessions.is_offline(*node, id),
                 "a replica that is online again must no longer be marked offline"
             );
-            check_returned(images.after, former, next, *node);
+            check_returned(images.after, sessions, former, next, *node);
         }
         Request::ReplicaLost { topic, partition, node, .. } => {
             let Some((former, next)) = images.partition((*topic, *partition)) else { return };
             check_lost(next, *node);
             assert!(
-                former.leader == Some(*node) || next.leader == former.leader,
+                former.leader.is_none_or(|leader| leader == *node) || next.leader == former.leader,
                 "a follower's loss of records must not change the leader"
             );
             assert!(
@@ -166,12 +181,20 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
 }
 
 /// Checks a partition whose replica on `node` has become available.
-pub(super) fn check_returned(image: &Image, former: &Partition, next: &Partition, node: NodeId) {
-    let can_lead = former.leader.is_none() && former.is_electable(node) && image.serves(next, node);
+pub(super) fn check_returned(
+    image: &Image,
+    sessions: &Sessions,
+    former: &Partition,
+    next: &Partition,
+    node: NodeId,
+) {
+    let is_complete =
+        former.isr.contains(&node) || (former.elr.contains(&node) && !awaits_member(image, sessions, former));
+    let can_lead = former.leader.is_none() && is_complete && image.serves(next, node);
     let expected = if can_lead { Some(node) } else { former.leader };
     assert_eq!(
         next.leader, expected,
-        "a returning ISR or ELR member must become leader of a leaderless partition: {former:?}"
+        "a returning replica must lead a leaderless partition exactly if it is complete: {former:?}"
     );
     assert!(
         !can_lead || next.isr.iter().all(|other| *other == node || image.is_eligible(next, *other)),

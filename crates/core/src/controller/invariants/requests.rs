@@ -31,7 +31,7 @@ pub(in crate::controller) fn check_response(
             leaders::check_refused(images, request);
         }
         _ => {
-            check_brokers(images, request, response);
+            check_brokers(images, sessions, request, response);
             check_topics(images, request, response);
             leaders::check_accepted(images, sessions, request, response);
             moves::check_accepted(images, request, response);
@@ -77,7 +77,7 @@ fn sender(request: &Request) -> Option<(NodeId, BrokerEpoch)> {
     }
 }
 
-fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
+fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, response: &Response) {
     let Images { before, after } = images;
     if let (Request::RegisterBroker(asked), Response::BrokerRegistered { epoch }) = (request, response) {
         return check_registration(images, asked, *epoch);
@@ -95,7 +95,7 @@ fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
             assert!(next.is_active(), "an unfenced broker is active: {next:?}");
             if former.fenced {
                 for (_, former, next) in images.partitions() {
-                    leaders::check_returned(after, former, next, node);
+                    leaders::check_returned(after, sessions, former, next, node);
                 }
             }
         }
@@ -119,7 +119,7 @@ fn check_brokers(images: Images<'_>, request: &Request, response: &Response) {
                 );
                 if is_ok && old.directory_on(node) != Some(*directory) {
                     assert_eq!(new.directory_on(node), Some(*directory), "a replica's directory is stored");
-                    leaders::check_returned(after, old, new, node);
+                    leaders::check_returned(after, sessions, old, new, node);
                 }
             }
         }

@@ -35,10 +35,6 @@ impl Summary {
 }
 
 impl Sessions {
-    pub fn has(&self, node: NodeId) -> bool {
-        self.sessions.contains_key(&node)
-    }
-
     /// The number of registrations that wait for a probe.
     pub fn successors(&self) -> usize {
         self.sessions.values().filter(|session| session.successor.is_some()).count()

@@ -10,6 +10,7 @@ mod directories;
 mod elections;
 mod flushing;
 mod groups;
+mod handovers;
 mod histories;
 mod internal;
 mod invariants;
@@ -427,6 +428,7 @@ fn resign(topic: u128, node: i32, broker_epoch: i64, leader_epoch: i32) -> Reque
         broker_epoch: BrokerEpoch(broker_epoch),
         leader_epoch: LeaderEpoch(leader_epoch),
         is_offline: true,
+        successors: None,
     }
 }
 

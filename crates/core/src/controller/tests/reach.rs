@@ -176,7 +176,8 @@ fn a_leader_without_the_store_hands_over_and_is_not_preferred_until_it_has_found
     cluster.ask(hand_over(0));
     assert_eq!(cluster.led(1), (Some(3), 1, 1, vec![1, 2, 3]));
 
-    let preferred = Request::ElectLeaders { election: Election::Preferred, partitions: vec![partition] };
+    let preferred =
+        Request::ElectLeaders { election: Election::Preferred, partitions: vec![partition], drained: None };
     assert_eq!(code(cluster.item(preferred.clone())), ErrorCode::PreferredLeaderNotAvailable);
     found(&mut cluster, 1);
     cluster.item(preferred).unwrap();

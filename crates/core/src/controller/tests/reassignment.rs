@@ -161,7 +161,11 @@ fn below_its_level_a_move_names_the_command_that_raises_it() {
 }
 
 fn elect_uncleanly() -> Request {
-    Request::ElectLeaders { election: Election::Unclean, partitions: vec![(id(1), PartitionIndex(0))] }
+    Request::ElectLeaders {
+        election: Election::Unclean,
+        partitions: vec![(id(1), PartitionIndex(0))],
+        drained: None,
+    }
 }
 
 #[derive(Clone, Debug)]

@@ -101,7 +101,7 @@ fn a_change_is_decided_on_those_that_are_in_flight() {
 }
 
 /// Three replicas, of which two have to be in sync.
-fn with_min_isr_of_two() -> Cluster {
+pub(super) fn with_min_isr_of_two() -> Cluster {
     let mut cluster = Cluster::with_brokers(3);
     let configs = vec![("min.insync.replicas".to_owned(), Some("2".to_owned()))];
     let topic = CreatableTopic { assignments: by_hand(&[&[1, 2, 3]]), id: id(1), configs, ..plain("t") };
@@ -109,7 +109,7 @@ fn with_min_isr_of_two() -> Cluster {
     cluster
 }
 
-fn eligible(cluster: &Cluster) -> Vec<i32> {
+pub(super) fn eligible(cluster: &Cluster) -> Vec<i32> {
     eligible_of(cluster, 1)
 }
 

@@ -219,7 +219,7 @@ impl Cluster {
     /// Lets the first replica lead, if it is in sync.
     pub fn elect_preferred(&mut self) {
         let partitions = vec![Cluster::topic()];
-        self.ask(Request::ElectLeaders { election: Election::Preferred, partitions });
+        self.ask(Request::ElectLeaders { election: Election::Preferred, partitions, drained: None });
     }
 
     /// Checks what the controller has decided.

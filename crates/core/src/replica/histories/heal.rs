@@ -92,6 +92,10 @@ impl World {
             self.end_flush(at)?;
         }
         self.carry_out_all()?;
+        if let Some(at) = absent {
+            // A late registration of its last process has begun a session, which ends too.
+            self.cluster.fence(self.nodes[at].id);
+        }
         for (leader, follower) in (0..count * count).map(|link| (link / count, link % count)) {
             while self.deliver_to_follower(leader, follower, false)? {}
             while self.deliver_to_leader(leader, follower, false)? {}

@@ -7,7 +7,7 @@ use super::node::Node;
 use super::world::World;
 use crate::controller::{Request, Response};
 use crate::metadata::{FlushMode, PartitionEpoch, KNOWN_MEMBER};
-use crate::replica::{AlterOutcome, Event};
+use crate::replica::{AlterOutcome, Event, ResignOutcome};
 
 /// A request on its way.
 #[derive(Debug)]
@@ -64,6 +64,10 @@ impl World {
         let Pending { from, incarnation, request, number } = self.requests.swap_remove(which);
         let is_resignation = matches!(request, Request::ResignLeadership { .. });
         let is_offline = matches!(request, Request::ResignLeadership { is_offline: true, .. });
+        let handed_over = match request {
+            Request::ResignLeadership { leader_epoch, successors: Some(_), .. } => Some(leader_epoch),
+            _ => None,
+        };
         self.note(|_| format!("the controller is asked for {request:?}"));
         let restarted = self.restarted_joiner(&request);
         let is_done = !matches!(self.cluster.ask(request), Response::Failed(_));
@@ -84,6 +88,10 @@ impl World {
                 return Err(format!("liveness: node {leader} leads again, and its log is offline"));
             }
             self.nodes[from].has_resigned = is_offline && self.nodes[from].incarnation == incarnation;
+        }
+        if let Some(epoch) = handed_over {
+            let outcome = if is_done { ResignOutcome::Accepted } else { ResignOutcome::Rejected };
+            return self.event(from, Event::ResignationAnswered { epoch, outcome });
         }
 
         let outcome = if is_answer_lost {
@@ -132,11 +140,24 @@ impl World {
         self.requests.push(Pending { from: at, incarnation, request, number: None });
     }
 
-    pub fn resign(&mut self, at: usize, leader_epoch: LeaderEpoch, is_offline: bool) {
+    pub fn resign(
+        &mut self,
+        at: usize,
+        leader_epoch: LeaderEpoch,
+        is_offline: bool,
+        successors: Option<Vec<NodeId>>,
+    ) {
         let (topic, partition) = Cluster::topic();
         let Node { id: node, broker_epoch, incarnation, .. } = self.nodes[at];
-        let request =
-            Request::ResignLeadership { topic, partition, node, broker_epoch, leader_epoch, is_offline };
+        let request = Request::ResignLeadership {
+            topic,
+            partition,
+            node,
+            broker_epoch,
+            leader_epoch,
+            is_offline,
+            successors,
+        };
         self.requests.push(Pending { from: at, incarnation, request, number: None });
     }
 

@@ -437,8 +437,9 @@ impl World {
                 }
             }
             Action::Answer { slot, result } => self.answered(at, slot, result.ok())?,
-            Action::Resign { epoch, is_offline } => self.resign(at, epoch, is_offline),
-            Action::ReportSlowDisk { .. } | Action::GiveUpEligibility => {}
+            Action::Resign { epoch, is_offline } => self.resign(at, epoch, is_offline, None),
+            Action::ResignTo { epoch, successors, .. } => self.resign(at, epoch, false, Some(successors)),
+            Action::ReportSlowDisk { .. } | Action::ReportNoSuccessor | Action::GiveUpEligibility => {}
             Action::AppendReceived => {
                 let records = std::mem::take(arrived);
                 node.disk.writes.push(Write::Append { at: node.disk.end(), records });

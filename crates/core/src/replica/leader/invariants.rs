@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
-use super::Leader;
+use super::{Leader, Resignation};
 use crate::metadata::Partition;
 use crate::replica::message::Action;
 use crate::replica::peer::Body;
@@ -20,16 +20,33 @@ impl Leader {
         self.check_followers(shared, partition, now);
         self.check_requests(shared);
         self.check_isr(shared, partition, now);
+        self.check_resignation(shared, actions);
 
         for action in actions {
             match action {
                 Action::Send { to, message } => self.check_message(shared, *to, &message.body),
                 Action::AlterPartition { isr, .. } => self.check_proposal(shared, partition, isr),
                 Action::Resign { .. } => {
-                    assert!(self.has_resigned, "a leader that sends Resign must be marked as resigned")
+                    assert_eq!(
+                        self.resignation,
+                        Resignation::Forced,
+                        "only a stalled leader names no successor"
+                    )
                 }
                 _ => {}
             }
+        }
+    }
+
+    fn check_resignation(&self, shared: &Shared, actions: &[Action]) {
+        for action in actions {
+            let Action::ResignTo { successors, .. } = action else { continue };
+            assert!(!successors.is_empty(), "a resignation must name a successor");
+            let complete = self.successors(shared).complete_members();
+            assert!(
+                successors.iter().all(|node| complete.contains(node)),
+                "a named successor must have all acknowledged records"
+            );
         }
     }
 

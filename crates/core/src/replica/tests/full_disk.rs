@@ -62,7 +62,8 @@ fn a_full_leader_waits_until_its_successor_has_all_acknowledged_records() {
     let mut actions = vec![];
     node.replica.set_headroom(Headroom::Low, node.now, &mut actions);
     assert_eq!(actions, []);
-    assert_eq!(node.acked(2, 5, 10), [hw(10), Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
+    let resign = Action::ResignTo { epoch: LeaderEpoch(5), successors: vec![NodeId(2)], is_drained: true };
+    assert_eq!(node.acked(2, 5, 10), [hw(10), resign]);
 }
 
 #[test]

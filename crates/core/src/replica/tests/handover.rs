@@ -6,7 +6,7 @@ use super::super::{Handover, Service, StuckFollowers, STUCK_AFTER};
 use super::*;
 
 /// Node 1 leads, and has acknowledged 10 records that no follower has.
-fn ahead(settings: Settings, isr: &[i32], replicas: &[i32]) -> Node {
+pub(super) fn ahead(settings: Settings, isr: &[i32], replicas: &[i32]) -> Node {
     let mut node = Node::leading(settings, isr, replicas);
     node.append(10);
     node.wait(1, Acks::Leader, 0, 9);
@@ -69,6 +69,27 @@ fn a_member_that_stays_behind_leaves_the_isr_if_another_can_lead_without_a_loss(
     };
     assert_eq!(requested(10), Some(vec![1, 2]));
     assert_eq!(requested(9), None);
+}
+
+#[test]
+fn the_last_other_member_leaves_the_isr_once_the_shutdown_has_timed_out() {
+    let mut node = ahead(sync(), &[1, 2], &[1, 2]);
+    shut_down(&mut node);
+    assert!(!node.replica.is_excluded_by_handover(NodeId(2)));
+    node.step(Event::HandOver(Handover::ShutdownTimedOut));
+    assert!(node.replica.is_excluded_by_handover(NodeId(2)) && !node.replica.can_shut_down());
+    node.step(partition(Some(1), 5, 1, &[1], &[1, 2]));
+    assert!(node.replica.can_shut_down());
+}
+
+#[test]
+fn the_preferred_replica_does_not_join_during_its_election_without_the_acknowledged_records() {
+    let mut node = ahead(sync(), &[1, 3], &[2, 1, 3]);
+    node.step(Event::HandOver(Handover::Preferred { until: node.at(500) }));
+    node.acked(2, 5, 5);
+    assert_eq!(node.joiners, []);
+    node.acked(2, 5, 10);
+    assert_eq!(node.joiners[0].0, NodeId(2));
 }
 
 #[test]

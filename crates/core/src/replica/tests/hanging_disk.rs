@@ -73,7 +73,7 @@ fn a_leader_resigns_once_if_a_hanging_read_keeps_records_from_a_member_of_the_is
     let resigns = |node: &mut Node, follower: i32| {
         let mut actions = vec![];
         node.replica.replication_stalled(NodeId(follower), node.now, &mut actions);
-        actions.contains(&Action::Resign { epoch: LeaderEpoch(5), is_offline: false })
+        actions.iter().any(|action| matches!(action, Action::ResignTo { .. }))
     };
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2, 3]);
     node.acked(2, 5, 0);

@@ -9,6 +9,7 @@ mod hanging_disk;
 mod model;
 mod moves;
 mod reads;
+mod resignation;
 mod slow_disk;
 mod slow_link;
 

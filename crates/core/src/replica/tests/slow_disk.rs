@@ -76,7 +76,7 @@ impl Replicas {
                     self.isr = isr.iter().map(|(member, _)| member.0).collect();
                     self.publish();
                 }
-                Action::Resign { .. } => {
+                Action::Resign { .. } | Action::ResignTo { .. } => {
                     self.isr.retain(|member| *member != node);
                     self.leader = self.isr[0];
                     self.leader_epoch += 1;

@@ -23,9 +23,12 @@ impl ListenerView<'_> {
 
     /// The unavailable replicas of a partition.
     pub fn offline_replicas(self, partition: &Partition) -> Vec<BrokerId> {
-        // If an eligible replica on a live broker has not been elected, it has resigned because its log is offline.
+        // If an electable replica on a live broker has not been elected, it has resigned because its log is offline. The ELR is
+        // also passed over while the controller waits for a member of the ISR.
+        let may_wait = || partition.isr.iter().any(|member| !self.image.is_alive(*member));
         let has_resigned = |node| {
-            partition.leader.is_none() && (partition.isr.contains(&node) || partition.elr.contains(&node))
+            partition.leader.is_none()
+                && (partition.isr.contains(&node) || (partition.elr.contains(&node) && !may_wait()))
         };
         let is_available =
             |node| self.image.serves(partition, node) && self.has_listener(node) && !has_resigned(node);

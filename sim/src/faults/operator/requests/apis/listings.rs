@@ -55,7 +55,10 @@ fn topic_row(image: &Image, name: &str) -> TopicRow {
 }
 
 fn partition_row(image: &Image, index: i32, partition: &Partition) -> PartitionRow {
-    let has_resigned = |node: NodeId| partition.leader.is_none() && partition.is_electable(node);
+    let may_wait = partition.isr.iter().any(|member| !image.is_alive(*member));
+    let is_passed_over = |node: NodeId| may_wait && partition.elr.contains(&node);
+    let has_resigned =
+        |node: NodeId| partition.leader.is_none() && partition.is_electable(node) && !is_passed_over(node);
     let is_offline = |node: &NodeId| !image.serves(partition, *node) || has_resigned(*node);
     PartitionRow {
         index,
