@@ -1,13 +1,13 @@
 //! Checks the guarantees of `acks=1` in a cluster.
 //!
-//! - `leader-acked`: a new leader lacks an acknowledged record only if a fault explains the loss. A *handover* is a planned
-//!   leader change: a shutdown, a preferred election, or replacing a leader that cannot reach the object store. After a handover
-//!   no loss is tolerated, unless the leader timed out waiting for its followers. A preferred election requires the leader to
-//!   drain its writes, even if no record is at risk.
+//! - `leader-acked`: a new leader lacks an acknowledged record only if an earlier leader crashed, froze, was isolated, or had
+//!   writes that hung or failed, or after an unclean election. A *handover* is any other leader change: a shutdown, a preferred
+//!   election, a reassignment, or replacing a leader whose disk is slow or full or that cannot reach the object store. After a
+//!   handover no loss is tolerated. A preferred election requires the leader to drain its writes, even if no record is at risk.
 //! - `isolated-leader`: a replaced leader that cannot reach any other broker stops acknowledging when its session expires.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,10 +18,10 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 use super::{ensure, Checked, Process};
 use crate::faults::injector::FaultLog;
-use crate::faults::{operator, Direction, Fault};
+use crate::faults::{operator, Direction, Fault, Unclean};
 
-/// How long a shutdown waits for followers.
-const DRAINS_FOR: Duration = Duration::from_secs(10);
+/// How long a shutdown waits for followers, and then for the controller to remove them from the ISR.
+const DRAINS_FOR: Duration = Duration::from_secs(12);
 /// How long a broker may take to notice that its connections are silent, however short its session is.
 const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a broker may take to tell its partitions that it is isolated.
@@ -41,8 +41,10 @@ pub(super) struct Moment<'a> {
 pub(super) struct LeaderAckCheck {
     /// The partition's state in the newest image.
     assignment: Option<Arc<Partition>>,
-    /// The epochs that began with a handover.
-    planned: BTreeSet<LeaderEpoch>,
+    /// Why each epoch began. An epoch without an entry began with a [`Change::Failover`].
+    changes: BTreeMap<LeaderEpoch, Change>,
+    /// The epochs whose leaders have asked to be replaced, each with whether all of its requests were planned.
+    resigned: BTreeMap<LeaderEpoch, bool>,
     /// Whether a leader has confirmed a drain, or there was no leader to ask. The flag stays set, because an election may arrive
     /// late.
     may_elect: bool,
@@ -55,6 +57,20 @@ pub(super) struct LeaderAckCheck {
     uncommitted: Vec<Ack>,
     /// When each process was first seen to serve producers.
     serving_since: BTreeMap<Process, Duration>,
+}
+
+/// The cause of a new leader epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Change {
+    Handover,
+    /// A leader that shuts down is replaced by a member of its ISR.
+    Shutdown,
+    /// An eligible replica is elected, although the last member of the ISR has shut down cleanly.
+    Bypass,
+    /// This leader is replaced without a handover, although the controller counts it as alive.
+    Resignation(NodeId),
+    /// The controller has found the leader or its data directory gone.
+    Failover,
 }
 
 #[derive(Clone, Copy)]
@@ -78,22 +94,52 @@ impl LeaderAckCheck {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some((former, next)) = former.zip(assignment) else { return };
         self.may_elect |= former.leader.is_none();
-        let (Some(leader), Some(successor)) = (former.leader, next.leader) else { return };
-        let is_stopping = image.broker(leader).is_some_and(|broker| broker.shutting_down && !broker.fenced);
-        // A leader that fails or resigns leaves the ISR.
-        let is_preferred = next.replicas[0] == successor && next.isr.contains(&leader);
-        let lacks_store = !image.reaches_store(leader) && next.isr.contains(&leader);
-        let is_next = next.leader_epoch.0 == former.leader_epoch.0 + 1 && former.isr.contains(&successor);
-        if is_next && successor != leader && (is_stopping || is_preferred || lacks_store) {
-            self.planned.insert(next.leader_epoch);
+        if next.leader_epoch.0 != former.leader_epoch.0 + 1 {
+            return;
+        }
+        let change = self.classify(&former, &next, image);
+        self.changes.insert(next.leader_epoch, change);
 
-            let changes_only_leader = former.isr == next.isr
-                && former.replicas == next.replicas
-                && next.partition_epoch.0 == former.partition_epoch.0 + 1;
-            let is_leaving = is_stopping || lacks_store || !former.target().contains(&leader);
-            if changes_only_leader && !is_leaving && !self.may_elect {
-                self.undrained = Some(next.leader_epoch);
-            }
+        let Some(leader) = former.leader else { return };
+        let changes_only_leader = former.isr == next.isr
+            && former.replicas == next.replicas
+            && next.partition_epoch.0 == former.partition_epoch.0 + 1;
+        let is_leaving = !image.reaches_store(leader) || !former.target().contains(&leader);
+        let is_preferred = change == Change::Handover && next.leader == Some(next.replicas[0]);
+        if is_preferred && changes_only_leader && !is_leaving && !self.may_elect {
+            self.undrained = Some(next.leader_epoch);
+        }
+    }
+
+    /// Returns why the epoch of `next` has followed that of `former`.
+    fn classify(&self, former: &Partition, next: &Partition, image: &Image) -> Change {
+        let is_stopped = |node: &NodeId| {
+            image.broker(*node).is_some_and(|broker| broker.shutting_down)
+                && image.has_directory(former, *node)
+        };
+        let is_planned = self.resigned.get(&former.leader_epoch).copied();
+        let is_from_isr = next.leader.is_some_and(|successor| former.isr.contains(&successor));
+        if !is_from_isr && former.isr.iter().all(is_stopped) && is_planned != Some(false) {
+            return if next.leader.is_some() { Change::Bypass } else { Change::Handover };
+        }
+
+        let Some(leader) = former.leader else { return Change::Failover };
+        let is_replaced = is_from_isr && next.leader != former.leader;
+        if is_replaced && is_stopped(&leader) && image.is_alive(leader) {
+            return Change::Shutdown;
+        }
+        // A leader that fails or resigns leaves the ISR.
+        let is_elected = next.leader == Some(next.replicas[0]) || !image.reaches_store(leader);
+        if is_replaced && is_elected && next.isr.contains(&leader) {
+            return Change::Handover;
+        }
+
+        if !image.serves(former, leader) {
+            Change::Failover
+        } else if is_replaced && is_planned == Some(true) {
+            Change::Handover
+        } else {
+            Change::Resignation(leader)
         }
     }
 
@@ -110,6 +156,19 @@ impl LeaderAckCheck {
         match observation {
             ReplicaObservation::State(state) => self.leads(process.node, state, moment),
             ReplicaObservation::AcknowledgedByLeader(first) => self.acknowledged(process, *first, moment),
+            ReplicaObservation::Resigned { epoch, is_planned } => {
+                *self.resigned.entry(*epoch).or_insert(true) &= *is_planned;
+                Ok(())
+            }
+            // A leader that a reassignment removes asks for an ISR without itself.
+            ReplicaObservation::IsrRequested { isr, .. }
+                if isr.iter().all(|(node, _)| *node != process.node) =>
+            {
+                if let Some((epoch, _)) = self.leaders.get(&process.node) {
+                    self.resigned.entry(*epoch).or_insert(true);
+                }
+                Ok(())
+            }
             _ => Ok(()),
         }
     }
@@ -156,16 +215,23 @@ impl LeaderAckCheck {
 
     /// Checks that a fault explains why the leader of the `later` epoch lacks the batch.
     fn check_loss(&self, ack: &Ack, later: LeaderEpoch, moment: &Moment<'_>) -> Checked {
-        let is_handover = (ack.epoch.0 + 1..=later.0).all(|epoch| self.planned.contains(&LeaderEpoch(epoch)));
-        let mut faults = moment.fault_log.periods.iter().filter(|period| *period.span.start() <= moment.now);
-        let has_fault = faults.any(|period| may_lose_records(&period.fault, ack.node));
-        let has_waited = moment.now - ack.at >= DRAINS_FOR;
-        ensure(has_fault && (!is_handover || has_waited), "leader-acked", || {
-            let cause =
-                if is_handover { "after a planned leader change" } else { "although no fault was injected" };
+        let periods = moment.fault_log.periods.iter().filter(|period| *period.span.start() <= moment.now);
+        let faults: Vec<&Fault> = periods.map(|period| &period.fault).collect();
+        let has_fault = faults.iter().any(|fault| may_lose_records(fault, ack.node));
+        let explains_loss = |change: &Change| match *change {
+            Change::Handover => false,
+            // No controller has answered in time, so the leader was isolated.
+            Change::Shutdown => has_fault && moment.now - ack.at >= DRAINS_FOR,
+            Change::Bypass => moment.fault_log.unclean != Unclean::Never,
+            Change::Resignation(leader) => faults.iter().any(|fault| may_stop_writes(fault, leader)),
+            Change::Failover => has_fault,
+        };
+        let change_of = |epoch| self.changes.get(&LeaderEpoch(epoch)).copied().unwrap_or(Change::Failover);
+        let changes: Vec<Change> = (ack.epoch.0 + 1..=later.0).map(change_of).collect();
+        ensure(changes.iter().any(explains_loss), "leader-acked", || {
             format!(
                 "node {} acknowledged offset {} with acks=1 in epoch {}, but the leader of epoch {later} \
-                 does not have that record {cause}",
+                 does not have that record, and no fault explains a loss in these leader changes: {changes:?}",
                 ack.node, ack.first, ack.epoch
             )
         })
@@ -208,6 +274,14 @@ fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
         }
         _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
     }
+}
+
+/// Returns whether the fault may make writes hang or fail on this node, or damage its log.
+fn may_stop_writes(fault: &Fault, node: NodeId) -> bool {
+    let is_on_node = fault.broker().is_none_or(|broker| broker as i32 + 1 == node.0);
+    let is_of_network = fault.kind().starts_with("peer-");
+    let is_on_all = matches!(fault, Fault::LostMajority { .. });
+    is_on_all || (is_on_node && !is_of_network && may_lose_records(fault, node))
 }
 
 /// Since when all links between the node and the other brokers are interrupted, if they are.
@@ -269,6 +343,29 @@ mod tests {
         assert_eq!(failed(Some(kill.clone()), &[2], 4, Some(2)), None);
         assert_eq!(failed(Some(kill.clone()), &[1, 2], 4, None), lost);
         assert_eq!(failed(Some(kill), &[1, 2], 5, Some(2)), lost);
+    }
+
+    /// Returns whether a loss of node 1's record is tolerated after this change and fault.
+    fn is_tolerated(change: Change, fault: Fault) -> bool {
+        let periods = vec![FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX }];
+        let fault_log = FaultLog { periods, ..FaultLog::default() };
+        let now = Duration::from_secs(60);
+        let moment = Moment { now, fault_log: &fault_log, brokers: 2, session: &|| Duration::from_secs(9) };
+        let check =
+            LeaderAckCheck { changes: [(LeaderEpoch(1), change)].into(), ..LeaderAckCheck::default() };
+        let ack = Ack { node: NodeId(1), epoch: LeaderEpoch(0), first: Offset(4), at: Duration::ZERO };
+        check.check_loss(&ack, LeaderEpoch(1), &moment).is_ok()
+    }
+
+    #[test]
+    fn a_running_leader_may_lose_a_record_only_if_its_own_writes_stop() {
+        let stall = |broker| Fault::DiskStall { broker, dir: None, for_ms: 20_000 };
+        let resignation = Change::Resignation(NodeId(1));
+        assert!(is_tolerated(resignation, stall(0)));
+        assert!(!is_tolerated(resignation, stall(1)));
+        assert!(!is_tolerated(resignation, Fault::PeerReset { broker: 0, other: 1 }));
+        assert!(!is_tolerated(Change::Handover, stall(0)));
+        assert!(!is_tolerated(Change::Bypass, Fault::Restart { broker: 1 }));
     }
 
     #[test]
