@@ -10,6 +10,7 @@ use super::random_requests::{aim, any_request, fresh_ids};
 use super::*;
 
 #[derive(Clone, Debug)]
+#[allow(clippy::large_enum_variant, reason = "most operations are requests")]
 enum Op {
     /// A request, under a header of a broker if one is named, with what it names aimed at what is there.
     Ask { request: Request, sender: Option<i32>, aimed: bool },
