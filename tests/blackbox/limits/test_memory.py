@@ -15,7 +15,7 @@ from waiting import wait_for
 
 pytestmark = pytest.mark.usefixtures("without_stacks")
 
-LIST_OFFSETS, OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR = 2, 8, 9, 10
+LIST_OFFSETS, OFFSET_COMMIT, OFFSET_FETCH, FIND_COORDINATOR, JOIN_GROUP, DESCRIBE_GROUPS = 2, 8, 9, 10, 11, 15
 MIB = 1 << 20
 # The least budgets for decoded requests: 16 MiB.
 SETTINGS = {"queued.max.request.bytes": 16 * MIB, "offsets.topic.num.partitions": 1, "num.network.threads": 1}
@@ -120,6 +120,24 @@ def test_long_responses_to_short_requests_share_one_budget(node):
         wait_for(lambda: budget(node, "long_responses") > 0)
         assert all(len(silent.receive()) > 800_000 for _ in range(50))
     wait_for(lambda: budget(node, "long_responses") == 0)
+
+
+def test_members_that_wait_for_a_rebalance_leave_the_memory_to_further_members(node):
+    def join(metadata):
+        protocols = array([text("range") + struct.pack(">i", len(metadata)) + metadata])
+        return Bare.request(JOIN_GROUP, 1, text("g") + struct.pack(">ii", 600_000, HOUR_MS) + text("") + text("consumer") + protocols)
+
+    def members():
+        # Each member is described with its host.
+        return ask(node, Bare.request(DESCRIBE_GROUPS, 0, array([text("g")]))).count(b"127.0.0.1")
+
+    # The first member does not join again, so the others keep waiting for it.
+    wait_for(lambda: ask(node, Bare.request(FIND_COORDINATOR, 0, text("g"))) and ask(node, join(b""))[4:6] == b"\0\0")
+    with contextlib.ExitStack() as stack:
+        for _ in range(32):
+            stack.enter_context(Bare(node.port)).send(join(bytes(300_000)))
+        wait_for(lambda: members() == 33)
+        wait_for(lambda: budget(node, "decoded_requests") == 0)
 
 
 def test_fetch_sessions_share_a_limit_in_bytes(node):

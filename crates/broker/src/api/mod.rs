@@ -307,7 +307,8 @@ pub(crate) async fn dispatch(
         handle_costly(call, is_large, ctx).await
     };
     let reply = recheck::at_its_turn(reply, authorized.take_grants(rules));
-    Dispatched { reply, charge: Some(charge) }
+    let charge = footprint::lasts_until_response(key).then_some(charge);
+    Dispatched { reply, charge }
 }
 
 /// Handles a request that is large, or that counts against a quota.

@@ -110,7 +110,7 @@ impl From<Unsent> for SendEnd {
 }
 
 /// How long a response may take while other requests wait for the memory that its connection holds. A client can delay some
-/// responses at will, for example that of JoinGroup. Long polls end much sooner.
+/// responses at will, for example that of SyncGroup. Long polls end much sooner.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The limits of one write. When its responses reach this number of bytes, no more are added.

@@ -61,6 +61,12 @@ pub(in crate::api) async fn charge(
     }
 }
 
+/// Returns whether a request stays charged while its response is pending. A JoinGroup does not, because its contents have become
+/// part of its group. It waits for the other members, who could not join if it kept the memory that their requests need.
+pub(in crate::api) fn lasts_until_response(key: ApiKey) -> bool {
+    key != ApiKey::JoinGroup
+}
+
 /// The memory that follows from the request's own contents.
 fn request_bytes(key: ApiKey, size: &Size) -> usize {
     let Size { bytes, opaque_bytes, elements, entries, name_bytes } = *size;
