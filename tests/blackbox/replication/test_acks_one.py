@@ -8,11 +8,10 @@ import pytest
 from broker import Broker, Cluster, admin_of, partitions_of, start, wait_until_healthy
 from commands import Commands
 from confluent_kafka import Producer
+from kafka import TopicPartition
+from kafka.admin import KafkaAdminClient
 from peer_links import create, in_sync, produce
 from waiting import wait_for
-
-# The leader keeps no copy of so large a batch in memory, so it has to read it for its followers.
-LARGE = "x" * 200_000
 
 
 def leader(node: Broker) -> int:
@@ -26,26 +25,40 @@ def produce_with_acks_one(node: Broker, value: str) -> None:
     assert producer.flush(60) == 0 and errors == [None], errors
 
 
-def assert_kept(node: Broker, value: str) -> None:
+def assert_kept(node: Broker, values: list[str]) -> None:
     wait_for(lambda: in_sync(node, "t") == {1, 2})
     produce(node, "t", [1])
-    assert value in Commands(node.bootstrap).values("t")
+    assert set(values) <= set(Commands(node.bootstrap).values("t"))
 
 
 @contextlib.contextmanager
-def unreplicated_record(directory: pathlib.Path, preload: dict[str, str], **settings: int) -> Iterator[tuple[Cluster, pathlib.Path]]:
-    """Node 1 has acknowledged a record that it cannot read for node 2 until the yielded file is removed."""
-    cluster = Cluster(3, directory, replica__lag__time__max__ms=3_600_000, **settings)
-    first = cluster.nodes[0]
+def blocked_follower(directory: pathlib.Path, preload: dict[str, str], **settings: int) -> Iterator[tuple[Cluster, pathlib.Path, list[str]]]:
+    """Yields once node 1 has acknowledged records that wait for node 2 behind a hanging read. Removing the file ends the read."""
+    cluster = Cluster(3, directory, replica__lag__time__max__ms=3_600_000, num__replica__fetchers=1, **settings)
+    first, second, _ = cluster.nodes
     cold = first.directory / "cold"
-    first.env = {**preload, "NORN_TEST_COLD_FAILS": "1", "NORN_TEST_COLD_AT": str(cold)}
+    first.env = {**preload, "NORN_TEST_COLD_AT": str(cold)}
+    first.settings["log.dir.stall.timeout.ms"] = "4000"
     with cluster:
         wait_until_healthy(cluster.bootstrap)
+        create(first, "old", [1])
         create(first, "t", [1, 2])
+        produce(first, "old", [1000] * 10)
         produce(first, "t", [10])
-        cold.write_text("t-0/00000000000000000000.log")
-        produce_with_acks_one(first, LARGE)
-        yield cluster, cold
+
+        cold.write_text("old-0/00000000000000000000.log")
+        with contextlib.closing(KafkaAdminClient(bootstrap_servers=second.bootstrap)) as admin:
+            admin.alter_partition_reassignments({TopicPartition("old", 0): [1, 2]})
+        acknowledged: list[str] = []
+
+        def has_tried_to_resign() -> bool:
+            acknowledged.append(f"record {len(acknowledged)}")
+            produce_with_acks_one(first, acknowledged[-1])
+            return "stays the leader" in first.log() or leader(second) != 1
+
+        wait_for(has_tried_to_resign)
+        assert leader(second) == 1
+        yield cluster, cold, acknowledged
 
 
 def test_an_eligible_replica_waits_for_the_last_leader_after_its_clean_shutdown(tmp_path: pathlib.Path) -> None:
@@ -63,29 +76,27 @@ def test_an_eligible_replica_waits_for_the_last_leader_after_its_clean_shutdown(
         wait_for(lambda: "Start broker 1" in second.get("/healthz")[1])
         assert leader(second) == -1
         first.start()
-        assert_kept(first, "alone")
+        assert_kept(first, ["alone"])
 
 
 @pytest.mark.parametrize("level", [8, 9])
 def test_a_leader_that_cannot_read_stays_until_its_follower_has_the_records(
     tmp_path: pathlib.Path, preload: dict[str, str], level: int
 ) -> None:
-    with unreplicated_record(tmp_path, preload, internal__feature__level__max=level) as (cluster, cold):
-        first, second, _ = cluster.nodes
-        wait_for(lambda: "stays the leader" in first.log() or leader(second) != 1)
-        assert leader(second) == 1
+    with blocked_follower(tmp_path, preload, internal__feature__level__max=level) as (cluster, cold, acknowledged):
         cold.unlink()
-        assert_kept(second, LARGE)
+        assert_kept(cluster.nodes[1], acknowledged)
 
 
 @pytest.mark.full
 def test_a_follower_that_outlasts_the_drain_of_a_shutdown_is_not_elected(tmp_path: pathlib.Path, preload: dict[str, str]) -> None:
     """The shutdown waits for 10 s, which no setting shortens."""
-    with unreplicated_record(tmp_path, preload) as (cluster, cold):
+    with blocked_follower(tmp_path, preload) as (cluster, cold, acknowledged):
         first, second, _ = cluster.nodes
-        assert first.stop() == 0
+        first.process.terminate()
         wait_for(lambda: leader(second) != 1)
         assert leader(second) == -1
         cold.unlink()
+        first.process.wait(120)
         first.start()
-        assert_kept(first, LARGE)
+        assert_kept(first, acknowledged)
