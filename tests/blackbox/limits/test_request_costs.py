@@ -197,6 +197,18 @@ def test_clients_that_read_no_long_responses_share_one_budget_and_lose_it_to_one
         wait_for(lambda: "did not read a long response" in server.node.log())
 
 
+def test_a_client_that_reads_a_full_response_slowly_loses_its_memory_to_another(server):
+    with Connection(server.port, "admin") as slow, ThreadPoolExecutor(1) as pool:
+        slow.send("DescribeGroups", 4, groups=MEMBER_GROUPS)
+        slow.socket.recv(1, socket.MSG_PEEK)
+        other = pool.submit(done, server.admin, "DescribeGroups", 4, groups=MEMBER_GROUPS[:50])
+        # About 1 MB/s, so that no single write stalls.
+        with contextlib.suppress(ConnectionError):
+            while not other.done() and slow.socket.recv(64 << 10):
+                time.sleep(0.05)
+        assert all(group["members"] for group in other.result()["groups"])
+
+
 def test_long_responses_that_exceed_the_budget_only_together_are_all_complete(server):
     def describe(_):
         with Connection(server.port, "admin") as connection:

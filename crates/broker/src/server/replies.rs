@@ -181,8 +181,10 @@ pub(super) async fn send_replies(
                 Ok(parts) => parts,
                 Err(unsent) => return close(&mut writer, unsent).await,
             };
-            let written = if response.reservation.is_some() || shortage.is_some() {
+            let written = if response.reservation.is_some() {
                 // Boxed, so that the futures of all connections stay small.
+                Box::pin(writer.send_long(parts, shortage.as_ref())).await
+            } else if shortage.is_some() {
                 Box::pin(writer.send_in_steps(parts, shortage.as_ref())).await
             } else {
                 writer.send(parts).await

@@ -21,6 +21,10 @@ const SHORT_STEP: u64 = 256 << 10;
 /// How long a step may take while other requests wait for the memory that the connection holds.
 const STALL_MAX: Duration = Duration::from_secs(3);
 
+/// How long a whole long response may take while other requests wait for that memory. It is less than those requests wait, so a
+/// peer that reads slowly does not make them fail.
+const LONG_RESPONSE_TIME_MAX: Duration = Duration::from_secs(8);
+
 /// A range up to this length that is in the page cache is copied into the write buffer. That makes one system call and one
 /// packet instead of three.
 const COPIED_RANGE_MAX: u64 = 16 << 10;
@@ -44,6 +48,19 @@ impl Writer<'_> {
             self.send_part(part).await?;
         }
         Ok(())
+    }
+
+    /// Sends a response that holds shared memory until its last byte is sent.
+    pub async fn send_long(
+        &mut self,
+        parts: Vec<Part<File>>,
+        shortage: Option<&Shortage>,
+    ) -> Result<(), SendEnd> {
+        let holdings = self.holdings;
+        select! {
+            written = self.send_in_steps(parts, shortage) => written,
+            () = holdings.wanted_after(LONG_RESPONSE_TIME_MAX) => Err(SendEnd::HoldsMemory),
+        }
     }
 
     /// Sends a response in steps, to distinguish a slow peer from one that has stopped reading. `shortage` is that of the cache
