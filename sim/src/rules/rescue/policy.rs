@@ -54,6 +54,7 @@ const SITES: &[(&str, Clause)] = &[
     ("env/src/sim/", Clause::Exempt),
     // Clients may leave their responses unread, and so keep the memory that others wait for.
     ("broker/src/server/replies.rs", Clause::Exempt),
+    ("broker/src/server/writer.rs", Clause::Exempt),
     ("broker/src/server/connection.rs", Clause::Exempt),
     ("broker/src/server/requests.rs", Clause::MayLast),
     ("broker/src/budgets/", Clause::MayLast),
