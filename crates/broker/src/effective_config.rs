@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::metadata::{
-    unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, Topic, TopicConfig, TOPIC_CONFIGS,
+    unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, RetentionDefaults, Topic, TopicConfig,
+    TOPIC_CONFIGS,
 };
 use norn_core::throttle::Rates;
 use norn_env::clock::Duration;
@@ -33,10 +34,11 @@ enum Problem {
     Synced,
     WithoutEffect,
     Frozen,
+    Overruled,
 }
 
 impl Problem {
-    const KINDS: usize = 3;
+    const KINDS: usize = 4;
 }
 
 impl EffectiveConfig {
@@ -154,7 +156,7 @@ impl EffectiveConfig {
             warn!("{warning}");
         }
 
-        let config = TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
+        let mut config = TopicConfig::resolve_stored(&layers).unwrap_or_else(|cause| {
             if self.is_new_problem(topic.id, Problem::Frozen, cause.to_string()) {
                 error!(
                     code = "topic-settings-unsupported",
@@ -165,10 +167,33 @@ impl EffectiveConfig {
             }
             TopicConfig::frozen()
         });
+        if let Some(agreed) = RetentionDefaults::agreed(image) {
+            let own = config.clone();
+            agreed.extend(&mut config, &layers);
+            if config != own {
+                self.warn_of_overruled_retention(image);
+            }
+        }
         match topic.mirrored() {
             // A mirrored topic's log start follows that of its source.
             Some(_) => TopicConfig { retention_ms: None, retention_bytes: None, ..config },
             None => config,
+        }
+    }
+
+    /// Names the brokers whose files keep more records than this broker's file.
+    fn warn_of_overruled_retention(&self, image: &Image) {
+        let Some(own) = image.broker(self.node).and_then(|broker| broker.retention) else { return };
+        let keeping_more =
+            image.brokers().filter(|broker| broker.retention.is_some_and(|other| own.longest(other) != own));
+        let nodes: Vec<_> = keeping_more.map(|broker| broker.node.to_string()).collect();
+        let nodes = nodes.join(", ");
+        if self.is_new_problem(TopicId::NONE, Problem::Overruled, nodes.clone()) {
+            warn!(
+                "this broker keeps more records than its settings say, because broker(s) {nodes} would keep them: give all \
+                 brokers the same log.retention.*, log.cleaner.* and log.cleanup.policy, or set those with `norn cluster config`. This is \
+                 expected during a rolling restart that changes them"
+            );
         }
     }
 

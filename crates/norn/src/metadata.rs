@@ -223,6 +223,7 @@ fn registration(broker: &Broker) -> Value {
         "logsMax": broker.logs_max,
         "minInsyncReplicas": broker.min_insync_replicas,
         "authorization": broker.authorization.as_ref().map(|registered| &registered.settings),
+        "retention": broker.retention,
         "fenced": broker.fenced,
         "inControlledShutdown": broker.shutting_down,
     })

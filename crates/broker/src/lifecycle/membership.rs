@@ -3,7 +3,7 @@
 
 use norn_core::{
     controller::{Failure, NodeError, Registration},
-    metadata::{Endpoint, FeatureLevel},
+    metadata::{Endpoint, FeatureLevel, RetentionDefaults},
     startup::identity::{Duplicate, DuplicateKind},
 };
 use norn_env::{
@@ -189,5 +189,8 @@ fn registration(
         lost_unsynced: lost_unsynced.then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,
         authorization: config.is_broker().then(|| Box::new(config.acl.authorization())),
+        retention: config
+            .is_broker()
+            .then(|| Box::new(RetentionDefaults::of_file(&config.values().effective()))),
     }
 }

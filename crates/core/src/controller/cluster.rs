@@ -106,6 +106,7 @@ pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Res
         logs_max: asked.logs_max,
         min_insync_replicas,
         authorization,
+        retention: asked.retention.map(|retention| *retention),
         fenced: true,
         shutting_down: false,
     }));

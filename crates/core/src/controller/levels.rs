@@ -150,6 +150,7 @@ impl Registration {
             } else {
                 None
             },
+            retention: self.retention.clone().filter(|_| level >= FeatureLevel::SAFE_DEFAULTS),
             ..self.clone()
         }
     }

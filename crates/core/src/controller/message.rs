@@ -20,7 +20,9 @@ use super::tiers::TierRequest;
 use super::topics::{CreatableTopic, PartitionsToCreate};
 use super::users::UserRequest;
 use crate::acl::{Acl, Authorization};
-use crate::metadata::{Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, State, Tier};
+use crate::metadata::{
+    Endpoint, FeatureRange, FlushMode, PartitionEpoch, RequestId, RetentionDefaults, State, Tier,
+};
 use crate::quota::{Payer, QuotaChange};
 
 /// The maximum number of topics or resources in one request, since the request's result is stored in a single record.
@@ -391,6 +393,9 @@ pub struct Registration {
     /// Its authorizer settings. `None` for a dedicated controller, and below feature level 9.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub authorization: Option<Box<Authorization>>,
+    /// The retention in its file. `None` for a dedicated controller, and below feature level 9.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Box<RetentionDefaults>>,
 }
 
 impl Registration {

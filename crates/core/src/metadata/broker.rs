@@ -6,6 +6,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
+use super::retention_defaults::RetentionDefaults;
 use crate::acl::RegisteredAuthorization;
 
 /// Where clients reach a broker.
@@ -53,6 +54,8 @@ pub struct Broker {
     pub min_insync_replicas: u32,
     /// Its authorizer settings; `None` for a dedicated controller, and for a registration below feature level 9.
     pub authorization: Option<RegisteredAuthorization>,
+    /// The retention in its file; `None` for a dedicated controller, and for a registration below feature level 9.
+    pub retention: Option<RetentionDefaults>,
     /// A fenced broker leads no partition and joins no ISR. It has not asked to serve yet, or its session has ended, or it has
     /// shut down.
     pub fenced: bool,

@@ -25,6 +25,7 @@ mod reassignment;
 mod record;
 mod registrations;
 mod request_window;
+mod retention_defaults;
 mod size;
 mod snapshot;
 mod state;
@@ -65,6 +66,7 @@ pub use reassignment::{MoveWait, Reassignment};
 pub(crate) use record::put_record;
 pub use record::{Batch, ConfigResource, Record, RecordError, RequestId};
 pub(crate) use request_window::Known;
+pub use retention_defaults::RetentionDefaults;
 pub(crate) use size::{
     group as size_of_group, new_topic as size_of_topic, partition_of as size_of_partition,
     quota as size_of_quota, setting as size_of_setting,

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
-use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
+use norn_core::metadata::{Image, ImageDelta, RetentionDefaults, Topic, TopicConfig};
 use norn_env::{clock, task};
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
@@ -28,6 +28,7 @@ impl PartitionManager {
 
     fn reconcile_changes(&mut self, image: Arc<Image>) {
         let delta = ImageDelta::between(&self.image, &image);
+        let retention_changed = RetentionDefaults::agreed(&self.image) != RetentionDefaults::agreed(&image);
         self.image = image;
         // Deleted topics come first: a new topic may have the name of one.
         for topic in &delta.deleted {
@@ -47,7 +48,7 @@ impl PartitionManager {
             }
         }
 
-        let broker_configs_changed = delta.concerns_configs_of(self.setup.node);
+        let broker_configs_changed = retention_changed || delta.concerns_configs_of(self.setup.node);
         if broker_configs_changed {
             self.configs.clear();
         }

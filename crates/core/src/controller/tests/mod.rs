@@ -378,6 +378,7 @@ fn registration(node: i32, incarnation: u128, directories: &[u128]) -> Registrat
         lost_unsynced: None,
         lacks_authorizer: false,
         authorization: None,
+        retention: None,
     }
 }
 

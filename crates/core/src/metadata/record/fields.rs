@@ -14,7 +14,7 @@ use super::encoding::{put_fields, take_fields};
 use super::mirror_fields::{
     MirrorExclusionsFields, MirrorFields, MirrorNoteFields, MirroredAclFields, MirroredTopicFields,
 };
-use super::node_fields::{NodeChangesFields, UnregisterBrokerFields};
+use super::node_fields::{NodeChangesFields, RetentionFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
 use super::quota_fields::ClientQuotaFields;
 use super::reach_fields::TierReachFields;
@@ -166,6 +166,8 @@ fields! {
         min_insync_replicas: u32,
         #[prost(message, optional, tag = "16")]
         authorization: Option<AuthorizationFields>,
+        #[prost(message, optional, tag = "17")]
+        retention: Option<RetentionFields>,
     }
     Record::RegisterBroker(broker) => BrokerFields {
         node: broker.node.0,
@@ -183,6 +185,7 @@ fields! {
         shutting_down: broker.shutting_down,
         min_insync_replicas: broker.min_insync_replicas,
         authorization: broker.authorization.as_ref().map(AuthorizationFields::from),
+        retention: broker.retention.map(RetentionFields::from),
     },
     |fields| Record::RegisterBroker(Broker {
         node: NodeId(fields.node),
@@ -202,6 +205,7 @@ fields! {
         shutting_down: fields.shutting_down,
         min_insync_replicas: fields.min_insync_replicas,
         authorization: fields.authorization.map(AuthorizationFields::decode_settings).transpose()?,
+        retention: fields.retention.map(Into::into),
     });
 
     BrokerChangeFields {

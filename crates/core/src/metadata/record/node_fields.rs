@@ -3,6 +3,7 @@
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::super::node_changes::{Balance, Departure, NodeChanges};
+use super::super::retention_defaults::RetentionDefaults;
 use super::fields::Invalid;
 use super::values::{bytes, topic};
 use super::Record;
@@ -113,5 +114,36 @@ impl TryFrom<UnregisterBrokerFields> for Record {
 
     fn try_from(fields: UnregisterBrokerFields) -> Result<Record, Invalid> {
         Ok(Record::UnregisterBroker { node: NodeId(fields.node) })
+    }
+}
+
+/// The retention defaults in a broker's registration, from feature level 9 on.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct RetentionFields {
+    #[prost(int64, optional, tag = "1")]
+    ms: Option<i64>,
+    #[prost(int64, optional, tag = "2")]
+    bytes: Option<i64>,
+    #[prost(bool, tag = "3")]
+    delete: bool,
+    #[prost(bool, tag = "4")]
+    compact: bool,
+    #[prost(int64, tag = "5")]
+    tombstone_ms: i64,
+    #[prost(int64, tag = "6")]
+    compaction_lag_ms: i64,
+}
+
+impl From<RetentionDefaults> for RetentionFields {
+    fn from(defaults: RetentionDefaults) -> Self {
+        let RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms } = defaults;
+        RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms }
+    }
+}
+
+impl From<RetentionFields> for RetentionDefaults {
+    fn from(fields: RetentionFields) -> Self {
+        let RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms } = fields;
+        RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms }
     }
 }

@@ -49,8 +49,18 @@ fn any_broker() -> impl Strategy<Value = Record> {
     let features = any::<(u16, u16)>().prop_map(|(min, max)| FeatureRange { min, max });
     let rest =
         (prop::option::of(text()), features, prop::option::of(any::<u32>()), any::<(u32, bool, bool)>());
-    (node(), epoch(), any::<u128>(), directory_ids(), addresses, rest).prop_map(
-        |(node, epoch, incarnation, directories, (endpoints, replication, rpc), rest)| {
+    let retention = any::<(Option<i64>, Option<i64>, bool, bool, i64, i64)>().prop_map(
+        |(ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms)| crate::metadata::RetentionDefaults {
+            ms,
+            bytes,
+            delete,
+            compact,
+            tombstone_ms,
+            compaction_lag_ms,
+        },
+    );
+    (node(), epoch(), any::<u128>(), directory_ids(), addresses, rest, prop::option::of(retention)).prop_map(
+        |(node, epoch, incarnation, directories, (endpoints, replication, rpc), rest, retention)| {
             let incarnation = Uuid::from_u128(incarnation);
             let (rack, features, logs_max, (min_insync_replicas, fenced, shutting_down)) = rest;
             Record::RegisterBroker(Broker {
@@ -66,6 +76,7 @@ fn any_broker() -> impl Strategy<Value = Record> {
                 logs_max,
                 min_insync_replicas,
                 authorization: None,
+                retention,
                 fenced,
                 shutting_down,
             })

@@ -57,6 +57,7 @@ fn broker(node: i32, epoch: i64) -> Record {
         logs_max: None,
         min_insync_replicas: 0,
         authorization: None,
+        retention: None,
         fenced: false,
         shutting_down: false,
     })

@@ -175,6 +175,7 @@ impl Cluster {
             lost_unsynced: None,
             lacks_authorizer: false,
             authorization: None,
+            retention: None,
         }
     }
 

@@ -70,6 +70,7 @@ impl Metadata {
             lost_unsynced: None,
             lacks_authorizer: false,
             authorization: None,
+            retention: None,
         }));
         let broker_epoch = self.state.image().broker(NODE).unwrap().epoch;
         self.ask(Request::UnfenceBroker { node: NODE, broker_epoch });
