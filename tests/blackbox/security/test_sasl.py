@@ -184,6 +184,34 @@ def test_deleting_a_user_closes_its_connections_and_a_new_password_does_not(node
     wait_for(lambda: total(node, "norn_login_disconnects_total", "user_deleted") == 1)
 
 
+def test_plain_accepts_no_password_that_was_replaced(tmp_path):
+    def admitted(user, port):
+        codes = {}
+        for password in ("old", "new"):
+            with Bare(port) as client:
+                codes[password] = client.log_in(user, password)
+        return [password for password, code in codes.items() if code == 0]
+
+    broker, strong = SecuredBroker(tmp_path, "SASL_PLAINTEXT", authorizer=False, plain_users={"listed": "new"}), free_port()
+    broker.settings |= {
+        "listeners": f"SASL_PLAINTEXT://127.0.0.1:{broker.port},STRONG://127.0.0.1:{strong}",
+        "listener.security.protocol.map": "SASL_PLAINTEXT:SASL_PLAINTEXT,STRONG:SASL_PLAINTEXT",
+        "listener.name.strong.sasl.enabled.mechanisms": "PLAIN,SCRAM-SHA-512",
+    }
+    with broker:
+        admin = broker.admin()
+        set_password(admin, "listed", "old")
+        assert admitted("listed", broker.port) == ["new"]
+
+        set_password(admin, "bob", "old")
+        set_password(admin, "bob", "new", ["SCRAM-SHA-512"])
+        assert (admitted("bob", strong), admitted("bob", broker.port)) == (["new"], [])
+        broker.wait_for_log("run `norn user set bob`")
+        (tmp_path / "password").write_text("new")
+        assert broker.norn("user", "set", "bob", "--password-file", tmp_path / "password").returncode == 0
+        assert admitted("bob", broker.port) == ["new"]
+
+
 def test_keys_are_in_no_dump_and_in_no_file_that_others_can_read(node):
     described = node.administrator.describe_user_scram_credentials().result(TIMEOUT)
     infos = described["alice"].scram_credential_infos

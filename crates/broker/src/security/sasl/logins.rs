@@ -109,7 +109,7 @@ impl Logins {
                     validator.with_audience_claim(&oauth.audience_claim)
                 });
                 let users = plain_users.unwrap_or_default();
-                let verifier = Verifier::new(controller.clone(), &users, tokens, hashing.clone());
+                let verifier = Verifier::new(controller.clone(), &rules, &users, tokens, hashing.clone());
                 Arc::new(Sasl { rules: Arc::new(rules), failure_delay, verifier })
             });
             let metrics = families.for_listener(name);

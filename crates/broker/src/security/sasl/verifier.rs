@@ -16,7 +16,10 @@ use super::{
     scram,
 };
 use crate::{
-    config::{sasl::PlainUsers, Secret},
+    config::{
+        sasl::{PlainUsers, SaslRules},
+        Secret,
+    },
     controller::Controller,
     security::oauth::Validator,
 };
@@ -28,6 +31,8 @@ pub(super) struct Verifier {
     controller: Controller,
     /// The hashes of the JAAS users' passwords. All have the same length, so a comparison does not reveal a password's length.
     jaas_users: BTreeMap<String, Vec<u8>>,
+    /// The mechanisms whose stored credentials PLAIN checks: those that the listener enables, or all if it enables none.
+    stored_mechanisms: Vec<ScramMechanism>,
     /// `None` without OAUTHBEARER.
     tokens: Option<Validator>,
     /// Bounds the threads that derive keys from passwords, for all listeners.
@@ -37,12 +42,18 @@ pub(super) struct Verifier {
 impl Verifier {
     pub fn new(
         controller: Controller,
+        rules: &SaslRules,
         users: &PlainUsers,
         tokens: Option<Validator>,
         hashing: Budget,
     ) -> Self {
         let jaas_users = users.iter().map(|(user, password)| (user.clone(), digest(password))).collect();
-        Verifier { controller, jaas_users, tokens, hashing }
+        let mut stored_mechanisms = ScramMechanism::ALL.to_vec();
+        let is_enabled = |mechanism: &ScramMechanism| rules.enabled(mechanism.name()).is_some();
+        if stored_mechanisms.iter().any(is_enabled) {
+            stored_mechanisms.retain(is_enabled);
+        }
+        Verifier { controller, jaas_users, stored_mechanisms, tokens, hashing }
     }
 
     pub async fn check(&self, check: Check) -> Checked {
@@ -70,23 +81,37 @@ impl Verifier {
 
         let image = self.controller.catch_up().await;
         // An unknown user gets fake credentials, which take as long to check as real ones.
-        let candidates = ScramMechanism::ALL.map(|mechanism| (mechanism, look_up(&image, &user, mechanism)));
-        let is_known = in_jaas.is_some() || candidates.iter().any(|(_, (id, _))| id.is_some());
+        let look_up_user = |mechanism: &ScramMechanism| (*mechanism, look_up(&image, &user, *mechanism));
+        let candidates: Vec<_> = self.stored_mechanisms.iter().map(look_up_user).collect();
         let permit = self.hashing.acquire(1).await;
-        let find = move || {
+        let compare = move || {
             // Move the permit to the thread, which keeps running even if the connection ends.
             let _permit = permit;
-            candidates.into_iter().find_map(|(mechanism, (id, known))| {
+            let mut compared = vec![];
+            for (mechanism, (id, known)) in candidates {
                 let given = scram::credential_of(mechanism, password.expose(), &known.salt, known.iterations);
-                // An unknown user costs the same derivation as a known one.
-                let id = id?;
-                crypto::equal(&given.stored_key, &known.stored_key).then_some(id)
-            })
+                let is_equal = crypto::equal(&given.stored_key, &known.stored_key);
+                if let Some(id) = id {
+                    compared.push((id, is_equal));
+                }
+            }
+            compared
         };
-        match task::blocking("check of a password", find).await {
-            Some(id) => Ok(Identity { user, credential: Some(id), valid_for: None }),
-            None if is_known => Err("wrong password".to_owned()),
-            None => Err("unknown user".to_owned()),
+        let compared = task::blocking("check of a password", compare).await;
+
+        // Kafka's tools change one source of a password at a time. Accepting any source would keep a replaced password valid.
+        let matches = compared.iter().filter(|(_, is_equal)| *is_equal).count();
+        let is_ambiguous = matches < compared.len();
+        match compared.into_iter().next() {
+            None if in_jaas.is_none() => Err("unknown user".to_owned()),
+            Some(_) if matches > 0 && in_jaas.is_some() => Err(format!(
+                "the password is a stored one, but PLAIN uses that of the JAAS option user_{user}: change or remove the option"
+            )),
+            Some(_) if matches > 0 && is_ambiguous => {
+                Err(format!("the user's SCRAM mechanisms have different passwords: run `norn user set {user}`"))
+            }
+            Some((id, _)) if matches > 0 => Ok(Identity { user, credential: Some(id), valid_for: None }),
+            _ => Err("wrong password".to_owned()),
         }
     }
 
