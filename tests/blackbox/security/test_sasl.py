@@ -220,6 +220,9 @@ def test_keys_are_in_no_dump_and_in_no_file_that_others_can_read(node):
     dump = norn("metadata", "image", data).stdout
     assert '{"iterations":4096,"mechanism":"SCRAM-SHA-512","name":"alice","serial":4}' in dump
     assert {stat.S_IMODE(path.stat().st_mode) for path in (data / "__cluster_metadata").iterdir()} == {0o600}
+    create(node, "private")
+    wait_for(lambda: list(data.glob("private-0/*.log")))
+    assert [path for path in [*data.glob("private-0"), *data.glob(".journal")] if path.stat().st_mode & stat.S_IRWXO] == []
 
 
 def test_the_first_user_works_on_each_of_three_nodes_and_stays_deleted(tmp_path):

@@ -61,6 +61,7 @@ fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCod
             return ExitCode::from(INVALID_CONFIG);
         }
     };
+    owner::hide_new_files();
     let as_owner = match owner::write_as_owner(&config.storage.log_dirs) {
         Ok(line) => line,
         Err(error) => {

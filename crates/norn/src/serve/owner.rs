@@ -1,5 +1,5 @@
-//! Makes a process that runs as root create files as the data directory's owner, so that the node can still open all files after
-//! a command run with `sudo`.
+//! Sets the owner and the mode of new files. A process that runs as root creates them as the data directory's owner, so that the
+//! node can still open all files after a command run with `sudo`.
 
 use std::fs::Metadata;
 use std::io;
@@ -20,6 +20,17 @@ pub(super) struct OwnerError {
     path: PathBuf,
     user: u32,
     source: io::Error,
+}
+
+/// Denies other users access to new files and directories, which would let them read records without a login. The group keeps
+/// what the umask allows, for backups and for a directory that several brokers share.
+pub(super) fn hide_new_files() {
+    const OTHERS: libc::mode_t = 0o007;
+    // SAFETY: calls without pointers.
+    unsafe {
+        let inherited = libc::umask(OTHERS);
+        libc::umask(inherited | OTHERS);
+    }
 }
 
 /// If the process runs as root on another user's data, switches to that user so that new files belong to it, and returns a line
