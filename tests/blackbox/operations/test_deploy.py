@@ -62,6 +62,8 @@ def test_the_systemd_unit_starts_a_node_of_a_cluster(tmp_path):
     unit.read(DEPLOY / "norn.service")
     program, *arguments = shlex.split(unit["Service"]["ExecStart"])
     assert program == "/usr/local/bin/norn"
+    # With either setting, a node with Kafka's log.dirs=/tmp/kafka-logs would start, and lose its data at each shutdown.
+    assert unit["Service"]["ProtectSystem"] == "strict" and not {"PrivateTmp", "DynamicUser"} & set(unit["Service"])
     example = (DEPLOY / "server.properties").read_text()
     assert f"/var/lib/{unit['Service']['StateDirectory']}\n" in example
     nodes = []

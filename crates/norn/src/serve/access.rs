@@ -15,6 +15,13 @@ const ENTRIES: [(&str, libc::c_int); 3] =
 pub(super) fn advice(dir: &Path) -> Option<String> {
     let dir = path::absolute(dir).ok()?;
     let nearest = dir.ancestors().find(|path| path.metadata().is_ok())?;
+    if failure(nearest, libc::W_OK) == Some(io::ErrorKind::ReadOnlyFilesystem) {
+        return Some(format!(
+            "{} is on a read-only file system: set log.dirs to a writable directory, such as /var/lib/norn. Under systemd, a \
+             directory on another disk must be listed in ReadWritePaths= of norn.service",
+            dir.display()
+        ));
+    }
     let mut needs = vec![(nearest.to_owned(), libc::R_OK | libc::W_OK | libc::X_OK)];
     needs.extend(ENTRIES.map(|(name, access)| (dir.join(name), access)));
     let (denied, _) = needs.into_iter().find(|(path, access)| is_denied(path, *access))?;
@@ -46,8 +53,13 @@ pub(super) fn advice(dir: &Path) -> Option<String> {
 }
 
 fn is_denied(path: &Path, access: libc::c_int) -> bool {
-    let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
+    failure(path, access) == Some(io::ErrorKind::PermissionDenied)
+}
+
+/// Returns why this process lacks the `access` to `path`.
+fn failure(path: &Path, access: libc::c_int) -> Option<io::ErrorKind> {
+    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
     // SAFETY: the path ends with a zero, and outlives the call.
     let has_failed = unsafe { libc::access(path.as_ptr(), access) } != 0;
-    has_failed && io::Error::last_os_error().kind() == io::ErrorKind::PermissionDenied
+    has_failed.then(|| io::Error::last_os_error().kind())
 }
