@@ -35,7 +35,7 @@ the recovered cluster.";
 #[derive(Debug, clap::Args)]
 pub struct Recover {
     /// Print a report of this node's data, as input for the other surviving nodes
-    #[arg(long, conflicts_with_all = ["survivor", "dry_run", "force"])]
+    #[arg(long, conflicts_with_all = ["survivor", "dry_run", "force", "accept_loss"])]
     report: bool,
     /// The report file of a surviving node; may be repeated
     #[arg(long, value_name = "FILE", num_args = 1..)]
@@ -47,6 +47,9 @@ pub struct Recover {
     /// too
     #[arg(long)]
     force: bool,
+    /// Recover even if a survivor has logs or data directories that it cannot read, whose records may then be lost
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     node: ServeArgs,
 }
@@ -57,6 +60,11 @@ enum RecoverError {
     Read { path: PathBuf, source: std::io::Error },
     #[error("{}: {source}", path.display())]
     Report { path: PathBuf, source: ReportError },
+    #[error(
+        "the plan ignores the data named in the warnings above, and the next startup may truncate its records, so nothing was \
+         changed. Repair or mount it, and write that node's report again if you use reports. If it is lost, add --accept-loss"
+    )]
+    Unreadable,
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
 }
@@ -88,7 +96,7 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
         plan_and_carry_out(asked, &mut survivor, reports).await
     };
     survivor.close().await;
-    Ok(outcome?)
+    outcome
 }
 
 #[expect(clippy::disallowed_methods, reason = "a report is in no data directory")]
@@ -102,11 +110,13 @@ async fn plan_and_carry_out(
     asked: &Recover,
     survivor: &mut Survivor,
     reports: Vec<Report>,
-) -> Result<String, RecoveryError> {
+) -> Result<String, RecoverError> {
     let node = survivor.report().node;
+    let mut has_unreadable_data = false;
     for report in reports.iter().filter(|report| report.node != node).chain([survivor.report()]) {
         for problem in &report.problems {
             cli::print(&format!("warning: node {}: {problem}\n", report.node));
+            has_unreadable_data = true;
         }
     }
 
@@ -114,6 +124,9 @@ async fn plan_and_carry_out(
     cli::print(&describe(&plan));
     if asked.dry_run && !plan.is_done(survivor.report()) {
         return Ok("This was a dry run: the plan is not carried out.\n".to_owned());
+    }
+    if has_unreadable_data && !asked.accept_loss && !plan.is_done(survivor.report()) {
+        return Err(RecoverError::Unreadable);
     }
     Ok(match survivor.carry_out(&plan).await? {
         Some(done) => next_steps(&plan, node, &done),

@@ -231,3 +231,18 @@ def test_nothing_is_recovered_without_data_or_on_a_node_that_is_its_own_majority
     assert "need no recovery" in node.recovered() and node.metadata_files() == before
     node.settings["node.id"] = "2"
     node.refuses("belongs to node.id 1")
+
+
+def test_a_recovery_without_one_of_the_data_directories_is_refused_until_it_returns_or_its_loss_is_accepted(new_node):
+    node = new_node(1)
+    both = f"{node.data},{node.directory / 'second'}"
+    node.settings["log.dirs"] = both
+    assert node.start().stop() == 0
+    node.settings["log.dirs"] = str(node.data)
+    node.refuses("add --accept-loss", "--force")
+    node.settings["log.dirs"] = both
+    assert "Node 1 is recovered" in node.recovered("--force")
+
+    assert node.start().stop() == 0
+    node.settings["log.dirs"] = str(node.data)
+    assert "Node 1 is recovered" in node.recovered("--force", "--accept-loss")
