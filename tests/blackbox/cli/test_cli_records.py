@@ -60,10 +60,14 @@ def test_each_compression_is_written_and_read(cli, compression):
 def test_json_copies_each_record_as_it_is(cli):
     cli.create("original", 2)
     cli.create("copy", 2)
+    cli.create("expiring", 1)
     cli.write("original", [b"\xff\x00\n", None, b"", "a\n\"é"], 1, key=b"\xfe", headers=[("h", None), ("h", b"\x80")], since_ms=5000)
     printed = cli.consumed("original", "--json")
     first = json.loads(printed[0])
     assert (first["partition"], first["offset"], first["timestamp"], base64.b64decode(first["valueBase64"])) == (1, 0, 5000, b"\xff\0\n")
+    assert "`norn topic config copy retention.ms=-1`" in cli.failed("topic", "produce", "copy", "--json", input=lines(printed))
+    cli.done("topic", "produce", "expiring", "--json", "--partition", 0, "--allow-expired", input=lines(printed))
+    cli.done("topic", "config", "copy", "retention.ms=-1")
     cli.done("topic", "produce", "copy", "--json", input=lines(printed))
     original, copy = ([(m.partition(), m.timestamp(), m.key(), m.value(), m.headers()) for m in cli.read(t)] for t in ("original", "copy"))
     assert copy == original and len(copy) == 4

@@ -1,6 +1,7 @@
 //! `norn topic produce`: turns the lines of standard input into records. It sends the lines that have arrived, and takes more
 //! once all of them are acknowledged.
 
+mod expiry;
 mod input;
 mod partitioner;
 mod producer;
@@ -19,6 +20,7 @@ use crate::failed::Failed;
 use crate::output::{size, warn, Meter};
 use crate::target::Bootstrap;
 use crate::{interrupt, record_json};
+use expiry::Expiry;
 use input::Lines;
 use partitioner::Partitioner;
 use producer::Producer;
@@ -54,6 +56,9 @@ pub(crate) struct ProduceArgs {
     /// Parse each line as a JSON record, in the format of `consume --json`
     #[arg(long)]
     json: bool,
+    /// Also send records whose timestamps are so old that the topic's retention will delete them at once
+    #[arg(long, requires = "json")]
+    allow_expired: bool,
     /// Keep all bytes between line feeds, including a byte order mark and a carriage return
     #[arg(long, conflicts_with = "json")]
     raw: bool,
@@ -136,6 +141,11 @@ async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> 
 /// Sends all lines, up to the first invalid line.
 async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
+    let expiry = if asked.json && !asked.allow_expired {
+        Expiry::of(producer.client(), &asked.topic).await
+    } else {
+        None
+    };
     let mut input = Lines::from_standard_input(asked.raw);
     let mut meter = Meter::start();
     let mut number = 0_u64;
@@ -152,6 +162,9 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
                 continue;
             }
             let placed = asked.record(line, now_ms).and_then(|(stated, record)| {
+                if let Some(expiry) = &expiry {
+                    expiry.check(record.timestamp, now_ms)?;
+                }
                 Ok((partitioner.partition(asked.partition.or(stated), record.key.as_deref())?, record))
             });
             match placed {

@@ -61,6 +61,10 @@ impl Producer {
         Ok(producer)
     }
 
+    pub fn client(&mut self) -> &mut Client {
+        &mut self.client
+    }
+
     /// Returns the number of partitions.
     pub fn partitions(&self) -> i32 {
         self.leaders.count(&self.topic).max(1)
