@@ -52,7 +52,7 @@ impl FaultInjector {
     /// Kills the broker, and drops the writes that are not durable. Unlike in a power loss, the host resets its connections.
     fn unmount(&self, broker: usize) {
         let host = &self.brokers[broker];
-        DiskCtl::current().power_fail_on_next_reset(host.key);
+        DiskCtl::current().unmount_on_next_reset(host.key);
         host.take_down();
         self.note_loss(broker, world().elapsed());
     }

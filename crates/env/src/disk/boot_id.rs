@@ -15,30 +15,34 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::calls;
+use super::{calls, PageCacheId};
 use crate::rand;
 
 /// The drivers that have a directory in `/sys/fs` for each mounted device.
 const DRIVERS: [&str; 3] = ["ext4", "xfs", "f2fs"];
 
 /// The id for the disk with this root.
-pub(super) fn of(root: &Path) -> String {
+pub(super) fn of(root: &Path) -> PageCacheId {
     static PROCESS: OnceLock<String> = OnceLock::new();
     let of_process = || format!("process {:032x}", u128::from_le_bytes(rand::uuid_bytes()));
-    of_file_system(root).unwrap_or_else(|| PROCESS.get_or_init(of_process).clone())
+    of_file_system(root).unwrap_or_else(|| PageCacheId {
+        boot: PROCESS.get_or_init(of_process).clone(),
+        mount: String::new(),
+    })
 }
 
-fn of_file_system(root: &Path) -> Option<String> {
+fn of_file_system(root: &Path) -> Option<PageCacheId> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").ok()?;
     let device = fs::metadata(root).ok()?.dev() as libc::dev_t;
     let device = format!("{}:{}", libc::major(device), libc::minor(device));
-    if let Some(inode) = sysfs_inode(Path::new("/sys"), &device) {
-        Some(format!("{boot}sysfs {inode}"))
+    let mount = if let Some(inode) = sysfs_inode(Path::new("/sys"), &device) {
+        format!("sysfs {inode}")
     } else if calls::is_tmpfs(root) {
-        Some(format!("{boot}tmpfs"))
+        "tmpfs".to_owned()
     } else {
-        calls::unique_mount_id(root).map(|mount| format!("{boot}mount {mount}"))
-    }
+        format!("mount {}", calls::unique_mount_id(root)?)
+    };
+    Some(PageCacheId { boot, mount })
 }
 
 /// The inode of the directory that a driver keeps in sysfs while the device is mounted. Each mount gets a new one.
@@ -76,7 +80,7 @@ mod tests {
     #[test]
     fn an_unknown_file_system_keeps_its_id_within_the_process() {
         let unknown = Path::new("/nowhere/at/all");
-        assert!(of(unknown).starts_with("process "));
-        assert_eq!(of(unknown), of(unknown));
+        assert!(of(unknown).boot.starts_with("process "));
+        assert_eq!(of(unknown).boot, of(unknown).boot);
     }
 }

@@ -63,17 +63,13 @@ impl Descriptor {
 
     pub async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         self.early.change();
-        #[cfg(madsim)]
-        let write = self.back.write_at(pos, bufs);
-        #[cfg(not(madsim))]
-        let write = self.back.write_with_others(pos, bufs);
-        self.wait("write", write).await
+        self.wait("write", self.back.write_with_others(pos, bufs)).await
     }
 
     pub async fn write_and_begin_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let change = self.early.change();
         if self.early.is_under_way() {
-            return self.wait("write", self.back.write_at(pos, bufs)).await;
+            return self.wait("write", self.back.write_with_others(pos, bufs)).await;
         }
         let sync = self.wait("write", self.back.write_and_begin_sync(pos, bufs)).await?;
         self.early.begun(change, sync);
@@ -157,7 +153,6 @@ impl Descriptor {
         self.back.path()
     }
 
-    #[cfg(not(madsim))]
     pub async fn check_name(&self) -> io::Result<()> {
         self.wait("look up", self.back.check_name()).await
     }

@@ -138,12 +138,9 @@ impl File {
         }
     }
 
-    /// Fails if the file's path no longer leads to it, so that a restart would not find its bytes. No other process changes a
-    /// simulated disk while a broker runs, so the check is skipped there.
+    /// Fails if the file's path no longer leads to it, so that a restart would not find its bytes.
     pub async fn check_name(&self) -> io::Result<()> {
-        #[cfg(not(madsim))]
-        self.read(|open| async move { open.check_name().await }).await?;
-        Ok(())
+        self.read(|open| async move { open.check_name().await }).await
     }
 
     /// Sets the length: truncates the file, or extends it with zeros.

@@ -29,8 +29,7 @@ mod root_sync;
 mod boot_id;
 #[cfg(not(madsim))]
 pub(crate) mod calls;
-#[cfg(not(madsim))]
-mod name_check;
+pub(crate) mod name_check;
 #[cfg(not(madsim))]
 mod obstacle;
 #[cfg(not(madsim))]
@@ -67,6 +66,14 @@ pub const TEMPORARY_SUFFIX: &str = ".tmp";
 
 /// The pause between two searches for hanging reads, while any read is pending.
 const READ_CHECK_PAUSE: Duration = Duration::from_secs(1);
+
+/// The parts of a [`Disk::boot_id`].
+pub(crate) struct PageCacheId {
+    /// Changes when the machine starts.
+    pub boot: String,
+    /// Changes when the file system is mounted.
+    pub mount: String,
+}
 
 /// How [`Disk::open_file`] opens a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -182,7 +189,8 @@ impl Disk {
     /// Returns an id that changes whenever the disk may have lost its page cache, as by a power loss or an unmount. While the id is
     /// unchanged, even unsynced writes survive a process crash.
     pub fn boot_id(&self) -> String {
-        self.back.boot_id()
+        let PageCacheId { boot, mount } = self.back.page_cache_id();
+        format!("{boot}{mount}")
     }
 
     /// Opens the file at `path`. A power loss removes a new file until [`Disk::sync_dir`] of its directory, even if
@@ -338,12 +346,13 @@ impl Disk {
         Ok(false)
     }
 
-    /// Returns whether another process has deleted this file, or the NFS export that contains it. Nobody does so on a simulated disk.
+    /// Returns whether another process has deleted this file, or the NFS export that contains it.
     pub async fn was_deleted(&self, path: &str) -> bool {
-        if cfg!(madsim) {
-            return false;
-        }
-        match self.exists(path).await {
+        #[cfg(madsim)]
+        let found = self.back.has_name(path);
+        #[cfg(not(madsim))]
+        let found = self.exists(path).await;
+        match found {
             Ok(exists) => !exists,
             Err(error) => error.kind() == io::ErrorKind::StaleNetworkFileHandle,
         }

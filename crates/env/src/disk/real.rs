@@ -156,7 +156,7 @@ impl Disk {
         .await
     }
 
-    pub(super) fn boot_id(&self) -> String {
+    pub(super) fn page_cache_id(&self) -> super::PageCacheId {
         super::boot_id::of(&self.0.root)
     }
 

@@ -221,8 +221,9 @@ async fn step(disk: &Disk, model: &mut Model, open: &mut Vec<Opened>, op: Op) {
         }
         Op::Write { handle, pos, bufs, sync } => {
             let Some(Opened { file, number, writable }) = open.get(handle) else { return };
-            // The other writes include `File::check_name`, in which the back ends differ.
             let has_name = model.names.get(file.path()) == Some(&Some(*number));
+            assert_eq!(file.check_name().await.is_ok(), has_name);
+            // The other writes include that check.
             let sync = if has_name { sync } else { SyncWith::None };
             let content = &mut model.files[*number];
             write(file, content, *writable, pos, bufs, sync).await;

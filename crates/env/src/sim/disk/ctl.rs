@@ -183,6 +183,14 @@ impl DiskCtl {
         self.0.with(node, |node| node.power_fails = true);
     }
 
+    /// Makes the next kill of the node lose its page cache, without a reboot.
+    pub fn unmount_on_next_reset(&self, node: u64) {
+        self.0.with(node, |node| {
+            node.power_fails = true;
+            node.unmounts = true;
+        });
+    }
+
     /// Causes a power loss now. The node's process must be dead already or be killed at once, since its handles are
     /// closed.
     pub fn power_fail(&self, node: u64) {

@@ -31,19 +31,19 @@ pub(crate) struct Disk {
     pub(super) process: Process,
     root: Arc<Path>,
     /// The root as a string, without a slash at its end.
-    key: Arc<str>,
+    pub(super) key: Arc<str>,
     reads: Arc<PendingReads>,
 }
 
 #[derive(Clone)]
-pub(crate) struct File(Arc<Opened>);
+pub(crate) struct File(pub(super) Arc<Opened>);
 
-struct Opened {
-    process: Process,
-    root: Arc<str>,
+pub(super) struct Opened {
+    pub(super) process: Process,
+    pub(super) root: Arc<str>,
     path: Box<str>,
     full: Arc<str>,
-    ino: Ino,
+    pub(super) ino: Ino,
     how: Open,
     sync_failed: Arc<AtomicBool>,
     reads: Arc<PendingReads>,
@@ -101,10 +101,6 @@ impl Disk {
             Ok(DirLock { process, root: root.into(), name: file, token })
         })
         .await
-    }
-
-    pub(crate) fn boot_id(&self) -> String {
-        self.process.sim.with(self.process.node, |node| node.stats.power_losses).to_string()
     }
 
     pub(crate) async fn open_file(&self, path: &str, how: Open) -> io::Result<File> {
@@ -334,14 +330,14 @@ impl File {
         pos: u64,
         bufs: Vec<Bytes>,
     ) -> io::Result<impl Future<Output = io::Result<()>>> {
-        self.write_at(pos, bufs).await?;
+        self.write_with_others(pos, bufs).await?;
         let file = self.clone();
         let sync = crate::task::spawn("disk: early sync", async move { file.sync_data().await });
         Ok(async move { sync.await.unwrap_or_else(|stopped| Err(io::Error::other(stopped))) })
     }
 
     pub(crate) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-        self.write_at(pos, bufs).await?;
+        self.write_with_others(pos, bufs).await?;
         self.sync_data().await
     }
 

@@ -14,6 +14,7 @@ mod image;
 mod inspection;
 mod job;
 mod node;
+mod outside_changes;
 mod submit;
 mod throttle;
 mod trap;

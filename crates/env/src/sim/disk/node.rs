@@ -36,7 +36,7 @@ pub struct DiskStats {
     pub failures: u64,
     /// Operations that failed because the disk was full.
     pub no_space: u64,
-    /// Losses of power.
+    /// Losses of the page cache, by a power loss or an unmount.
     pub power_losses: u64,
     /// Written bytes that power losses and failed syncs have destroyed.
     pub bytes_lost: u64,
@@ -62,6 +62,10 @@ pub(super) struct Node {
     pub(super) volumes: BTreeMap<String, Volume>,
     pub(super) incarnation: u64,
     pub(super) power_fails: bool,
+    /// The pending loss of the page cache is an unmount, so the machine keeps running.
+    pub(super) unmounts: bool,
+    /// The number of such losses so far.
+    pub(super) remounts: u64,
     pub(super) faults: Faults,
     /// `None` if the throughput is unlimited.
     pub(super) throttle: Option<Throttle>,
@@ -86,6 +90,8 @@ impl Node {
             volumes: BTreeMap::new(),
             incarnation: 0,
             power_fails: false,
+            unmounts: false,
+            remounts: 0,
             faults: Faults::new(),
             throttle: None,
             stats: DiskStats::default(),
@@ -228,6 +234,7 @@ impl Node {
 
     fn power_lost(&mut self) {
         self.stats.power_losses += 1;
+        self.remounts += u64::from(std::mem::take(&mut self.unmounts));
         let mut loss = Loss::default();
         for volume in self.volumes.values_mut() {
             loss.add(volume.tree.power_lost(&self.crash_rng));

@@ -361,7 +361,7 @@ impl Tree {
         self.next - 1
     }
 
-    fn lookup(&self, path: &str) -> io::Result<Ino> {
+    pub(super) fn lookup(&self, path: &str) -> io::Result<Ino> {
         path.split('/').filter(|name| !name.is_empty()).try_fold(ROOT, |dir, name| {
             let dir = self.dirs.get(&dir).ok_or_else(|| errno(libc::ENOTDIR))?;
             dir.names.get(name).copied().ok_or_else(|| errno(libc::ENOENT))
