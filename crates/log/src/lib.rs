@@ -44,7 +44,7 @@ pub use durability::{
 pub use error::{LogError, ReadError};
 pub use format_version::DirFormat;
 pub use log_id::{LogId, RenameReason};
-pub use observation::{Located, LogObservation, Observation, UnusedJournalFiles};
+pub use observation::{LastProcessFound, Located, LogObservation, Observation, UnusedJournalFiles};
 pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
     Visit, Visitor, WrittenBatch,

@@ -31,6 +31,15 @@ pub enum LogObservation {
     Flushed(Offset),
 }
 
+/// A data directory is being opened, and has decided whether to rely on the unsynced writes of the last process.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct LastProcessFound {
+    pub root: PathBuf,
+    /// The last process left no clean-shutdown marker, and all its writes count as intact.
+    pub trusts_page_cache: bool,
+}
+
 /// The files that a journal does not use when it begins, relative to the data directory `root`.
 #[derive(Debug)]
 #[non_exhaustive]

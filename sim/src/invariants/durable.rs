@@ -1,6 +1,9 @@
 //! `flushed-durable`: with `flush.mode=sync`, each flushed append is durable, either in its segment or in a journal frame that
 //! recovery would replay. The check runs when a flush future resolves, and again when the journal discards frames.
 //!
+//! `loss-noticed`: with `flush.mode=async`, a startup knows that the loss of the page cache may have taken flushed appends. The
+//! controller otherwise keeps the replica electable. Clients see that only if the other replicas fail before it has caught up.
+//!
 //! # Not covered
 //!
 //! - Appends from before the log was opened.
@@ -13,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use norn_env::sim::DiskCtl;
 use norn_log::dir::JournalFrames;
-use norn_log::{numbered_name, FileChange, FlushMode, LogObservation, Observation};
+use norn_log::{numbered_name, FileChange, FlushMode, LastProcessFound, LogObservation, Observation};
 use norn_protocol::types::{Offset, PartitionId, PartitionIndex};
 
 use super::{ensure, Checked};
@@ -38,6 +41,10 @@ struct Log {
     unflushed: VecDeque<Append>,
     /// Flushed appends that only the journal is known to have.
     journaled: Vec<Append>,
+    /// The latest append with `flush.mode=async`.
+    unsynced: Option<Extent>,
+    /// How often the host had lost its page cache when the log was opened.
+    cache_losses: u64,
 }
 
 struct Append {
@@ -63,6 +70,9 @@ struct Extent {
 
 impl DurableCheck {
     pub fn observe(&mut self, host: u64, value: &dyn Any) -> Checked {
+        if let Some(found) = value.downcast_ref::<LastProcessFound>() {
+            return self.check_startup(host, found);
+        }
         let Some(observation) = value.downcast_ref::<Observation>() else { return Ok(()) };
         let dirs = self.0.entry(host).or_default();
         match observation {
@@ -78,7 +88,8 @@ impl DurableCheck {
                 }
                 let dir = dirs.entry(root.clone()).or_default();
                 dir.forget(&name);
-                dir.logs.insert(key, Log { dir: absolute(root, &name), ..Log::default() });
+                let cache_losses = DiskCtl::current().stats(host).power_losses;
+                dir.logs.insert(key, Log { dir: absolute(root, &name), cache_losses, ..Log::default() });
                 dir.names.insert(name, key);
             }
             Observation::WritesJournal { root, path, position, bytes } => {
@@ -91,6 +102,27 @@ impl DurableCheck {
                 let Some(log) = log else { return Ok(()) };
                 return log.observe(host, observation);
             }
+        }
+        Ok(())
+    }
+
+    fn check_startup(&mut self, host: u64, found: &LastProcessFound) -> Checked {
+        let former = self.0.entry(host).or_default().remove(&found.root).unwrap_or_default();
+        if !found.trusts_page_cache {
+            return Ok(());
+        }
+
+        let disks = DiskCtl::current();
+        let cache_losses = disks.stats(host).power_losses;
+        for log in former.logs.values().filter(|log| log.cache_losses < cache_losses) {
+            let Some(Extent { path, position, bytes }) = &log.unsynced else { continue };
+            let is_kept = disks.read_cached(host, path, *position, bytes.len()) == *bytes;
+            ensure(is_kept, "loss-noticed", || {
+                format!(
+                    "{path} on host {host} has lost the append at byte {position} with the page cache, but the \
+                     startup takes all writes for intact"
+                )
+            })?;
         }
         Ok(())
     }
@@ -149,10 +181,18 @@ impl Directory {
 impl Log {
     fn observe(&mut self, host: u64, observation: &LogObservation) -> Checked {
         match observation {
-            LogObservation::Wrote { segment, position, bytes, end, flush: FlushMode::Sync } => {
+            LogObservation::Wrote { segment, position, bytes, end, flush } => {
                 let path = format!("{}/{}", self.dir, numbered_name::format("", segment.0 as u64, ".log"));
                 let extent = Extent::new(path, *position, bytes);
-                self.unflushed.push_back(Append { segment: *segment, end: *end, extent, copy: Weak::new() });
+                match flush {
+                    FlushMode::Sync => self.unflushed.push_back(Append {
+                        segment: *segment,
+                        end: *end,
+                        extent,
+                        copy: Weak::new(),
+                    }),
+                    FlushMode::Async => self.unsynced = Some(extent),
+                }
             }
             // A log creates a segment only at its end.
             LogObservation::Changes(
@@ -170,7 +210,7 @@ impl Log {
                     }
                 }
             }
-            LogObservation::Wrote { .. } | LogObservation::Changes(_) => {}
+            LogObservation::Changes(_) => {}
         }
         Ok(())
     }

@@ -55,6 +55,8 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         "snapshot is lost" => 0.2,
         "file-damage" => 0.18,
         "partial-copy" => 0.1,
+        // Only unsynced records depend on the page cache.
+        "remount" if tape.clients.topics.iter().any(|topic| !topic.sync) => 0.3,
         "remount" => 0.08,
         "bad-start" if tape.world.brokers[0].dir_count() > 1 => 0.08,
         "order to truncate is late" | "peer-reset" => 0.12,

@@ -179,6 +179,10 @@ impl LogDir {
         let is_synced = report.new || (report.clean && closed.len() == logs.len());
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
+        norn_env::observe!(crate::LastProcessFound {
+            root: disk.root().to_owned(),
+            trusts_page_cache: !report.new && !report.clean && !may_hide_loss,
+        });
         lost_journal::note(&files, journal_state, &logs, &mut report).await?;
 
         // A new directory has no journal yet, and has lost nothing. Its logs keep their recorded epochs if they are reopened.
