@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
 use super::Fault;
+use crate::world::{topic_id, BrokerHost, Exit};
 
 const HEAD_LEN: u64 = 64;
 
@@ -32,8 +33,7 @@ impl FileKind {
 
     /// Returns whether a file is of this kind, and can be rebuilt from the other files.
     fn is_redundant(self, path: &str) -> bool {
-        // Producer state can be rebuilt only if no records were deleted, and a topic id only if the topic's name was never
-        // reused.
+        // Producer state can be rebuilt only if no records were deleted, and a topic id only while its topic exists.
         let is_of_kept_topic = path.contains("/t0-");
         match self {
             Self::Index => path.ends_with(".index"),
@@ -78,25 +78,56 @@ impl FaultInjector {
         if !is_whole || (kind == FileKind::ProducerSnapshot && !has_all_batches) {
             files.clear();
         }
-        if let Some(file) = pick(&files, choice) {
+        let damaged = pick(&files, choice);
+        if let Some(file) = damaged {
             // Half of the flips are near the beginning, where headers and checkpoints are.
             let len_max = if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX };
             let len = protected_len(host.key, file).min(len_max);
             if is_lost {
-                disks.remove(host.key, &file.path)
+                lose(host, &file.path);
             } else {
-                disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8)
-            };
-            if let Some((root, _)) = file.path.split_once("/.journal/") {
-                // The segments are synced, so a power loss costs no records. Only the operator can know that.
-                disks.put(host.key, &format!("{root}/{ACCEPT_LOSS_FILE}"), Bytes::new());
+                disks.flip_bit(host.key, &file.path, (choice >> 16) % len, (choice >> 9) as u8 % 8);
             }
             disks.sync_all(host.key);
             tracing::info!(target: "norn_sim::fault", "corrupted {}", file.path);
             self.count(fault);
         }
         self.wait_ms(down_ms).await;
+        let exits = host.exits().len();
         host.allow_start();
+        if let Some((root, _)) = damaged.and_then(|file| file.path.split_once("/.journal/")) {
+            self.accept_loss_if_refused(host, root, exits).await;
+        }
+    }
+
+    /// Follows the advice of a broker that refuses its damaged journal, as it does after a power loss. The segments were synced,
+    /// so no record is lost, but only the operator can know that. `exits` is the number of the host's earlier exits.
+    async fn accept_loss_if_refused(&self, host: &BrokerHost, root: &str, exits: usize) {
+        let has_refused = || host.exits()[exits..].iter().any(|exit| exit.code == Exit::JOURNAL_LOST);
+        self.comes_true(self.end, || has_refused() || host.serves()).await;
+        // A broker may serve without a failing disk, and refuse its journal at a later startup.
+        if host.serves() && !host.met_failing_disk() {
+            return;
+        }
+
+        let disks = DiskCtl::current();
+        disks.put(host.key, &format!("{root}/{ACCEPT_LOSS_FILE}"), Bytes::new());
+        disks.sync_all(host.key);
+        if has_refused() {
+            host.take_down();
+            host.allow_start();
+        }
+    }
+}
+
+/// Removes a file. Only an operator can supply a lost topic id, with the line that the broker's error names.
+fn lose(host: &BrokerHost, path: &str) {
+    let disks = DiskCtl::current();
+    if let Some(dir) = path.strip_suffix("/partition.metadata") {
+        let line = format!("topic_id: {}\n", topic_id(host.key, dir));
+        disks.put(host.key, path, line.into());
+    } else {
+        disks.remove(host.key, path);
     }
 }
 

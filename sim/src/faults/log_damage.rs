@@ -212,7 +212,7 @@ fn damage(
                 now.map(|bytes| bytes.slice(..(choice >> 16) as usize % bytes.len().max(1)))
             }
         };
-        // Without this file, the topic can be identified only if its name was never reused.
+        // Without this file, the log of a topic that is deleted meanwhile would remain as a stray.
         let is_only_identity = (scope != Scope::Directory || harm == Harm::Truncate)
             && path.ends_with("/partition.metadata")
             && !path.contains("/t0-");

@@ -30,7 +30,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
 
         "journal-corrupt" => &[DamagedFile(FileKind::Journal)],
-        Exit::JOURNAL_LOST => &[Passing(&["partial-copy"])],
+        Exit::JOURNAL_LOST => &[Passing(&["partial-copy"]), DamagedFile(FileKind::Journal)],
         "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedReplica],
         "log-start-corrupt" => &[DamagedReplica],
         "segment-missing" => &[LostSegment, DamagedReplica],
