@@ -74,6 +74,14 @@ impl LogDir {
         Ok(found)
     }
 
+    /// Returns whether the remains of a log's `partition.metadata` show that it belongs to this topic. The log's name and the
+    /// journal cannot: an earlier topic may have had the same name, offsets and epochs.
+    pub async fn shows_topic_id(&self, id: &LogId) -> Result<bool, LogError> {
+        let name = id.dir_name();
+        let shows = partition::shows_topic_id(self.disk(), &name, id.topic_id).await;
+        shows.map_err(LogError::io("read the metadata of", name))
+    }
+
     /// Writes the `partition.metadata` of a log that lacks it, durably.
     pub async fn identify(&self, id: &LogId) -> Result<(), LogError> {
         self.require_name(id).await?;

@@ -112,6 +112,13 @@ impl LogDir {
         MovedLog { last_shutdown, high_watermark: state.high_watermark() }
     }
 
+    /// The highest offset that the previous process is known to have reached in the log with this name.
+    pub fn recorded_end(&self, id: &LogId) -> Offset {
+        let name = id.dir_name();
+        let flushed = self.recovery_point(&name).unwrap_or_default().end;
+        self.written.get(name.as_str()).map_or(flushed, |written| flushed.max(*written))
+    }
+
     /// Forgets a log that an operator has moved to another directory, so that the next one of its name starts empty here. Returns
     /// what was recorded of it; `None` if that is nothing, or if the log is still here.
     pub async fn forget_moved(&self, id: &LogId) -> Result<Option<MovedLog>, LogError> {

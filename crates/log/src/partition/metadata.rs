@@ -46,6 +46,19 @@ pub async fn read_topic_id(disk: &Disk, dir: &str) -> io::Result<Option<TopicId>
     Ok(content.and_then(|content| decode(&content)))
 }
 
+/// Returns whether the file in directory `dir` shows this topic id, even if the file is corrupt.
+pub(crate) async fn shows_topic_id(disk: &Disk, dir: &str, topic_id: TopicId) -> io::Result<bool> {
+    let content = disk.read_file(&format!("{dir}/{METADATA_FILE}")).await?;
+    Ok(content.is_some_and(|content| shows(&content, topic_id)))
+}
+
+/// The id and its CRC each identify the topic, so one of them suffices.
+fn shows(bytes: &[u8], topic_id: TopicId) -> bool {
+    let text = String::from_utf8_lossy(bytes);
+    let valid = encode(topic_id);
+    valid.lines().skip(1).any(|line| text.contains(line))
+}
+
 fn encode(topic_id: TopicId) -> String {
     let lines = format!("version: 0\ntopic_id: {topic_id}\n");
     let crc = crc32c::crc32c(lines.as_bytes());
@@ -72,6 +85,20 @@ mod tests {
             let id = TopicId(Uuid::from_u128(id));
             prop_assert_eq!(decode(encode(id).as_bytes()), Some(id));
         }
+    }
+
+    #[test]
+    fn a_file_with_a_flipped_bit_still_shows_only_its_own_topic() {
+        let own = TopicId(Uuid::from_u128(1 << 90 | 77));
+        let other = TopicId(Uuid::from_u128(1 << 30 | 78));
+        let text = encode(own);
+        for bit in 0..text.len() * 8 {
+            let mut bytes = text.clone().into_bytes();
+            bytes[bit / 8] ^= 1 << (bit % 8);
+            assert!(shows(&bytes, own) && !shows(&bytes, other));
+        }
+        assert!(shows(format!("topic_id: {own}\n").as_bytes(), own));
+        assert!(!shows(b"version: 0\n", own));
     }
 
     #[test]

@@ -67,7 +67,9 @@ use recent_ends::RecentEnds;
 use truncation_history::TruncationHistory;
 
 pub use metadata::read_topic_id;
-pub(crate) use metadata::{has_only_first_files, is_unfinished, write as write_topic_id, METADATA_FILE};
+pub(crate) use metadata::{
+    has_only_first_files, is_unfinished, shows_topic_id, write as write_topic_id, METADATA_FILE,
+};
 pub use open::{LastShutdown, OpenLog, Recovered};
 pub(crate) use producer_snapshots::SNAPSHOT_SUFFIX;
 pub use producer_snapshots::{Visit, Visitor};

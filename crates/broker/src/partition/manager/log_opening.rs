@@ -144,12 +144,16 @@ async fn open_or_replace(
             Ok(opened)
         }
         Err(lost @ LogError::RecordsLost { .. }) => {
-            replica.discard(dir, id, lost).await?;
+            let start = replica.discard(dir, id, lost).await?;
             // Another failure must not cause the log to be discarded a second time.
-            try_open(dir, replica, id, config).await.map_err(|cause| match cause {
+            let mut opened = try_open(dir, replica, id, config).await.map_err(|cause| match cause {
                 LogError::RecordsLost { .. } => LogError::Offline { reason: cause.to_string().into() },
                 other => other,
-            })
+            })?;
+            if start > opened.log.end() {
+                Box::pin(opened.log.restart(start)).await?;
+            }
+            Ok(opened)
         }
         opened => opened,
     }
@@ -157,8 +161,8 @@ async fn open_or_replace(
 
 /// Opens the log in this directory, or creates it.
 ///
-/// A directory with the log's name is quarantined first if it belongs to another topic, or to an unknown one. A log that the
-/// broker found at startup is already identified, so its unreadable `partition.metadata` is written again instead.
+/// A directory with the log's name is quarantined first if it belongs to another topic, or to an unknown one. A directory that
+/// the broker found at startup may have the partition's records, so it is [identified](identify) instead.
 async fn open(
     dir: &LogDir,
     replica: &ReplicaToOpen,
@@ -170,15 +174,7 @@ async fn open(
             quarantine(dir, &LogId { topic_id: found, ..id.clone() }).await;
         }
         Err(LogError::Unidentified { .. }) if replica.origin == Origin::Found => {
-            norn_env::sometimes!("partition.metadata written again");
-            error!(
-                code = "partition-metadata-corrupt",
-                log = %id,
-                "{}/{id}/partition.metadata is missing or corrupt. As no other data directory contains a log of {id}, the \
-                 broker uses this one, and writes the file again",
-                dir.disk().root().display()
-            );
-            dir.identify(id).await?;
+            identify(dir, replica, id).await?
         }
         Err(LogError::Unidentified { .. }) => {
             quarantine(dir, &LogId { topic_id: TopicId::NONE, ..id.clone() }).await;
@@ -186,6 +182,37 @@ async fn open(
         opened => return opened,
     }
     try_open(dir, replica, id, config).await
+}
+
+/// Repairs the `partition.metadata` of a log that has the replica's name, if the file still shows the topic id.
+///
+/// # Errors
+/// If the log may belong to a deleted topic. It then counts as lost if it can be copied again, and otherwise stays in place.
+async fn identify(dir: &LogDir, replica: &ReplicaToOpen, id: &LogId) -> Result<(), LogError> {
+    let path = format!("{}/{id}", dir.disk().root().display());
+    if dir.shows_topic_id(id).await? {
+        norn_env::sometimes!("partition.metadata written again");
+        error!(
+            code = "partition-metadata-corrupt",
+            log = %id,
+            "{path}/partition.metadata is incomplete or corrupt. It still shows the topic's id, so the broker writes it again"
+        );
+        return dir.identify(id).await;
+    }
+
+    error!(
+        code = "partition-metadata-corrupt",
+        log = %id,
+        "{path} has no topic id, so it may belong to a deleted topic with the same name, and is not used. If the partition \
+         stays offline, stop this broker, and either move that directory away, or confirm that it belongs to the current topic: \
+         echo 'topic_id: {}' > {path}/partition.metadata",
+        id.topic_id
+    );
+    if replica.is_replicated {
+        Err(LogError::RecordsLost { path, what: "its topic id is unknown" })
+    } else {
+        Err(LogError::Unidentified { path })
+    }
 }
 
 async fn try_open(

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use norn_log::{dir::LogDir, LogError, LogId};
+use norn_protocol::types::Offset;
 use tracing::{error, warn};
 
 use super::{assigned, ManagerSetup};
@@ -57,16 +58,18 @@ impl ReplicaToOpen {
         self.resign_eligibility(log).await;
     }
 
-    /// Discards the log, so that an empty one can replace it. Returns the error `lost` if the cluster still relies on this log.
-    pub async fn discard(&self, dir: &LogDir, log: &LogId, lost: LogError) -> Result<(), LogError> {
+    /// Discards the log, and returns the offset at which the empty log that replaces it must begin. Returns the error `lost` if the
+    /// cluster still relies on this log.
+    pub async fn discard(&self, dir: &LogDir, log: &LogId, lost: LogError) -> Result<Offset, LogError> {
         // The journal identifies logs by name, so the lost records belonged to a deleted topic with the same name.
         if self.origin == Origin::New {
-            return dir.discard_lost(log).await.map(drop);
+            return dir.discard_lost(log).await.map(|_| Offset::ZERO);
         }
         if self.is_replicated && !self.resign_eligibility(log).await {
             return Err(lost);
         }
         norn_env::sometimes!("log with lost records is replaced");
+        let start = if self.is_copied_again(log) { Offset::ZERO } else { dir.recorded_end(log) };
         self.metrics.log_lost_records();
         if self.is_replicated {
             warn!(%log, "{lost}. It is copied again from the other replicas");
@@ -74,7 +77,7 @@ impl ReplicaToOpen {
             error!(
                 code = "log-reset",
                 %log,
-                "{lost}. It has no other replica, and begins anew at offset 0, or after its tiered records"
+                "{lost}. It has no other replica, and begins anew at offset {start}, or after its tiered records"
             );
         }
         if let Some(name) = dir.discard_lost(log).await? {
@@ -85,7 +88,15 @@ impl ReplicaToOpen {
                  sync"
             );
         }
-        Ok(())
+        Ok(start)
+    }
+
+    /// Whether records of the log return from other replicas, the object store or a mirror's source. Otherwise the log skips the
+    /// lost offsets, since consumers that have committed them would miss the new records there.
+    fn is_copied_again(&self, log: &LogId) -> bool {
+        let image = self.controller.image();
+        let topic = image.topic(log.topic_id);
+        self.is_replicated || topic.is_some_and(|topic| topic.uses_store() || topic.mirrored().is_some())
     }
 
     /// Leaves ISR and ELR. Returns false if no other replica has every committed record.

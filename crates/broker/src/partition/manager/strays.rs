@@ -44,8 +44,9 @@ pub(super) async fn quarantine_duplicate(dir: &LogDir, log: &LogId) {
     rename_stray(dir, log, explanation, explanation).await;
 }
 
-/// Identifies logs without a readable `partition.metadata` by their names. If the log of a partition of this node is missing,
-/// an unidentified log with the same name is assumed to be that log, and is added to `on_disk`. Returns the others.
+/// Matches logs without a valid `partition.metadata` by their names. If the log of a partition of this node is missing, an
+/// unidentified log with the same name may be that log. It is added to `on_disk`, and verified when it is opened. Returns the
+/// others.
 pub(crate) fn identify_logs(
     image: &Image,
     node: NodeId,
