@@ -25,7 +25,7 @@ pub enum QuorumError {
     #[error("the metadata snapshot {file} has format version {version}; start a newer Norn")]
     SnapshotNewer { file: String, version: u8 },
     /// The WAL's frames are valid, but their records contradict each other.
-    #[error("the metadata WAL in {dir} cannot be replayed at index {index}: {what}")]
+    #[error("the metadata WAL in {dir} cannot be replayed at index {index}: {what}. {REMEDY}")]
     Replay { dir: String, index: u64, what: &'static str },
     /// The log does not list this directory of this node.
     #[error(

@@ -4,8 +4,9 @@
 //! one fdatasync (group commit), and reports which Readies are durable. It ends when the driver drops the channel, or with the
 //! error of the first failed write or sync: the durable state is then unknown, so nothing is retried.
 
+use norn_env::clock::{self, Duration};
 use norn_env::disk::Disk;
-use norn_env::task;
+use norn_env::{select, task};
 use norn_log::wal::{self, Wal};
 use raft::eraftpb::{HardState, SnapshotMetadata};
 use tokio::sync::mpsc;
@@ -19,6 +20,9 @@ use crate::synced_end::SyncedEnd;
 /// bounded by the limit on uncommitted proposals.
 const JOBS_PER_APPEND_MAX: usize = 64;
 const APPEND_BYTES_MAX: usize = 16 << 20;
+
+/// The pause between two checks that an idle WAL still has its files.
+const FILE_CHECK_PAUSE: Duration = Duration::from_secs(1);
 
 /// A job of the writer.
 #[derive(Debug)]
@@ -52,9 +56,7 @@ pub(crate) struct Writer {
 impl Writer {
     /// Runs until the driver ends or the disk fails.
     pub async fn run(mut self) -> Result<(), QuorumError> {
-        while let Some(job) =
-            task::idle(|| "metadata WAL: the driver's next job".to_owned(), self.jobs.recv()).await
-        {
+        while let Some(job) = self.next_job().await? {
             // A job that was received during batching, but did not fit the batch, is handled next.
             let mut next = Some(job);
             while let Some(job) = next.take() {
@@ -85,6 +87,19 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Waits for a job; `None` if the driver has ended. A node may write no metadata for days, and must not go on acknowledging
+    /// records for topics that a restart would not know. So the wait fails if the WAL is deleted.
+    async fn next_job(&mut self) -> Result<Option<Job>, QuorumError> {
+        loop {
+            let job = task::idle(|| "metadata WAL: the driver's next job".to_owned(), self.jobs.recv());
+            select! {
+                job = job => return Ok(job),
+                () = clock::idle_for(FILE_CHECK_PAUSE) => {}
+            }
+            self.wal.check_files().await?;
+        }
     }
 
     /// Performs one group commit. Returns its completion, and a received job that does not belong to it.

@@ -6,7 +6,8 @@ use std::io;
 /// later votes and entries that other voters rely on.
 pub const REMEDY: &str = "If this node is one of fewer than three voters, restore its metadata log from a copy, or \
     recover the cluster from another node's log with `norn metadata recover`. Any other node gets a new metadata log at startup, \
-    once a majority of the voters is running without it";
+    once a majority of the voters is running without it. If no metadata log is left, keep the data directories, and copy each \
+    partition into a new cluster with `norn log dump DIR/TOPIC-N --records | norn topic produce TOPIC --json --partition N`";
 
 /// Why the WAL could not be opened or can no longer be used.
 #[derive(Debug, thiserror::Error)]
@@ -17,6 +18,9 @@ pub enum WalError {
     /// Records that were durable are corrupt. Nothing is truncated, and nothing appended.
     #[error("the WAL file {file} is corrupt at byte {at}, where it was durable ({what}). {REMEDY}")]
     Corrupt { file: String, at: u64, what: &'static str },
+    /// Another process has removed a segment of the open WAL.
+    #[error("the WAL file {file} was deleted or renamed while the broker was running")]
+    Deleted { file: String },
     /// A newer Norn has written the file.
     #[error(
         "the WAL file {file} has format version {version}, newer than this build reads; start a newer Norn"

@@ -150,6 +150,17 @@ impl Wal {
         Ok(())
     }
 
+    /// Fails if another process has deleted a segment, so that a restart could not replay the WAL.
+    pub async fn check_files(&self) -> Result<(), WalError> {
+        for segment in self.sealed.iter().chain([&self.active]) {
+            let file = path(&self.dir, segment.first_sequence);
+            if self.disk.was_deleted(&file).await {
+                return Err(WalError::Deleted { file });
+            }
+        }
+        Ok(())
+    }
+
     /// Removes the segments whose records all have an index of at most `index`, oldest first, but never the active segment. The
     /// caller must have a durable snapshot at `index` or later, and must have re-appended any other record that the log still
     /// needs.
