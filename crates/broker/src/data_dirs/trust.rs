@@ -23,8 +23,17 @@ const RESIGNATIONS_MAX: usize = 64;
 /// The logs on disk, each with the index of its data directory.
 type Logs = BTreeMap<LogId, usize>;
 
-/// Checks the directories before the broker registers, and gives old copies a new id. Returns whether any log may lack unsynced
-/// writes, which the registration must report.
+/// How far the broker trusts each of its data directories, by index.
+pub(crate) struct DirTrust(Vec<Trust>);
+
+impl DirTrust {
+    /// Whether any log may lack unsynced writes, which the registration must report.
+    pub fn lost_unsynced(&self) -> bool {
+        self.0.iter().any(|trust| *trust != Trust::Written)
+    }
+}
+
+/// Checks the directories before the broker registers, and gives old copies a new id.
 ///
 /// # Errors
 /// If a directory has lost its journal, and no other replica can lead one of its partitions. No directory is changed then.
@@ -34,18 +43,17 @@ pub(crate) async fn check_before_registration(
     image: &Image,
     node: NodeId,
     recovery: u32,
-) -> Result<bool, BrokerError> {
-    let mut lost_unsynced = false;
+) -> Result<DirTrust, BrokerError> {
+    let mut trusts = vec![];
     let mut old_copies = vec![];
     for (index, dir) in dirs.iter().enumerate() {
         let last = last_replicas(logs, index, image, node);
         let has_missed_run = has_missed_run(dir, image.broker(node), recovery).await?;
-        let Verdict::Start { trust, is_old_copy } =
-            decide(Evidence { has_missed_run, ..evidence(dir, &last) })
-        else {
+        let evidence = Evidence { has_missed_run, ..evidence(dir, &last) };
+        let Verdict::Start { trust, is_old_copy } = decide(evidence) else {
             return Err(lost_journal(dir, &last));
         };
-        lost_unsynced |= trust != Trust::Written;
+        trusts.push(trust);
         if is_old_copy {
             old_copies.push(index);
         }
@@ -64,7 +72,7 @@ pub(crate) async fn check_before_registration(
         }
         dir.forget_run().await?;
     }
-    Ok(lost_unsynced)
+    Ok(DirTrust(trusts))
 }
 
 /// Takes the replicas that may lack flushed records out of ISR and ELR. The broker is registered, and has opened no log.
@@ -73,12 +81,13 @@ pub(crate) async fn check_before_registration(
 /// Like [`check_before_registration`], since the other replicas of a partition may have left in the meantime.
 pub(crate) async fn resign_untrusted(
     dirs: &[LogDir],
+    trust: &DirTrust,
     logs: &Logs,
     controller: &Controller,
 ) -> Result<(), BrokerError> {
     let node = controller.node();
     for (index, dir) in dirs.iter().enumerate() {
-        if matches!(decide(evidence(dir, &[])), Verdict::Start { trust: Trust::Nothing, .. }) {
+        if trust.0[index] == Trust::Nothing {
             resign_all(logs, index, controller).await;
             let last = last_replicas(logs, index, &controller.image(), node);
             if decide(evidence(dir, &last)) == Verdict::RefuseLostJournal {
@@ -99,7 +108,8 @@ pub(crate) async fn check_short_logs(dirs: &mut [LogDir], short: &[ShortLog]) ->
     let mut checked = Ok(());
     for (index, dir) in dirs.iter_mut().enumerate() {
         let log = short.iter().find(|log| log.dir == index);
-        let verdict = decide(Evidence { lacks_committed: log.is_some(), ..evidence(dir, &[]) });
+        // The earlier stages have acted on all other evidence.
+        let verdict = decide(Evidence { lacks_committed: log.is_some(), ..Evidence::default() });
         if let (Verdict::RefuseOldCopy, Some(log)) = (verdict, log) {
             dir.renew_id().await?;
             let refusal = BrokerError::Register(format!(

@@ -102,13 +102,15 @@ async fn register(
     let latest = image.borrow().clone();
     let checking =
         data_dirs::check_before_registration(&mut open.dirs, &logs.identified, &latest, node, recovery);
-    let lost_unsynced = progress.step(StartStep::Register, checking).await?;
+    let trust = progress.step(StartStep::Register, checking).await?;
 
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
-    let registration = registration(config, incarnation, &open.dirs, endpoint, lost_unsynced);
+    let registration = registration(config, incarnation, &open.dirs, endpoint, trust.lost_unsynced());
     let registering = async {
         let controller = Controller::register(quorum.clone(), sender, calls, image, registration).await?;
-        if let Err(refusal) = data_dirs::resign_untrusted(&open.dirs, &logs.identified, &controller).await {
+        if let Err(refusal) =
+            data_dirs::resign_untrusted(&open.dirs, &trust, &logs.identified, &controller).await
+        {
             return Ok(Err(refusal));
         }
         let run = LastRun { recovery, epoch: controller.broker_epoch() };
