@@ -260,12 +260,15 @@ def test_a_log_that_was_moved_and_cut_is_copied_again(tmp_path):
         assert_nothing_lost(cluster, acked, cluster.nodes)
 
 
-def test_a_single_replica_whose_directory_is_removed_begins_anew(tmp_path):
+def test_a_single_replica_whose_directory_is_removed_reuses_no_offset(tmp_path):
     with Broker(tmp_path) as broker:
         create_topics(broker.bootstrap, TOPIC, partitions=1)
-        fill(broker.bootstrap, 1)
+        end = len(fill(broker.bootstrap, 1))
         assert broker.stop() == 0
         shutil.rmtree(tmp_path / "data" / f"{TOPIC}-0")
         broker.start()
-        broker.wait_for_log("begins anew at offset 0")
-        assert min(fill(broker.bootstrap, 1)) == (0, 0)
+        broker.wait_for_log(f"begins anew at offset {end},")
+        assert min(fill(broker.bootstrap, 1)) == (0, end)
+        broker.kill()
+        broker.start()
+        assert min(fill(broker.bootstrap, 1)) == (0, 2 * end)

@@ -1,10 +1,11 @@
 """A node that may lack acknowledged records does not lead with them, and none is acknowledged into a deleted file."""
 
+import re
 import shutil
 import subprocess
 
 import pytest
-from broker import Broker, Cluster, admin_of, partitions_of, start
+from broker import BINARY, Broker, Cluster, admin_of, partitions_of, start
 from commands import Commands
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
@@ -123,6 +124,84 @@ def test_no_change_is_committed_to_a_deleted_metadata_log(tmp_path):
         assert broker.process.wait(TIMEOUT_S) == 1
         assert "deleted or renamed" in broker.log()
         assert not created.done() or created.exception()
+
+
+def test_an_idle_node_notices_its_deleted_metadata_log_and_its_records_can_be_copied(tmp_path):
+    with Broker(tmp_path) as broker:
+        create(broker, 1)
+        write(broker, "one")
+        shutil.rmtree(broker.data / "__cluster_metadata")
+        assert broker.process.wait(TIMEOUT_S) == 1
+        assert broker.launch().wait(TIMEOUT_S) != 0
+        assert "norn log dump DIR/TOPIC-N --records" in broker.log()
+
+        former = broker.data.rename(tmp_path / "former")
+        broker.start()
+        create(broker, 1)
+        dump = subprocess.run([BINARY, "log", "dump", former / "orders-0", "--records"], check=True, capture_output=True, text=True)
+        Commands(broker.bootstrap).done("topic", "produce", "orders", "--json", "--partition", "0", input=dump.stdout)
+        assert Commands(broker.bootstrap).values("orders") == ["one"]
+
+
+def recreate_with_backup(node, *replicas):
+    """Deletes and recreates the topic. Returns a backup of the deleted log, whose size, offsets and epochs equal the new one's."""
+    create(node, *replicas)
+    write(node, "old")
+    backup = shutil.copytree(node.data / "orders-0", node.directory / "backup")
+    admin = admin_of(node.bootstrap)
+    admin.delete_topics(["orders"])["orders"].result(TIMEOUT_S)
+    create(node, *replicas)
+    write(node, "new")
+    return backup
+
+
+def restore(node, backup, identity):
+    assert node.stop() == 0
+    shutil.rmtree(node.data / "orders-0")
+    file = backup.rename(node.data / "orders-0") / "partition.metadata"
+    if identity == "missing":
+        file.unlink()
+    elif identity == "corrupt":
+        file.write_text(file.read_text().replace("version", "vursion"))
+    node.start()
+
+
+@pytest.mark.parametrize("identity", ["intact", "corrupt", "missing"])
+def test_a_single_replica_does_not_get_the_records_of_a_deleted_topic(tmp_path, identity):
+    with Broker(tmp_path) as broker:
+        restore(broker, recreate_with_backup(broker, 1), identity)
+        if identity != "intact":
+            wait_for(lambda: orders(broker).leader == -1)
+            broker.wait_for_log("may belong to a deleted topic")
+            assert broker.stop() == 0
+            (broker.data / "orders-0").rename(tmp_path / "moved")
+            broker.start()
+        write(broker, "later")
+        assert Commands(broker.bootstrap).values("orders") == ["later"]
+
+
+def test_a_replica_without_a_topic_id_is_copied_again(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        first, second, _ = cluster.nodes
+        restore(first, recreate_with_backup(first, 1, 2), "missing")
+        wait_for(lambda: list(first.data.glob("orders-0.*-stray")) and len(orders(first).isrs) == 2)
+        assert second.stop() == 0
+        assert Commands(first.bootstrap).values("orders") == ["new"]
+
+
+def test_the_operator_can_confirm_the_topic_of_a_log(tmp_path):
+    with Broker(tmp_path) as broker:
+        create(broker, 1)
+        write(broker, "one")
+        broker.kill()
+        (broker.data / "orders-0" / "partition.metadata").unlink()
+        broker.start()
+        broker.wait_for_log("may belong to a deleted topic")
+        advice = re.search(r"echo '.*' > \S+", broker.log())[0]
+        assert broker.stop() == 0
+        subprocess.run(advice, shell=True, check=True)
+        broker.start()
+        assert Commands(broker.bootstrap).values("orders") == ["one"]
 
 
 @pytest.mark.root
