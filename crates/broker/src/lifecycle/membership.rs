@@ -191,8 +191,8 @@ fn registration(
         lost_unsynced: lost_unsynced.then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,
         authorization: config.is_broker().then(|| Box::new(config.acl.authorization())),
-        retention: config
-            .is_broker()
-            .then(|| Box::new(RetentionDefaults::of_file(&config.values().effective()))),
+        retention: config.is_broker().then(|| {
+            Box::new(RetentionDefaults::of_file(&config.values().effective(), config.offsets.retention))
+        }),
     }
 }

@@ -215,12 +215,12 @@ impl StepContext<'_> {
     /// Returns whether the mirror's source may still have this copied offset. A mirror renews such offsets, so they age only
     /// while the mirror is working, and survive any outage or halt.
     fn may_be_at_source(&self, value: &OffsetValue) -> bool {
-        let retention_ms = i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+        let retention_ms = self.topics.offsets_retention_ms(self.config.offsets_retention);
         self.topics.mirrored_at(value.topic_id).is_some_and(|at| at.since(value.committed_at) < retention_ms)
     }
 
     fn is_expired(&self, group: &Group, topic: &Arc<str>, value: &OffsetValue) -> bool {
-        let retention_ms = i64::try_from(self.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+        let retention_ms = self.topics.offsets_retention_ms(self.config.offsets_retention);
         let due = match (value.expires_at, group.unused_since(value)) {
             (_, None) => false,
             (Some(expires_at), Some(_)) => self.wall >= expires_at,

@@ -1,11 +1,12 @@
 //! The existing topics. Their ids show whether a committed offset belongs to the current topic of a name or to a deleted one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
-use crate::metadata::{ConfigMap, Image};
+use crate::metadata::{ConfigMap, Image, RetentionDefaults};
 use crate::mirror::definition::PRODUCER_ID_STEP;
 use crate::Millis;
 
@@ -50,9 +51,24 @@ pub trait Topics {
     fn group_configs(&self, _group: &str) -> Option<&ConfigMap> {
         None
     }
+
+    /// How long committed offsets are kept: this broker's `own` retention, or a longer one of another broker.
+    fn offsets_retention_ms(&self, own: Duration) -> i64 {
+        let own_ms = i64::try_from(own.as_millis()).unwrap_or(i64::MAX);
+        self.agreed_retention().map_or(own_ms, |agreed| agreed.offsets_ms.max(own_ms))
+    }
+
+    /// See [`RetentionDefaults::agreed`].
+    fn agreed_retention(&self) -> Option<RetentionDefaults> {
+        None
+    }
 }
 
 impl Topics for Image {
+    fn agreed_retention(&self) -> Option<RetentionDefaults> {
+        RetentionDefaults::agreed(self)
+    }
+
     fn id_of(&self, name: &str) -> Option<TopicId> {
         self.topic_by_name(name).map(|topic| topic.id)
     }

@@ -4,6 +4,8 @@
 //! whose file lacks `log.retention.ms=-1` would therefore delete records everywhere. So brokers register their defaults, and each
 //! deletes only what all of them would delete. Refusing a difference instead would rule out changes by a rolling restart.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::config_def::ConfigMap;
@@ -12,7 +14,7 @@ use super::image::Image;
 use super::topic_config::TopicConfig;
 use super::topic_config_table::TOPIC_CONFIGS;
 
-/// The settings in a broker's file that delete records.
+/// The settings in a broker's file that delete records or committed offsets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RetentionDefaults {
     /// `log.retention.ms`; `None` is no limit.
@@ -27,11 +29,13 @@ pub struct RetentionDefaults {
     pub tombstone_ms: i64,
     /// `log.cleaner.min.compaction.lag.ms`
     pub compaction_lag_ms: i64,
+    /// `offsets.retention.minutes`
+    pub offsets_ms: i64,
 }
 
 impl RetentionDefaults {
     /// Reads the defaults from a broker's static settings. Invalid settings delete nothing.
-    pub fn of_file(file: &ConfigMap) -> RetentionDefaults {
+    pub fn of_file(file: &ConfigMap, offsets_retention: Duration) -> RetentionDefaults {
         let none = ConfigMap::new();
         let layers = ConfigLayers { topic: &none, broker: &none, cluster: &none, file };
         let config = TopicConfig::resolve(&layers).unwrap_or_else(|_| TopicConfig::frozen());
@@ -42,6 +46,7 @@ impl RetentionDefaults {
             compact: config.cleanup_policy.compact,
             tombstone_ms: config.delete_retention_ms,
             compaction_lag_ms: config.min_compaction_lag_ms,
+            offsets_ms: i64::try_from(offsets_retention.as_millis()).unwrap_or(i64::MAX),
         }
     }
 
@@ -59,6 +64,7 @@ impl RetentionDefaults {
             compact: self.compact && other.compact,
             tombstone_ms: self.tombstone_ms.max(other.tombstone_ms),
             compaction_lag_ms: self.compaction_lag_ms.max(other.compaction_lag_ms),
+            offsets_ms: self.offsets_ms.max(other.offsets_ms),
         }
     }
 
@@ -130,7 +136,8 @@ mod tests {
             let layers =
                 ConfigLayers { topic: &topic, broker: &ConfigMap::new(), cluster: &cluster, file: &file };
             let mut config = TopicConfig::resolve(&layers).unwrap();
-            let agreed = RetentionDefaults::of_file(&file).longest(RetentionDefaults::of_file(&other));
+            let of_file = |file| RetentionDefaults::of_file(file, Duration::ZERO);
+            let agreed = of_file(&file).longest(of_file(&other));
             agreed.extend(&mut config, &layers);
             assert_eq!(config, TopicConfig::with_overrides(&expected).unwrap(), "{case:?}");
         }

@@ -113,8 +113,7 @@ fn is_obsolete(id: &Arc<str>, key: &Partition, step: &Step) -> bool {
 }
 
 fn is_old(value: &OffsetValue, used_at: Millis, step: &Step) -> bool {
-    let retention_ms =
-        i64::try_from(step.coordinator.config.offsets_retention.as_millis()).unwrap_or(i64::MAX);
+    let retention_ms = step.topics.offsets_retention_ms(step.coordinator.config.offsets_retention);
     value.expires_at.map_or(step.wall.since(used_at) >= retention_ms, |at| at <= step.wall)
 }
 

@@ -68,6 +68,22 @@ fn a_copy_expires_if_a_working_mirror_does_not_renew_it() {
 }
 
 #[test]
+fn an_offset_stays_while_another_broker_would_keep_it() {
+    let mut world = world();
+    let day = Duration::from_secs(24 * 3600);
+    world.topics.2 = Some(crate::metadata::RetentionDefaults::of_file(&Default::default(), 2 * day));
+    world.topics.0.remove("mirrored");
+    world.step(commit());
+    world.drain();
+    world.advance(day);
+    world.drain();
+    assert!(stored(&world).is_some());
+    world.advance(2 * day);
+    world.drain();
+    assert_eq!(stored(&world), None);
+}
+
+#[test]
 fn a_copy_has_no_epoch_and_outlasts_an_outage_until_its_mirror_is_deleted() {
     let mut world = world();
     world.advance(Duration::from_secs(24 * 3600));

@@ -9,6 +9,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, T
 use uuid::Uuid;
 
 use super::super::*;
+use crate::metadata::RetentionDefaults;
 use crate::producer::{Cause, Ending, Verified};
 use crate::Millis;
 
@@ -36,11 +37,19 @@ pub(super) struct World {
 }
 
 /// The ids of topics by name; `None` for a topic that does not exist. Any other topic exists, with an id that matches
-/// any. Consumer groups see only the topics that also have a number of partitions.
+/// any. Consumer groups see only the topics that also have a number of partitions. The last field is the brokers' retention.
 #[derive(Clone, Default)]
-pub(super) struct TopicIds(pub(super) BTreeMap<String, Option<TopicId>>, BTreeMap<Arc<str>, (TopicId, u32)>);
+pub(super) struct TopicIds(
+    pub(super) BTreeMap<String, Option<TopicId>>,
+    BTreeMap<Arc<str>, (TopicId, u32)>,
+    pub(super) Option<RetentionDefaults>,
+);
 
 impl Topics for TopicIds {
+    fn agreed_retention(&self) -> Option<RetentionDefaults> {
+        self.2
+    }
+
     fn id_of(&self, name: &str) -> Option<TopicId> {
         self.0.get(name).copied().unwrap_or(Some(TopicId::NONE))
     }

@@ -132,18 +132,22 @@ pub(super) struct RetentionFields {
     tombstone_ms: i64,
     #[prost(int64, tag = "6")]
     compaction_lag_ms: i64,
+    #[prost(int64, tag = "7")]
+    offsets_ms: i64,
 }
 
 impl From<RetentionDefaults> for RetentionFields {
     fn from(defaults: RetentionDefaults) -> Self {
-        let RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms } = defaults;
-        RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms }
+        let RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms, offsets_ms } =
+            defaults;
+        RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms, offsets_ms }
     }
 }
 
 impl From<RetentionFields> for RetentionDefaults {
     fn from(fields: RetentionFields) -> Self {
-        let RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms } = fields;
-        RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms }
+        let RetentionFields { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms, offsets_ms } =
+            fields;
+        RetentionDefaults { ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms, offsets_ms }
     }
 }

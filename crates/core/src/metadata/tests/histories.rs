@@ -49,14 +49,15 @@ fn any_broker() -> impl Strategy<Value = Record> {
     let features = any::<(u16, u16)>().prop_map(|(min, max)| FeatureRange { min, max });
     let rest =
         (prop::option::of(text()), features, prop::option::of(any::<u32>()), any::<(u32, bool, bool)>());
-    let retention = any::<(Option<i64>, Option<i64>, bool, bool, i64, i64)>().prop_map(
-        |(ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms)| crate::metadata::RetentionDefaults {
+    let retention = any::<(Option<i64>, Option<i64>, bool, bool, i64, i64, i64)>().prop_map(
+        |(ms, bytes, delete, compact, tombstone_ms, compaction_lag_ms, offsets_ms)| RetentionDefaults {
             ms,
             bytes,
             delete,
             compact,
             tombstone_ms,
             compaction_lag_ms,
+            offsets_ms,
         },
     );
     (node(), epoch(), any::<u128>(), directory_ids(), addresses, rest, prop::option::of(retention)).prop_map(
