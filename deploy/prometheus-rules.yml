@@ -149,6 +149,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} would bootstrap a second cluster after losing its disk."
           manual: docs/operating/scaling.md#growing-a-single-node
+      - alert: NornConflictingPeers
+        expr: norn_conflicting_peers{job=~"norn.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The metadata of {{ $labels.instance }} conflicts with another node's, because a voter has lost its data."
+          manual: docs/operating/disaster-recovery.md#the-only-voter-has-lost-its-data
       - alert: NornUncleanElection
         expr: increase(kafka_controller_controllerstats_uncleanleaderelections_total{job=~"norn.*"}[1h]) > 0
         labels: {severity: critical}

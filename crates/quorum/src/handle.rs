@@ -42,6 +42,8 @@ pub struct Status {
     pub leader: Option<u64>,
     /// Highest index known to be committed.
     pub commit: u64,
+    /// The term of the entry at `commit`, or 0 if it is unknown.
+    pub commit_term: u64,
     /// Highest index of the log, committed or not.
     pub last: u64,
     /// Highest index that the state machine has applied.

@@ -68,6 +68,24 @@ impl<S: StateMachine> MetadataLog<S> {
         }
     }
 
+    /// Returns the index and term of each entry, beginning with the last one that was trimmed.
+    pub fn entries(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+        let kept = self.replayed.entries.iter().map(|entry| (entry.index, entry.term));
+        std::iter::once(self.replayed.base).chain(kept)
+    }
+
+    /// Returns the highest index that is known to be committed.
+    pub fn commit(&self) -> u64 {
+        self.replayed.hard_state.commit
+    }
+
+    /// Returns whether the log shows that no other node can become the leader.
+    pub fn is_sole_voter(&self) -> bool {
+        let LogAtStart::Founded(members) = self.at_start() else { return false };
+        let own = members.raft_id(self.config.node_id, self.config.directory_id);
+        own.is_some() && members.voters().eq(own) && !self.replayed.is_changing_members()
+    }
+
     /// Returns this node's identity for a Hello. `cluster_id` is the id that its data directories record.
     pub fn identity(&self, incarnation: Uuid, cluster_id: Option<String>) -> Identity {
         let own =

@@ -31,6 +31,17 @@ impl Replayed {
         let mut applied = self.entries.iter().rev().filter(|entry| committed.contains(&entry.index));
         applied.find_map(members_of).unwrap_or_else(|| before.clone())
     }
+
+    /// Returns whether a change of the members may be under way, so that other voters than those of [`Replayed::members`] may
+    /// elect a leader.
+    pub(crate) fn is_changing_members(&self) -> bool {
+        let is_change = |entry: &&Entry| entry.get_entry_type() == EntryType::EntryConfChangeV2;
+        let Some(entry) = self.entries.iter().rfind(is_change) else {
+            return !self.snapshot.get_conf_state().voters_outgoing.is_empty();
+        };
+        let change = ConfChangeV2::parse_from_bytes(&entry.data);
+        entry.index > self.hard_state.commit || change.is_ok_and(|change| change.enter_joint().is_some())
+    }
 }
 
 /// Returns the new membership if the entry changes it.

@@ -76,6 +76,19 @@ def test_a_refused_clone_stays_refused_while_its_original_is_down_until_it_is_cl
     assert consumed(clone) == ["first"]
 
 
+def test_a_clone_does_not_exit_before_it_has_stored_its_refusal(cloned):
+    _, _, clone = cloned
+    obstacle = clone.data / ".norn-refused.tmp"
+    obstacle.mkdir()
+    clone.launch()
+    clone.wait_for_log("keeps running until it can store that refusal")
+    assert clone.alive() and clone.get("/readyz")[0] == 503
+
+    obstacle.rmdir()
+    assert clone.process.wait(60) == 2
+    assert (clone.data / ".norn-refused").exists()
+
+
 def test_an_original_whose_place_a_clone_has_taken_returns_without_a_command(cloned):
     original, other, clone = cloned
     assert original.stop() == 0

@@ -27,6 +27,7 @@ impl Collector for Gauges {
         let mut blocked = 0;
         let mut shares = 0;
         let mut alone = 0;
+        let mut conflicts = 0;
         let mut fenced = BTreeSet::new();
         let mut unreachable = BTreeSet::new();
         for trouble in &self.board.report().troubles {
@@ -44,6 +45,7 @@ impl Collector for Gauges {
                 Subject::BlockedRemoval(_) => blocked += 1,
                 Subject::StalledShares => shares = trouble.count,
                 Subject::BootstrapsAlone => alone = 1,
+                Subject::Conflict(_) => conflicts += 1,
             }
         }
 
@@ -96,6 +98,11 @@ impl Collector for Gauges {
                 "norn_bootstraps_alone",
                 "1 if other nodes vote, but this node's settings would bootstrap a new cluster on an empty disk",
                 alone,
+            ),
+            (
+                "norn_conflicting_peers",
+                "Nodes whose metadata conflicts with this node's, because a voter has lost its data",
+                conflicts,
             ),
             (
                 "norn_isolated_partitions",

@@ -222,6 +222,7 @@ impl Watched {
             blocked_removals: self.board.blocked_removals(),
             stalled_shares: self.board.stalled_shares(),
             bootstraps_alone: self.effective_config.bootstraps_alone(),
+            conflicts: reachability.conflicts.recent(),
         };
         let report = Report { troubles: step(troubles, &facts, now), unready, redirected };
         norn_env::rescue::inspect(|| {

@@ -5,7 +5,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{
+    future::{BoxFuture, OptionFuture},
+    FutureExt,
+};
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration},
@@ -16,7 +19,7 @@ use norn_log::dir::Health;
 use tokio::sync::watch;
 use tracing::{error, info};
 
-use super::{membership::Membership, recovery::quorum_ended};
+use super::{identity, membership::Membership, recovery::quorum_ended};
 use crate::{
     component::Component,
     data_dirs::OpenDirs,
@@ -93,7 +96,14 @@ impl Broker {
     /// The future is boxed to be compiled in this crate, not again in each crate that runs a broker.
     pub fn run(mut self) -> BoxFuture<'static, Result<(), BrokerError>> {
         async move {
-            norn_env::task::idle(|| "the shutdown signal".into(), self.supervise()).await?;
+            let supervised = norn_env::task::idle(|| "the shutdown signal".into(), self.supervise()).await;
+            if let Err(error) = supervised {
+                let disks = identity::disks(&self.dirs.dirs);
+                let shutdown = self.shutdown.clone();
+                // The node must not serve while it stores a refusal.
+                drop(self);
+                return Err(identity::store_refusal(&disks, error, shutdown).await);
+            }
             norn_env::sometimes!("shutdown begins");
             info!("shutting down");
             self.close().await
@@ -106,9 +116,12 @@ impl Broker {
         let mut offline = 0;
         let mut reports = Tasks::new();
         let mut is_reported = true;
+        let peers = self.membership.peers.as_ref().map(|peers| peers.context.clone());
         loop {
+            let refused = OptionFuture::from(peers.as_ref().map(|peers| peers.log_check.refused()));
             select! {
                 _ = self.shutdown.signaled() => return Ok(()),
+                Some(refusal) = refused, if peers.is_some() => return Err(refusal.into()),
                 () = nodes::dismissed(&self.membership.controller) => {
                     info!("this node is removed from its cluster: it stops, and can join again only with empty log.dirs");
                     return Ok(());

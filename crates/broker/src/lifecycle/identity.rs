@@ -1,27 +1,30 @@
-//! Collects the evidence for [`norn_core::startup::identity`], and stores the refusal of a duplicate in the data directories.
+//! Collects the evidence for [`norn_core::startup::identity`], and stores a refusal in the data directories.
 
 use std::io;
 
 use norn_core::{
     metadata::Image,
-    startup::identity::{decide, Evidence, Refusal, Registrations},
+    startup::identity::{decide, ClusterIds, Evidence, Refusal},
 };
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
-    task,
+    select,
+    task::{self, Shutdown},
 };
 use norn_log::{dir::LogDir, reserve};
 use norn_protocol::types::NodeId;
 use norn_quorum::Members;
-use tracing::warn;
+use tracing::{error, warn};
 
 use crate::{config::Config, error::BrokerError};
 
-/// The file in a data directory's root that holds the reason why the cluster has refused the directory.
+/// The file in a data directory's root that holds the message of a stored refusal.
 const REFUSAL_FILE: &str = ".norn-refused";
-/// How long a refused node delays its exit to write that file in one directory.
+/// The timeout of one attempt to write that file.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two attempts.
+const STORE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns the setting `cluster.id`.
 pub(super) fn stated_cluster_id(config: &Config) -> Option<&str> {
@@ -39,21 +42,17 @@ pub(super) async fn check_dirs(config: &Config, dirs: &[LogDir]) -> Result<(), B
     for (index, dir) in dirs.iter().enumerate() {
         match dir.disk().read_file(REFUSAL_FILE).await {
             Ok(Some(text)) => stored_refusal = Some(String::from_utf8_lossy(&text).trim().to_owned()),
-            Err(source) if index == 0 => return Err(BrokerError::Disk { dir: path(dir), source }),
+            Err(source) if index == 0 => return Err(BrokerError::Disk { dir: path(dir.disk()), source }),
             // The first directory has the same file, and the node can start without the other disks.
             Ok(None) | Err(_) => {}
         }
     }
 
-    let cluster_id = cluster_id(dirs);
-    let paths: Vec<String> = dirs.iter().map(path).collect();
-    Ok(decide(&Evidence {
-        stated_cluster_id: stated_cluster_id(config),
-        cluster_id: cluster_id.as_deref(),
-        dirs: &paths,
-        stored_refusal: stored_refusal.as_deref(),
-        ..Evidence::default()
-    })?)
+    let found = cluster_id(dirs);
+    let cluster_ids = ClusterIds { stated: stated_cluster_id(config), found: found.as_deref() };
+    let paths: Vec<String> = dirs.iter().map(|dir| path(dir.disk())).collect();
+    let stored_refusal = stored_refusal.as_deref();
+    Ok(decide(Evidence::Directories { cluster_ids, paths: &paths, stored_refusal })?)
 }
 
 /// Checks the metadata, once the node has applied all committed entries and before it acts as the controller.
@@ -63,35 +62,59 @@ pub(super) async fn check_metadata(
     image: &Image,
     members: &Members,
 ) -> Result<(), BrokerError> {
-    let mut sole_voter = None;
-    if members.voting_nodes().into_iter().eq([config.node_id as u64]) {
-        let mut in_dirs = None;
-        for dir in dirs {
-            let run = dir.last_run().await?.filter(|run| run.recovery == members.recovery());
-            in_dirs = in_dirs.max(run.map(|run| run.epoch));
-        }
-        let in_metadata = image.broker(NodeId(config.node_id)).map(|own| own.epoch);
-        sole_voter = Some(Registrations { in_dirs, in_metadata });
+    if members.voting_nodes().into_iter().ne([config.node_id as u64]) {
+        return Ok(());
     }
-    Ok(decide(&Evidence { sole_voter, ..Evidence::default() })?)
+
+    let mut in_dirs = None;
+    for dir in dirs {
+        let run = dir.last_run().await?.filter(|run| run.recovery == members.recovery());
+        in_dirs = in_dirs.max(run.map(|run| run.epoch));
+    }
+    let in_metadata = image.broker(NodeId(config.node_id)).map(|own| own.epoch);
+    Ok(decide(Evidence::SoleVoterRegistration { in_dirs, in_metadata })?)
 }
 
-/// Returns the error with which a failed startup ends. If this process is a duplicate of a running node, first stores the
-/// refusal, so that no later startup takes that node's place during its restart.
-pub(super) async fn store_refusal(dirs: &[LogDir], error: BrokerError) -> BrokerError {
-    let BrokerError::Duplicate(duplicate) = &error else { return error };
-    let paths: Vec<String> = dirs.iter().map(path).collect();
-    let evidence = Evidence { dirs: &paths, duplicate: Some(duplicate), ..Evidence::default() };
-    let Err(refusal) = decide(&evidence) else { return error };
+/// Returns the disks of the data directories, for [`store_refusal`].
+pub(super) fn disks(dirs: &[LogDir]) -> Vec<Disk> {
+    dirs.iter().map(|dir| dir.disk().clone()).collect()
+}
 
-    if let Refusal::Duplicate { reason, .. } = &refusal {
-        for dir in dirs {
-            if let Err(cause) = write_refusal(dir.disk(), reason).await {
-                warn!("could not write {}/{REFUSAL_FILE}: {cause}. Do not start this node again", path(dir));
-            }
+/// Returns the error with which a node ends that no longer serves. First stores a refusal whose evidence the next startup may
+/// lack.
+///
+/// A supervisor would restart the process, so this returns only once the refusal is stored, or at the shutdown signal.
+pub(super) async fn store_refusal(disks: &[Disk], error: BrokerError, mut shutdown: Shutdown) -> BrokerError {
+    let verdict = match &error {
+        BrokerError::Duplicate(duplicate) => decide(Evidence::Duplicate(duplicate)).err(),
+        BrokerError::Identity(refusal) => Some(refusal.clone()),
+        _ => None,
+    };
+    let Some(refusal) = verdict.filter(Refusal::must_be_stored) else { return error };
+    let Some((first, others)) = disks.split_first() else { return error };
+    let message = refusal.to_string();
+
+    // No node starts without its first directory.
+    while let Err(cause) = write_refusal(first, &message).await {
+        error!(
+            code = "refusal-not-stored",
+            "{message}. This process serves nothing, and keeps running until it can store that refusal: could not write \
+             {}/{REFUSAL_FILE}: {cause}",
+            path(first)
+        );
+        select! {
+            _ = shutdown.signaled() => return refusal.into(),
+            _ = task::idle(|| "the next attempt to store the refusal".into(), clock::idle_for(STORE_PAUSE)) => {}
         }
     }
-    refusal.into()
+    for disk in others {
+        if let Err(cause) = write_refusal(disk, &message).await {
+            warn!("could not write {}/{REFUSAL_FILE}: {cause}", path(disk));
+        }
+    }
+
+    let paths: Vec<String> = disks.iter().map(path).collect();
+    Refusal::Stored { message, dirs: paths.join(" ") }.into()
 }
 
 async fn write_refusal(disk: &Disk, reason: &str) -> io::Result<()> {
@@ -113,6 +136,6 @@ pub async fn clear_refusal(disk: &Disk) -> io::Result<bool> {
     Ok(true)
 }
 
-fn path(dir: &LogDir) -> String {
-    dir.disk().root().display().to_string()
+fn path(disk: &Disk) -> String {
+    disk.root().display().to_string()
 }

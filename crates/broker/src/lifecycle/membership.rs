@@ -70,7 +70,7 @@ pub(crate) async fn join(
         _ = shutdown.signaled() => Err(BrokerError::StartCancelled),
     };
     let Err(error) = joined else { return joined };
-    let error = identity::store_refusal(&open.dirs, error).await;
+    let error = identity::store_refusal(&identity::disks(&open.dirs), error, shutdown).await;
     data_dirs::close_unused(&open.dirs).await;
     Err(error)
 }

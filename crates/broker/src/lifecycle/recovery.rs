@@ -6,7 +6,7 @@ use futures::future::OptionFuture;
 use norn_core::{
     controller::{ControllerConfig, Request, Response},
     metadata::{FeatureLevel, Image},
-    startup::identity::{decide, Evidence},
+    startup::identity::{decide, ClusterIds, Evidence},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -325,7 +325,7 @@ async fn form_cluster(
         }
     };
     // The handshake cannot reveal the id while the cluster is forming, or if the other node has version 0.6 and its first process.
-    decide(&Evidence { stated_cluster_id: wanted, cluster_id: Some(&cluster_id), ..Evidence::default() })?;
+    decide(Evidence::Cluster(ClusterIds { stated: wanted, found: Some(&cluster_id) }))?;
     Ok(cluster_id)
 }
 

@@ -229,7 +229,7 @@ impl Addresses {
 }
 
 /// Returns the address that this membership stores for `member`.
-fn stored(members: &Members, member: &Member) -> Option<Endpoint> {
+pub(super) fn stored(members: &Members, member: &Member) -> Option<Endpoint> {
     let raft_id = members.raft_id(member.node, member.directory)?;
     let Address { host, port } = members.address(raft_id)?;
     Some(Endpoint { host: host.clone(), port: *port })

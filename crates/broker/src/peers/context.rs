@@ -6,7 +6,10 @@ use std::{
     sync::{atomic::AtomicU64, Arc},
 };
 
-use norn_core::metadata::{Endpoint, Image};
+use norn_core::{
+    metadata::{Endpoint, Image},
+    startup::identity::{self, EntryId},
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     sync::Mutex,
@@ -23,6 +26,7 @@ use super::{
     greeting::{Answer, Greeting, Refusal},
     levels::Levels,
     liveness::Liveness,
+    lost_data::{LogCheck, Side},
     named::NamedBrokers,
     processes::{Company, Processes},
     repairs::MetadataRepairs,
@@ -80,6 +84,7 @@ pub(crate) struct PeerContext {
     pub(super) last_snapshot: AtomicU64,
     reports: mpsc::Sender<PeerReport>,
     pub levels: Levels,
+    pub log_check: LogCheck,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
     pub strangers: UnknownPeers,
@@ -103,17 +108,24 @@ pub(super) struct OwnPort {
     pub transport: PeerTransport,
 }
 
+/// This node's metadata log, as the connections need it.
+pub(super) struct OwnLog {
+    pub hello: Hello,
+    pub files: SnapshotFiles,
+    pub check: LogCheck,
+}
+
 impl PeerContext {
     pub(super) fn new(
         port: OwnPort,
         mut addresses: Addresses,
         image: watch::Receiver<Arc<Image>>,
-        hello: Hello,
-        files: SnapshotFiles,
+        log: OwnLog,
         reports: mpsc::Sender<PeerReport>,
         request_timeout: Duration,
     ) -> (PeerContext, Received) {
         let OwnPort { endpoint, transport } = port;
+        let OwnLog { hello, files, check: log_check } = log;
         let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
         if let Some(members) = hello.members() {
@@ -123,6 +135,7 @@ impl PeerContext {
 
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),
+            log_check,
             endpoint,
             transport,
             addresses: watch::Sender::new(addresses),
@@ -273,7 +286,24 @@ impl PeerContext {
         let listed = addresses.listed();
         let is_known_copy = addresses.is_refused_as_copy(to);
         let company = Company { reached, expected, listed, is_known_copy, broker_epochs };
-        Greeting { company, ..Greeting::new(hello, self.endpoint.clone()) }
+        drop(addresses);
+
+        let committed = self.log_check.committed();
+        Greeting { company, committed, ..Greeting::new(hello, self.endpoint.clone()) }
+    }
+
+    /// See [`LogCheck::check`].
+    pub(super) fn check_log(
+        &self,
+        other: Side<'_>,
+        committed: Option<EntryId>,
+    ) -> io::Result<Option<identity::Refusal>> {
+        self.log_check.check(Side { hello: &self.hello(), endpoint: &self.endpoint }, other, committed)
+    }
+
+    /// Reports a health issue about metadata that conflicts with this node's.
+    pub(super) fn note_conflict(&self, node: u64, text: String) {
+        self.liveness.reachability.conflicts.note(NodeId(node as i32), text);
     }
 
     /// Records a handshake error if it says that the node at this address considers this process a clone.

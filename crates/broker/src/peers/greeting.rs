@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io};
 use bytes::Bytes;
 use norn_core::{
     metadata::Endpoint,
-    startup::identity::{Duplicate, DuplicateKind},
+    startup::identity::{Duplicate, DuplicateKind, EntryId},
 };
 use norn_env::clock::Instant;
 use norn_quorum::{founding::Hello, Member};
@@ -29,11 +29,13 @@ pub(super) struct Greeting {
     /// Where the connecting node accepts connections itself.
     pub endpoint: Endpoint,
     pub company: Company,
+    /// The last entry of the metadata log that the connecting node knows to be committed. Version 0.6 sends none.
+    pub committed: Option<EntryId>,
     /// Whether this is only a probe for the other node's identity, which changes no state there.
     pub is_question: bool,
 }
 
-/// The reason why the accepting node rejects the connecting process as an unknown peer.
+/// The reason why the accepting node rejects the connecting process.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub(super) struct Refusal {
@@ -42,6 +44,8 @@ pub(super) struct Refusal {
     pub is_copy: bool,
     /// The peer address that this other process advertises.
     pub original: Option<Endpoint>,
+    /// The accepting node has lost data, and stops. Otherwise, the connecting process is an unknown peer.
+    pub has_lost_data: bool,
 }
 
 /// The handshake response of the accepting node.
@@ -51,6 +55,8 @@ pub(super) struct Answer {
     /// Whether the answering node accepts the connection. If not, it closes the connection, and the connecting node finds the
     /// reason in the Hello.
     pub is_accepted: bool,
+    /// See [`Greeting::committed`].
+    pub committed: Option<EntryId>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -73,6 +79,28 @@ struct GreetingFields {
     is_known_copy: bool,
     #[prost(message, optional, tag = "9")]
     broker_epochs: Option<BrokerEpochsFields>,
+    #[prost(message, optional, tag = "10")]
+    committed: Option<EntryFields>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct EntryFields {
+    #[prost(uint64, tag = "1")]
+    index: u64,
+    #[prost(uint64, tag = "2")]
+    term: u64,
+}
+
+impl From<EntryId> for EntryFields {
+    fn from(EntryId { index, term }: EntryId) -> EntryFields {
+        EntryFields { index, term }
+    }
+}
+
+impl From<EntryFields> for EntryId {
+    fn from(EntryFields { index, term }: EntryFields) -> EntryId {
+        EntryId { index, term }
+    }
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -116,6 +144,10 @@ struct AnswerFields {
     original_host: Option<String>,
     #[prost(uint32, optional, tag = "6")]
     original_port: Option<u32>,
+    #[prost(bool, tag = "7")]
+    has_lost_data: bool,
+    #[prost(message, optional, tag = "8")]
+    committed: Option<EntryFields>,
 }
 
 fn invalid(what: &'static str) -> io::Error {
@@ -125,7 +157,7 @@ fn invalid(what: &'static str) -> io::Error {
 impl Greeting {
     /// The greeting of a node that knows no other process.
     pub fn new(hello: Hello, endpoint: Endpoint) -> Greeting {
-        Greeting { hello, endpoint, company: Company::default(), is_question: false }
+        Greeting { hello, endpoint, company: Company::default(), committed: None, is_question: false }
     }
 
     pub fn question(hello: Hello, endpoint: Endpoint) -> Greeting {
@@ -154,6 +186,7 @@ impl Greeting {
             listed: self.company.listed.iter().copied().collect(),
             is_known_copy: self.company.is_known_copy,
             broker_epochs: self.company.broker_epochs.clone().map(|by_node| BrokerEpochsFields { by_node }),
+            committed: self.committed.map(EntryFields::from),
         };
         fields.encode_to_vec().into()
     }
@@ -181,6 +214,7 @@ impl Greeting {
                 hello: Hello::decode(&fields.hello)?,
                 endpoint,
                 company,
+                committed: fields.committed.map(EntryId::from),
                 is_question: fields.is_question,
             })
         });
@@ -206,6 +240,10 @@ impl Greeting {
 }
 
 impl Refusal {
+    pub fn new(reason: String) -> Refusal {
+        Refusal { reason, is_copy: false, original: None, has_lost_data: false }
+    }
+
     /// The refusal that an error of [`Greeting::send`] stands for.
     pub fn from_error(error: &io::Error) -> Option<&Refusal> {
         error.get_ref()?.downcast_ref()
@@ -220,7 +258,7 @@ impl Refusal {
 
     /// Encodes this refusal as the handshake response of the node that `hello` identifies.
     pub fn encode(self, hello: &Hello) -> Bytes {
-        let Refusal { reason, is_copy, original } = self;
+        let Refusal { reason, is_copy, original, has_lost_data } = self;
         let fields = AnswerFields {
             hello: hello.encode(),
             is_accepted: false,
@@ -228,6 +266,8 @@ impl Refusal {
             is_copy,
             original_port: original.as_ref().map(|original| original.port.into()),
             original_host: original.map(|original| original.host),
+            has_lost_data,
+            committed: None,
         };
         fields.encode_to_vec().into()
     }
@@ -237,18 +277,30 @@ impl Answer {
     pub fn encode(&self) -> Bytes {
         let hello = self.hello.encode();
         let is_accepted = self.is_accepted;
-        AnswerFields { hello, is_accepted, ..AnswerFields::default() }.encode_to_vec().into()
+        let committed = self.committed.map(EntryFields::from);
+        AnswerFields { hello, is_accepted, committed, ..AnswerFields::default() }.encode_to_vec().into()
     }
 
     fn decode(frame: &[u8]) -> io::Result<Answer> {
         let no_answer = || invalid("the first frame is not a valid handshake response");
-        let AnswerFields { hello, is_accepted, refusal, is_copy, original_host, original_port } =
-            AnswerFields::decode(frame).map_err(|_| no_answer())?;
+        let AnswerFields {
+            hello,
+            is_accepted,
+            refusal,
+            is_copy,
+            original_host,
+            original_port,
+            has_lost_data,
+            committed,
+        } = AnswerFields::decode(frame).map_err(|_| no_answer())?;
         let original_port = original_port.and_then(|port| u16::try_from(port).ok());
         let original = original_host.zip(original_port).map(|(host, port)| Endpoint { host, port });
+        let committed = committed.map(EntryId::from);
         match refusal {
-            Some(reason) => Err(io::Error::other(Refusal { reason, is_copy, original })),
-            None => Ok(Answer { hello: Hello::decode(&hello).ok_or_else(no_answer)?, is_accepted }),
+            Some(reason) => Err(io::Error::other(Refusal { reason, is_copy, original, has_lost_data })),
+            None => {
+                Ok(Answer { hello: Hello::decode(&hello).ok_or_else(no_answer)?, is_accepted, committed })
+            }
         }
     }
 }

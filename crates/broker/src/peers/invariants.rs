@@ -108,6 +108,7 @@ pub(super) fn check_round_trip(greeting: &Greeting) {
     let is_same = Greeting::decode(&greeting.encode()).is_ok_and(|decoded| {
         decoded.endpoint == greeting.endpoint
             && decoded.company == greeting.company
+            && decoded.committed == greeting.committed
             && decoded.is_question == greeting.is_question
     });
     assert!(is_same, "a handshake message must decode to the value that was encoded");

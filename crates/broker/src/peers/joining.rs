@@ -10,13 +10,14 @@ use std::{
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
     metadata::Endpoint,
-    startup::identity::{self, Duplicate, DuplicateKind, Evidence},
+    startup::identity::{self, ClusterIds, Duplicate, DuplicateKind, Evidence},
 };
 use norn_env::{
     clock::{self, Duration},
     log_limit::LogLimit,
     select, task,
 };
+use norn_protocol::types::NodeId;
 use norn_quorum::{
     founding::{Action, Event, Founding, Hello},
     Founders, Incoming, Member, Members, QuorumError,
@@ -28,6 +29,7 @@ use super::{
     connection::Purpose,
     context::{Greeted, PeerContext, GREETING_TIMEOUT},
     greeting::{Answer, Greeting, Refusal},
+    lost_data::{describe_split, Side, PEERS_TIMEOUT},
 };
 use crate::security::tls::PeerTransport;
 
@@ -83,8 +85,8 @@ pub(crate) enum Joined {
     Refused(QuorumError),
     /// Another process is running with this data directory, or with this node id.
     Duplicate(Box<Duplicate>),
-    /// A node that the settings name belongs to a cluster other than that of `cluster.id`.
-    OtherCluster(identity::Refusal),
+    /// Another node contradicts this node's `cluster.id` or its data.
+    Contradicted(identity::Refusal),
 }
 
 impl Joining {
@@ -114,6 +116,10 @@ impl Joining {
 
     /// Waits, without a timeout, until it is decided how this node joins the quorum.
     pub async fn join(&mut self) -> Joined {
+        if let Err(refusal) = self.wait_for_peers().await {
+            return Joined::Contradicted(refusal);
+        }
+
         let mut obstacle_lines = LogLimit::delayed(LOG_INTERVAL, clock::now());
         loop {
             let founding = &mut self.founding;
@@ -157,6 +163,18 @@ impl Joining {
                 self.log_obstacles();
             }
         }
+    }
+
+    /// On a sole voter, answers handshakes until the peers have had time to show that this node has lost data.
+    async fn wait_for_peers(&mut self) -> Result<(), identity::Refusal> {
+        let deadline = clock::now() + PEERS_TIMEOUT;
+        while self.context.log_check.awaits_peers(&self.founding.hello()) {
+            select! {
+                _ = clock::idle_until(deadline) => break,
+                Some(greeted) = self.greetings.recv() => self.greeted(greeted).await,
+            }
+        }
+        self.context.log_check.end_wait()
     }
 
     /// On a new node, asks whether the member with its node id is still running. The cluster would not admit this node then, but
@@ -213,15 +231,18 @@ impl Joining {
 
         if let Some(refusal) = error.get_ref()?.downcast_ref::<identity::Refusal>() {
             // An address from the metadata may have been reused by a node of another cluster.
-            return is_stated.then(|| Joined::OtherCluster(refusal.clone()));
+            return is_stated.then(|| Joined::Contradicted(refusal.clone()));
         }
         let refusal = Refusal::from_error(error)?;
         if refusal.is_copy && is_stated {
             return Some(Joined::Duplicate(refusal.duplicate(&self.context.endpoint, recorded)));
         }
         self.context.note_refusal(endpoint, error);
-        self.refusal =
-            Some(format!("the node at {}:{} refuses this one: {refusal}", endpoint.host, endpoint.port));
+        self.refusal = Some(if refusal.has_lost_data {
+            refusal.to_string()
+        } else {
+            format!("the node at {}:{} refuses this one: {refusal}", endpoint.host, endpoint.port)
+        });
         None
     }
 
@@ -231,6 +252,11 @@ impl Joining {
         self.unanswered.remove(&target);
         self.reached.remove(&target);
         let own = self.founding.hello();
+        if let Some(split) =
+            hello.as_ref().and_then(|hello| describe_split(&own, Side { hello, endpoint: &endpoint }))
+        {
+            self.refusal = Some(split);
+        }
         let asked = match target {
             Target::Voter(node) => node,
             Target::Predecessor => return None,
@@ -341,6 +367,10 @@ impl Joining {
                     if !is_own && self.refusal_warnings.admit(clock::now()) {
                         warn!("refused the connection of another node: {error}");
                     }
+                    let own = Side { hello: &self.context.hello(), endpoint: &self.context.endpoint };
+                    if let Some(split) = describe_split(&hello, own) {
+                        self.context.note_conflict(hello.from.node, split);
+                    }
                     is_accepted = false;
                 }
                 Action::Admit(from) => {
@@ -356,6 +386,7 @@ impl Joining {
                 self.context.with_addresses(|known| known.learn(members));
             }
             self.context.admit(&hello, None);
+            self.context.liveness.reachability.conflicts.resolved(NodeId(hello.from.node as i32));
             self.context.set_endpoint(member.clone(), endpoint);
             if let Some(raft_id) = raft_id {
                 self.context.set_greeted(raft_id, member);
@@ -363,7 +394,7 @@ impl Joining {
             norn_env::rescue::inspect(|| super::invariants::check_accepted(&self.context, &hello));
         }
         if let Some(hello) = answer {
-            let _ = reply.send(Answer { hello, is_accepted });
+            let _ = reply.send(Answer { hello, is_accepted, committed: self.context.log_check.committed() });
         }
     }
 
@@ -377,6 +408,7 @@ impl Joining {
             norn_env::rescue::inspect(|| {
                 super::invariants::check_learned(&self.context.addresses.borrow(), &known)
             });
+            self.context.log_check.members_changed(&known);
             self.founding.step(Event::Members(known), &mut vec![]);
             self.context.set_hello(self.founding.hello());
             select! {
@@ -407,9 +439,9 @@ async fn greet(
     if expected_cluster.is_some() {
         let probe = Greeting::question(greeting.hello.clone(), greeting.endpoint.clone());
         let (answer, ..) = probe.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
-        let cluster_id = answer.hello.from.cluster_id.as_deref();
-        let evidence = Evidence { stated_cluster_id: expected_cluster, cluster_id, ..Evidence::default() };
-        identity::decide(&evidence).map_err(io::Error::other)?;
+        let cluster_ids =
+            ClusterIds { stated: expected_cluster, found: answer.hello.from.cluster_id.as_deref() };
+        identity::decide(Evidence::Cluster(cluster_ids)).map_err(io::Error::other)?;
     }
     let (answer, ..) = greeting.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
     Ok(answer.hello)

@@ -7,6 +7,7 @@
 //! - `joining` decides with the other voters how this node joins the quorum, and then answers their handshakes (*greetings*).
 //! - `addresses` decides where a node is dialed.
 //! - `vetting` distinguishes a member's process from a clone with a copy of its data, and `processes` remembers the outcome.
+//! - `lost_data` compares a sole voter's metadata log with those of its peers.
 //! - Each member of the quorum has a `raft_sender` task with a queue of its own, so that a peer that is slow, silent or down
 //!   delays no other.
 
@@ -19,6 +20,7 @@ mod invariants;
 mod joining;
 mod levels;
 mod liveness;
+mod lost_data;
 mod members;
 mod named;
 mod processes;

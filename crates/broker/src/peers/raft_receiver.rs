@@ -12,7 +12,8 @@ use norn_quorum::{Incoming, RaftMessage};
 use super::{
     connection::{FrameSink, FrameSource},
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
-    greeting::{Answer, Greeting},
+    greeting::{Answer, Greeting, Refusal},
+    lost_data::Side,
 };
 
 /// The connection counts as lost if no byte arrives for this long. A sender pings far more often.
@@ -30,12 +31,22 @@ pub(super) async fn greeted(
 ) -> io::Result<Option<Greeting>> {
     let greeting = Greeting::decode(&source.next_by(clock::now() + GREETING_TIMEOUT).await?)?;
     let began = clock::now();
+    let other = Side { hello: &greeting.hello, endpoint: &greeting.endpoint };
     let (answer, is_accepted) = if greeting.is_question {
-        (Answer { hello: context.hello_with_cluster_id(), is_accepted: false }.encode(), false)
+        (
+            Answer { hello: context.hello_with_cluster_id(), is_accepted: false, committed: None }.encode(),
+            false,
+        )
     } else if let Some(refusal) = context.vet(&greeting).await? {
         context.strangers.refused(greeting.hello.from.node, &refusal);
         clock::idle_until(began + REFUSAL_PAUSE).await;
         (refusal.encode(&context.hello()), false)
+    } else if let Some(own) = context.check_log(other, greeting.committed)? {
+        let refusal = Refusal { has_lost_data: true, ..Refusal::new(own.to_string()) };
+        sink.push(refusal.encode(&context.hello()));
+        let flushed = sink.flush().await;
+        context.log_check.announce();
+        return flushed.map(|()| None);
     } else {
         let answer = context.answer(greeting.clone()).await?;
         (answer.encode(), answer.is_accepted)

@@ -21,7 +21,9 @@ use uuid::Uuid;
 use super::{
     connection::{FrameSink, FrameSource, Purpose},
     context::{PeerContext, PeerReport, GREETING_TIMEOUT},
+    greeting::Refusal,
     liveness::Question,
+    lost_data::{describe_split, Side},
     snapshot,
 };
 use crate::backoff::Backoff;
@@ -106,7 +108,12 @@ pub(super) async fn run(
 async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, FrameSource, FrameSink)> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
     let connected = greet(member, &endpoint, context).await;
-    let connected = connected.inspect_err(|error| context.note_refusal(&endpoint, error));
+    if let Err(error) = &connected {
+        context.note_refusal(&endpoint, error);
+        if let Some(refusal) = Refusal::from_error(error).filter(|refusal| refusal.has_lost_data) {
+            context.note_conflict(member.node, refusal.to_string());
+        }
+    }
     context.with_addresses(|addresses| {
         if connected.is_ok() {
             addresses.reached(member.node, endpoint)
@@ -139,11 +146,20 @@ async fn greet(
         }
     }
 
+    let other = Side { hello: &answer.hello, endpoint };
+    if let Some(split) = describe_split(&greeting.hello, other) {
+        context.note_conflict(member.node, split);
+    }
+
     let from = &answer.hello.from;
     if !answer.is_accepted || from.node != member.node || from.directory != member.directory {
         return Err(io::Error::other(
             "a different node or data directory responded, or the peer refuses this one",
         ));
+    }
+    // This node stops at the member's own handshake, whose response tells the member why.
+    if let Some(refusal) = context.check_log(other, answer.committed)? {
+        return Err(io::Error::other(refusal));
     }
     context.admit(&answer.hello, Some(endpoint.clone()));
     Ok((from.incarnation, source, sink))

@@ -19,8 +19,9 @@ use uuid::Uuid;
 use super::{
     acceptor::PeerAcceptor,
     addresses::Addresses,
-    context::{OwnPort, PeerContext, PeerReport, Received},
+    context::{OwnLog, OwnPort, PeerContext, PeerReport, Received},
     joining::{Joined, Joining},
+    lost_data::LogCheck,
     members::follow_members,
 };
 use crate::{component::Component, config, error::BrokerError, ports, security::tls::PeerTransport};
@@ -87,12 +88,13 @@ pub(crate) async fn join<S: StateMachine>(
     let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
     let (port, listener) =
         former_port(settings, &founding.hello()).unwrap_or((port, settings.listener.clone()));
+    let endpoint = Endpoint::from(&listener.advertised);
+    let check = LogCheck::new(log, &founding.hello(), &endpoint, stated_cluster_id);
     let (context, received) = PeerContext::new(
-        OwnPort { endpoint: Endpoint::from(&listener.advertised), transport: transport.clone() },
+        OwnPort { endpoint, transport: transport.clone() },
         Addresses::new(settings),
         image,
-        founding.hello(),
-        log.snapshot_files(),
+        OwnLog { hello: founding.hello(), files: log.snapshot_files(), check },
         reports,
         request_timeout,
     );
@@ -110,7 +112,7 @@ pub(crate) async fn join<S: StateMachine>(
         }
         Joined::LogMissing => Err(log.missing().into()),
         Joined::Duplicate(duplicate) => Err(BrokerError::Duplicate(duplicate)),
-        Joined::OtherCluster(refusal) => Err(refusal.into()),
+        Joined::Contradicted(refusal) => Err(refusal.into()),
         Joined::Refused(error) => Err(log.refused(error).await.into()),
     }
 }
@@ -140,6 +142,7 @@ impl JoinedPeers {
         let JoinedPeers { context, joining, acceptor, incoming, raft_id } = self;
         let outgoing = PeerQueues::default();
         let (quorum, quorum_task) = log.start(Peers { outgoing: outgoing.clone(), incoming })?;
+        context.log_check.follow(quorum.status());
         let members = follow_members(raft_id, outgoing, context.clone(), quorum.members());
         let tasks = PeerTasks {
             _addresses: task::spawn("addresses of other nodes", context.clone().report_addresses()),

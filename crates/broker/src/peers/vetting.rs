@@ -136,7 +136,7 @@ impl PeerContext {
         } else {
             return None;
         };
-        Some(Refusal { reason, is_copy: false, original: None })
+        Some(Refusal::new(reason))
     }
 
     /// Whether the sender has a new address, and is a majority of the voters together with the other `displaced` nodes. Always false
@@ -174,7 +174,7 @@ impl PeerContext {
             "the process at {host}:{port} has new addresses for most voters, and metadata from before the start of node {own}, so it \
              belongs to a copy of the cluster: stop it, or restore node {own} from the same backup"
         );
-        Ok(Some(Refusal { reason, is_copy: false, original: None }))
+        Ok(Some(Refusal::new(reason)))
     }
 
     /// Returns the address at which this node believes the member runs. If the process advertises the configured address, that
@@ -337,5 +337,5 @@ fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint, advertised: Opti
         )
     };
     let original = is_copy.then(|| advertised.unwrap_or_else(|| endpoint.clone()));
-    Refusal { reason, is_copy, original }
+    Refusal { is_copy, original, ..Refusal::new(reason) }
 }

@@ -1,6 +1,7 @@
 //! The shared status of this node. Components write their state here for `health`, and read its findings from here.
 
 mod board;
+mod conflicts;
 mod mirrors;
 mod reachability;
 mod rejections;

@@ -10,13 +10,18 @@ use norn_core::health::Link;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::NodeId;
 
+use super::conflicts::Conflicts;
+
 /// Identifies a connection by the peer node, the purpose, and the peer's Raft id. A node has several Raft ids after its disk was
 /// replaced.
 type Key = (NodeId, Link, u64);
 
 /// The state of each connection that a task keeps open: `None` while it is open. Clones share it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Reachability(Arc<Mutex<BTreeMap<Key, Option<Failure>>>>);
+pub(crate) struct Reachability {
+    connections: Arc<Mutex<BTreeMap<Key, Option<Failure>>>>,
+    pub conflicts: Conflicts,
+}
 
 #[derive(Debug)]
 struct Failure {
@@ -35,7 +40,7 @@ pub(crate) struct Reach {
 impl Reachability {
     // Never locked across an await.
     fn connections(&self) -> MutexGuard<'_, BTreeMap<Key, Option<Failure>>> {
-        self.0.lock()
+        self.connections.lock()
     }
 
     /// Adds a connection that is not open yet. `raft_id` is 0 for replication.

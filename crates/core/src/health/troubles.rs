@@ -61,6 +61,8 @@ pub struct Facts<'a> {
     pub stalled_shares: Partitions,
     /// Whether this node's settings name only itself as a voter.
     pub bootstraps_alone: bool,
+    /// The nodes whose metadata contradicts this node's, each with the cause and its remedy.
+    pub conflicts: BTreeMap<NodeId, String>,
 }
 
 /// Identifies a health issue while its details change.
@@ -75,6 +77,7 @@ pub enum Subject {
     BlockedRemoval(NodeId),
     StalledShares,
     BootstrapsAlone,
+    Conflict(NodeId),
 }
 
 impl Subject {
@@ -94,6 +97,7 @@ impl Subject {
                 "no share-partition of this node waits for its state any more".to_owned()
             }
             Subject::BootstrapsAlone => "this node is the only voter again, as its settings say".to_owned(),
+            Subject::Conflict(node) => format!("node {node} no longer connects with conflicting metadata"),
         }
     }
 
@@ -109,7 +113,8 @@ impl Subject {
             | Subject::Stuck(_)
             | Subject::Frozen
             | Subject::StalledShares
-            | Subject::BootstrapsAlone => Duration::ZERO,
+            | Subject::BootstrapsAlone
+            | Subject::Conflict(_) => Duration::ZERO,
         }
     }
 }
@@ -179,6 +184,7 @@ impl<'a> Facts<'a> {
             blocked_removals: BTreeMap::new(),
             stalled_shares: Partitions::default(),
             bootstraps_alone: false,
+            conflicts: BTreeMap::new(),
         }
     }
 
@@ -186,6 +192,9 @@ impl<'a> Facts<'a> {
         let mut troubles = vec![];
         let mut add = |subject, count, text: String| troubles.push(Trouble { subject, count, text });
 
+        for (node, text) in &self.conflicts {
+            add(Subject::Conflict(*node), 1, text.replace(char::is_control, " "));
+        }
         if self.quorum_at + SILENT_FOR <= now {
             let text = "this node reaches no metadata quorum: leaders, ISRs and topics cannot change. A \
                  majority of the voters must run and reach each other. If their disks are permanently \

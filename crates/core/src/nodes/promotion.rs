@@ -30,19 +30,10 @@ pub fn check_promotion(image: &Image, roster: &Roster, usage: &Usage) -> Result<
 pub(crate) fn bootstraps_alone(image: &Image, node: NodeId) -> NodeError {
     let others = image.registrations().filter(|other| other.node != node);
     let servers: Vec<String> =
-        others.filter_map(|other| other.rpc.as_ref()).take(SERVERS_MAX).map(address).collect();
+        others.filter_map(|other| other.rpc.as_ref()).take(SERVERS_MAX).map(Endpoint::address).collect();
     let own = image.broker(node).and_then(|own| own.rpc.as_ref());
-    let own = own.map_or_else(|| "HOST:PORT".to_owned(), address);
+    let own = own.map_or_else(|| "HOST:PORT".to_owned(), Endpoint::address);
     NodeError::BootstrapsAlone { node, own, servers: servers.join(",") }
-}
-
-fn address(endpoint: &Endpoint) -> String {
-    let Endpoint { host, port } = endpoint;
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
 }
 
 #[cfg(test)]

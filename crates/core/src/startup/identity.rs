@@ -1,31 +1,79 @@
 //! Decides whether a node may join its cluster with the identity and the metadata log that it has.
 //!
-//! Startup learns the evidence in steps: from the data directories, from other nodes, and from the metadata. It calls [`decide`]
-//! after each step, with the evidence of that step.
+//! Startup learns the evidence in stages: from the data directories, from other nodes, and from the metadata. It calls [`decide`]
+//! with the complete evidence of each stage.
 //!
 //! Some supervisors restart a process whatever its exit status is. Each refusal must therefore recur at the next startup. Most do
-//! because their evidence remains. The evidence of a duplicate disappears while the other process restarts, so the caller stores
-//! that refusal in the data directories.
+//! because their evidence remains. The evidence from another process disappears while that process is down, so the caller stores
+//! such a refusal in the data directories.
 
-use norn_protocol::types::BrokerEpoch;
+#[cfg(test)]
+mod tests;
+
+use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use crate::metadata::Endpoint;
 
-/// The facts that a starting node has about its identity. The default contains no reason for a refusal.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Evidence<'a> {
-    /// The setting `cluster.id`.
-    pub stated_cluster_id: Option<&'a str>,
-    /// The cluster id according to the data directories, another node, or the metadata.
-    pub cluster_id: Option<&'a str>,
-    /// The paths of the data directories, for the command that clears a stored refusal.
-    pub dirs: &'a [String],
-    /// The reason for which an earlier process of these data directories was refused as a duplicate.
-    pub stored_refusal: Option<&'a str>,
-    pub duplicate: Option<&'a Duplicate>,
-    /// Set if this node is the only voter, so that no other node can correct its metadata.
-    pub sole_voter: Option<Registrations>,
+/// The facts that one stage of the startup has found.
+#[derive(Clone, Copy, Debug)]
+pub enum Evidence<'a> {
+    /// The node has opened its data directories.
+    Directories {
+        cluster_ids: ClusterIds<'a>,
+        paths: &'a [String],
+        /// The message of a refusal that an earlier process has stored.
+        stored_refusal: Option<&'a str>,
+    },
+    /// Another node or the metadata has revealed the cluster's id.
+    Cluster(ClusterIds<'a>),
+    /// Another process is running as the same node.
+    Duplicate(&'a Duplicate),
+    /// This node has no metadata log and would bootstrap a cluster alone, but a node that has a log connects to it.
+    EmptyVoter {
+        node: NodeId,
+        peer: Peer<'a>,
+        cluster_ids: ClusterIds<'a>,
+        /// Whether the peer's cluster has a member with this node's id.
+        is_member: bool,
+        /// Whether the peer's cluster records this node's address for that member.
+        has_own_address: bool,
+    },
+    /// This node is the only voter, and a member connects that has received no entries from this process.
+    SoleVoterLog { node: NodeId, log: &'a LogTerms, peer: Peer<'a>, committed: EntryId },
+    /// This node is the only voter, and has applied its metadata log.
+    SoleVoterRegistration {
+        /// The highest epoch that a data directory has recorded since the cluster's last recovery.
+        in_dirs: Option<BrokerEpoch>,
+        in_metadata: Option<BrokerEpoch>,
+    },
 }
+
+/// The cluster id according to two sources.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterIds<'a> {
+    /// The setting `cluster.id`.
+    pub stated: Option<&'a str>,
+    /// The id in the data directories, in another node's handshake, or in the metadata.
+    pub found: Option<&'a str>,
+}
+
+/// Another node, and the peer address that it advertises.
+#[derive(Clone, Copy, Debug)]
+pub struct Peer<'a> {
+    pub node: NodeId,
+    pub endpoint: &'a Endpoint,
+}
+
+/// Identifies an entry of the metadata log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EntryId {
+    pub index: u64,
+    pub term: u64,
+}
+
+/// The terms of a metadata log: its last trimmed entry, followed by the last entry of each term.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogTerms(Vec<EntryId>);
 
 /// The cluster's refusal of this process, because another process is running as the same node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,14 +101,6 @@ pub enum DuplicateKind {
     },
 }
 
-/// This node's latest registration, according to two sources.
-#[derive(Clone, Copy, Debug)]
-pub struct Registrations {
-    /// The highest epoch that a data directory has recorded since the cluster's last recovery.
-    pub in_dirs: Option<BrokerEpoch>,
-    pub in_metadata: Option<BrokerEpoch>,
-}
-
 /// The reason why a node must not start until an operator has acted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
@@ -70,10 +110,28 @@ pub enum Refusal {
     )]
     OtherCluster { stated: String, found: String },
     #[error(
-        "the cluster has refused this node as a duplicate: {reason}. The refusal is stored in the data directory. To replace the \
-         other process permanently, stop it, run `norn node clear-refusal {dirs}`, and start this node again"
+        "the cluster has refused this node as a duplicate: {reason}. To replace the other process permanently, stop it"
     )]
-    Duplicate { reason: String, dirs: String },
+    Duplicate { reason: String },
+    #[error(
+        "node {node} has no data, and would bootstrap a second cluster: node {peer} has the metadata of a cluster that node \
+         {node} belongs to. Mount or restore the data of node {node}. If that data is lost, start node {node} with \
+         controller.quorum.bootstrap.servers={address} instead of controller.quorum.voters. Before that, if no majority of the \
+         voters is left, stop all nodes, run `norn metadata recover` with the settings of node {peer}, and start that node"
+    )]
+    SecondCluster { node: NodeId, peer: NodeId, address: String },
+    #[error(
+        "node {node}, the only voter, has an old copy of the metadata log: it lacks entry {index}, which node {peer} has \
+         received, so producer ids could be assigned twice. Restore the current data of node {node}. If that data is lost, stop \
+         all nodes, run `norn metadata recover` with the settings of node {peer}, and start that node. Then run that command on \
+         node {node} too, with controller.quorum.bootstrap.servers={address} instead of controller.quorum.voters"
+    )]
+    BehindPeer { node: NodeId, peer: NodeId, address: String, index: u64 },
+    #[error(
+        "{message}. This refusal is stored in the data directory. Once its cause is resolved, run `norn node clear-refusal \
+         {dirs}`, and start this node again"
+    )]
+    Stored { message: String, dirs: String },
     #[error(
         "the metadata log is an old copy: it lacks this node's last registration, so producer ids could be assigned twice. \
          Restore the current log. To continue with this one, and lose the later metadata changes, run `norn metadata recover \
@@ -85,24 +143,91 @@ pub enum Refusal {
 /// Returns the refusal that the evidence calls for.
 ///
 /// A duplicate that may be the original gets none. Its startup fails too, but the next one succeeds once the clone has stopped.
-pub fn decide(evidence: &Evidence<'_>) -> Result<(), Refusal> {
-    if let (Some(stated), Some(found)) = (evidence.stated_cluster_id, evidence.cluster_id) {
-        if stated != found {
-            return Err(Refusal::OtherCluster { stated: stated.to_owned(), found: found.to_owned() });
+pub fn decide(evidence: Evidence<'_>) -> Result<(), Refusal> {
+    match evidence {
+        Evidence::Directories { cluster_ids, paths, stored_refusal } => {
+            cluster_ids.check()?;
+            match stored_refusal {
+                Some(message) => Err(Refusal::Stored { message: message.to_owned(), dirs: paths.join(" ") }),
+                None => Ok(()),
+            }
+        }
+        Evidence::Cluster(cluster_ids) => cluster_ids.check(),
+        Evidence::Duplicate(duplicate) => {
+            if duplicate.kind.may_be_original() {
+                return Ok(());
+            }
+            Err(Refusal::Duplicate { reason: duplicate.reason.clone() })
+        }
+        Evidence::EmptyVoter { node, peer, cluster_ids, is_member, has_own_address } => {
+            // A `cluster.id` does not show that a cluster exists, since images set it at the first startup too. It can only show
+            // that the peer has connected to the wrong cluster.
+            let is_misdirected = cluster_ids.check().is_err() && !has_own_address;
+            if !is_member || is_misdirected {
+                return Ok(());
+            }
+            Err(Refusal::SecondCluster { node, peer: peer.node, address: peer.endpoint.address() })
+        }
+        Evidence::SoleVoterLog { node, log, peer, committed } => {
+            // A sole voter commits an entry only after its own fsync, so an intact log has every committed entry.
+            if log.may_contain(committed) {
+                return Ok(());
+            }
+            let address = peer.endpoint.address();
+            Err(Refusal::BehindPeer { node, peer: peer.node, address, index: committed.index })
+        }
+        Evidence::SoleVoterRegistration { in_dirs, in_metadata } => {
+            // A directory records a registration only after it is committed, so intact metadata is never behind.
+            if in_dirs > in_metadata {
+                return Err(Refusal::OldMetadata);
+            }
+            Ok(())
         }
     }
+}
 
-    let impostor = evidence.duplicate.filter(|duplicate| !duplicate.kind.may_be_original());
-    let reason = impostor.map(|duplicate| duplicate.reason.as_str());
-    if let Some(reason) = evidence.stored_refusal.or(reason) {
-        return Err(Refusal::Duplicate { reason: reason.to_owned(), dirs: evidence.dirs.join(" ") });
+impl Refusal {
+    /// Returns whether the next startup may lack the evidence, so that the data directories must store this refusal.
+    pub fn must_be_stored(&self) -> bool {
+        match self {
+            Refusal::Duplicate { .. } | Refusal::SecondCluster { .. } | Refusal::BehindPeer { .. } => true,
+            Refusal::OtherCluster { .. } | Refusal::Stored { .. } | Refusal::OldMetadata => false,
+        }
+    }
+}
+
+impl ClusterIds<'_> {
+    fn check(self) -> Result<(), Refusal> {
+        match (self.stated, self.found) {
+            (Some(stated), Some(found)) if stated != found => {
+                Err(Refusal::OtherCluster { stated: stated.to_owned(), found: found.to_owned() })
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl LogTerms {
+    /// Summarizes a log. `entries` begins with the last trimmed entry.
+    pub fn new(entries: impl Iterator<Item = EntryId>) -> LogTerms {
+        let mut ends: Vec<EntryId> = vec![];
+        for entry in entries {
+            if ends.len() > 1 && ends.last().is_some_and(|last| last.term == entry.term) {
+                ends.pop();
+            }
+            ends.push(entry);
+        }
+        LogTerms(ends)
     }
 
-    // A directory records a registration only after it is committed, so intact metadata is never behind.
-    if evidence.sole_voter.is_some_and(|epochs| epochs.in_dirs > epochs.in_metadata) {
-        return Err(Refusal::OldMetadata);
+    /// Returns whether the log has this entry, or may have trimmed it.
+    fn may_contain(&self, entry: EntryId) -> bool {
+        if let Some(trimmed) = self.0.first().filter(|trimmed| entry.index < trimmed.index) {
+            return entry.term <= trimmed.term;
+        }
+        let end = self.0.iter().find(|end| entry.index <= end.index);
+        end.is_some_and(|end| end.term == entry.term)
     }
-    Ok(())
 }
 
 impl DuplicateKind {
@@ -114,85 +239,6 @@ impl DuplicateKind {
                 recorded.as_ref() == Some(own) && other.as_ref() != Some(own)
             }
             DuplicateKind::NodeId { is_new } => !is_new,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn at(port: u16) -> Endpoint {
-        Endpoint { host: "h".to_owned(), port }
-    }
-
-    fn same_directory(own: u16, recorded: Option<u16>, other: Option<u16>) -> Option<DuplicateKind> {
-        Some(DuplicateKind::Directory { own: at(own), recorded: recorded.map(at), other: other.map(at) })
-    }
-
-    fn sole_voter(in_dirs: Option<i64>, in_metadata: Option<i64>) -> Option<Registrations> {
-        Some(Registrations { in_dirs: in_dirs.map(BrokerEpoch), in_metadata: in_metadata.map(BrokerEpoch) })
-    }
-
-    #[test]
-    fn each_combination_of_evidence_gets_the_first_refusal_that_applies() {
-        let other_cluster = Some(Refusal::OtherCluster { stated: "a".to_owned(), found: "b".to_owned() });
-        let clusters = [
-            (None, None, None),
-            (None, Some("b"), None),
-            (Some("a"), None, None),
-            (Some("a"), Some("a"), None),
-            (Some("a"), Some("b"), other_cluster),
-        ];
-
-        let refused =
-            |reason: &str| Some(Refusal::Duplicate { reason: reason.to_owned(), dirs: "/a /b".to_owned() });
-        let duplicates = [
-            ("no other process", None, None, None),
-            ("a clone whose original is down", Some("earlier"), None, refused("earlier")),
-            ("a clone at a new address", None, same_directory(2, Some(1), Some(1)), refused("now")),
-            (
-                "a clone that advertises its original",
-                None,
-                same_directory(1, Some(1), Some(1)),
-                refused("now"),
-            ),
-            ("a clone of a node that has moved", None, same_directory(3, Some(1), Some(2)), refused("now")),
-            ("a clone with an unreadable log", None, same_directory(2, None, Some(1)), refused("now")),
-            ("a clone that 0.6 refuses", None, same_directory(2, Some(1), None), refused("now")),
-            ("an original whose clone runs", None, same_directory(1, Some(1), Some(2)), None),
-            ("an original that 0.6 refuses", None, same_directory(1, Some(1), None), None),
-            ("a new node with a used id", None, Some(DuplicateKind::NodeId { is_new: true }), refused("now")),
-            ("a member whose id was taken", None, Some(DuplicateKind::NodeId { is_new: false }), None),
-        ];
-
-        let logs = [
-            (None, None),
-            (sole_voter(None, None), None),
-            (sole_voter(None, Some(5)), None),
-            (sole_voter(Some(4), Some(5)), None),
-            (sole_voter(Some(5), Some(5)), None),
-            (sole_voter(Some(6), Some(5)), Some(Refusal::OldMetadata)),
-            (sole_voter(Some(1), None), Some(Refusal::OldMetadata)),
-        ];
-
-        let dirs = ["/a".to_owned(), "/b".to_owned()];
-        for (stated_cluster_id, cluster_id, first) in &clusters {
-            for (name, stored_refusal, kind, second) in &duplicates {
-                for (sole_voter, third) in &logs {
-                    let duplicate = kind.clone().map(|kind| Duplicate { reason: "now".to_owned(), kind });
-                    let evidence = Evidence {
-                        stated_cluster_id: *stated_cluster_id,
-                        cluster_id: *cluster_id,
-                        dirs: &dirs,
-                        stored_refusal: *stored_refusal,
-                        duplicate: duplicate.as_ref(),
-                        sole_voter: *sole_voter,
-                    };
-                    let expected = [first, second, third].into_iter().flatten().next();
-                    assert_eq!(decide(&evidence).err().as_ref(), expected, "{name}: {evidence:?}");
-                }
-            }
         }
     }
 }

@@ -60,7 +60,7 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
-    /// Let a stopped node start again that was refused as a duplicate of another node
+    /// Let a stopped node start again that was refused as a duplicate, or for lost data
     #[command(after_help = refusal::HELP)]
     ClearRefusal {
         /// All directories of the node's log.dirs

@@ -1,4 +1,4 @@
-//! `norn node clear-refusal`: lets a node start again that its cluster has refused as a duplicate.
+//! `norn node clear-refusal`: lets a node start again that has stored a refusal.
 
 use std::path::PathBuf;
 
@@ -7,10 +7,10 @@ use norn_env::disk::Disk;
 use super::NodeError;
 
 pub(super) const HELP: &str = "\
-A node that is refused as a clone, or for the node.id of a running node, stores
-that refusal and does not start again. Clear it only if this node is to replace
-the other one permanently, and stop the other one first. Records that only the
-other node has are then lost.";
+A node stores a refusal, and does not start again, if another node shows that it
+is a duplicate or has lost data. First resolve the cause as the refusal says.
+Clear the refusal of a duplicate only if it is to replace the other node
+permanently, and stop that one first. Records that only it has are then lost.";
 
 #[expect(clippy::disallowed_methods, reason = "Disk::open would create the directory")]
 pub(super) async fn clear(dirs: Vec<PathBuf>) -> Result<String, NodeError> {

@@ -226,6 +226,7 @@ impl<S: StateMachine> Core<S> {
             term: raft.term,
             leader: if unready { None } else { self.leader() },
             commit: raft.raft_log.committed,
+            commit_term: raft.raft_log.term(raft.raft_log.committed).unwrap_or(0),
             last: raft.raft_log.last_index(),
             applied: self.applied.0,
             is_stalled: self.write_stalled() && self.is_dispensable(),

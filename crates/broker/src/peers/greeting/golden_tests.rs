@@ -8,6 +8,8 @@ use norn_quorum::{
 use super::*;
 use crate::golden_tests::Golden;
 
+const COMMITTED: EntryId = EntryId { index: 12, term: 13 };
+
 fn hello(log: HelloLog) -> Hello {
     let from = Identity {
         node: 1,
@@ -66,7 +68,8 @@ fn add_greetings(golden: &mut Golden) {
     };
     let greetings = [
         Greeting { company, ..Greeting::new(hello.clone(), endpoint(9093)) },
-        Greeting::question(hello, endpoint(9093)),
+        Greeting::question(hello.clone(), endpoint(9093)),
+        Greeting { committed: Some(COMMITTED), ..Greeting::new(hello, endpoint(9093)) },
     ];
     for greeting in greetings {
         let frame = greeting.encode();
@@ -78,18 +81,25 @@ fn add_greetings(golden: &mut Golden) {
 
 fn add_answers(golden: &mut Golden) {
     let hello = hello(HelloLog::Unfounded { stated: [1].into(), proposed: None });
-    for original in [None, Some(endpoint(9093))] {
-        let refused = Refusal { reason: "no".to_owned(), is_copy: true, original }.encode(&hello);
+    let plain = Refusal::new("no".to_owned());
+    for refusal in [
+        Refusal { is_copy: true, ..plain.clone() },
+        Refusal { is_copy: true, original: Some(endpoint(9093)), ..plain.clone() },
+        Refusal { has_lost_data: true, ..plain },
+    ] {
+        let refused = refusal.encode(&hello);
         golden.bytes("Refusal", &refused);
         golden.cover::<AnswerFields>(&refused);
         let error = Answer::decode(&refused).unwrap_err();
         assert_eq!(Refusal::from_error(&error).unwrap().clone().encode(&hello), refused);
     }
 
-    let accepted = Answer { hello, is_accepted: true }.encode();
-    golden.bytes("Answer", &accepted);
-    golden.cover::<AnswerFields>(&accepted);
-    assert_eq!(Answer::decode(&accepted).unwrap().encode(), accepted);
+    for committed in [None, Some(COMMITTED)] {
+        let accepted = Answer { hello: hello.clone(), is_accepted: true, committed }.encode();
+        golden.bytes("Answer", &accepted);
+        golden.cover::<AnswerFields>(&accepted);
+        assert_eq!(Answer::decode(&accepted).unwrap().encode(), accepted);
+    }
 }
 
 #[test]

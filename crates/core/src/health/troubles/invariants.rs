@@ -39,6 +39,7 @@ pub(super) fn check_step(
         .chain([Subject::BootstrapsAlone])
         .chain(facts.image.registrations().map(|broker| Subject::Fenced(broker.node)))
         .chain(facts.unreachable.keys().map(|(node, link)| Subject::Unreachable(*node, *link)))
+        .chain(facts.conflicts.keys().copied().map(Subject::Conflict))
         .chain(facts.stuck.keys().copied().map(Subject::Stuck))
         .chain(facts.blocked_removals.keys().copied().map(Subject::BlockedRemoval));
     for subject in candidates.filter(|subject| has_cause(*subject, facts, now)) {
@@ -77,6 +78,7 @@ fn has_cause(subject: Subject, facts: &Facts<'_>, now: Instant) -> bool {
         Subject::Frozen => !facts.frozen.is_empty(),
         Subject::BlockedRemoval(node) => facts.blocked_removals.contains_key(&node) && image.is_leaving(node),
         Subject::StalledShares => facts.stalled_shares.count > 0,
+        Subject::Conflict(node) => facts.conflicts.contains_key(&node),
         Subject::BootstrapsAlone => {
             facts.bootstraps_alone && facts.voters.len() > usize::from(facts.voters.contains(&facts.node))
         }
