@@ -4,10 +4,11 @@ import contextlib
 import pathlib
 from collections.abc import Iterator
 
+import confluent_kafka
 import pytest
 from broker import Broker, Cluster, admin_of, partitions_of, start, wait_until_healthy
 from commands import Commands
-from confluent_kafka import Producer
+from confluent_kafka import ElectionType, Producer
 from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 from peer_links import create, in_sync, produce
@@ -61,22 +62,44 @@ def blocked_follower(directory: pathlib.Path, preload: dict[str, str], **setting
         yield cluster, cold, acknowledged
 
 
-def test_an_eligible_replica_waits_for_the_last_leader_after_its_clean_shutdown(tmp_path: pathlib.Path) -> None:
-    with Cluster(3, tmp_path) as cluster:
+@pytest.mark.parametrize(("has_quorum", "level"), [(True, 9), (False, 9), (False, 8)])
+def test_an_eligible_replica_waits_for_the_last_leader_after_its_clean_shutdown(
+    tmp_path: pathlib.Path, has_quorum: bool, level: int
+) -> None:
+    with Cluster(3, tmp_path, internal__feature__level__max=level) as cluster:
         first, second, third = cluster.nodes
         wait_until_healthy(cluster.bootstrap)
         create(first, "t", [1, 2], **{"min.insync.replicas": "2"})
         assert second.stop() == 0
         wait_for(lambda: in_sync(first, "t") == {1})
         produce_with_acks_one(first, "alone")
-        assert first.stop() == 0
-        assert third.stop() == 0
+        for node in (first, third) if has_quorum else (third, first):
+            assert node.stop() == 0
 
         start(second, third)
         wait_for(lambda: "Start broker 1" in second.get("/healthz")[1])
+        second.wait_for_log("Start broker 1")
         assert leader(second) == -1
         first.start()
         assert_kept(first, ["alone"])
+
+
+def test_an_unclean_election_ends_the_wait_and_keeps_the_committed_records(tmp_path: pathlib.Path) -> None:
+    with Cluster(3, tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        wait_until_healthy(cluster.bootstrap)
+        create(first, "t", [1, 2], **{"min.insync.replicas": "2"})
+        produce(first, "t", [3])
+        for node in (second, third, first):
+            assert node.stop() == 0
+
+        start(second, third)
+        wait_for(lambda: "--election-type unclean --topic t --partition 0" in second.get("/healthz")[1])
+        admin = admin_of(second.bootstrap)
+        [error] = admin.elect_leaders(ElectionType.UNCLEAN, [confluent_kafka.TopicPartition("t", 0)]).result(60).values()
+        assert error is None
+        wait_for(lambda: leader(second) == 2)
+        assert len(Commands(second.bootstrap).values("t")) == 1
 
 
 @pytest.mark.parametrize("level", [8, 9])

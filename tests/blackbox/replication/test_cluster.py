@@ -119,29 +119,37 @@ def test_two_empty_nodes_found_no_second_cluster_while_the_third_is_down(cluster
 
 
 @pytest.mark.parametrize("has_power", [True, False])
-def test_a_replica_that_may_have_lost_records_with_the_power_is_not_elected(cluster, has_power):
-    """Node 2 leaves the ISR and stays eligible. Then node 3 ends, which has all records, and node 2 returns."""
-    wait_until_healthy(cluster.bootstrap)
-    admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
-    settings = {"flush.mode": "async", "min.insync.replicas": "2"}
-    admin.create_topics([NewTopic("orders", 1, replica_assignment=[[2, 3]], config=settings)])["orders"].result(30)
+def test_a_replica_that_may_have_lost_records_with_the_power_is_not_elected(tmp_path, has_power):
+    """Node 2 leaves the ISR and stays eligible. Then node 3 ends, which has all records, and node 2 returns.
 
-    def leader():
-        # If the client asks a node that has just ended, it waits for that one.
-        partitions = wait_for(lambda: admin.list_topics("orders", 2).topics["orders"].partitions, ignoring=(KafkaException,))
-        return partitions[0].leader
+    Node 1 is the only voter, so that one controller sees both crashes."""
+    cluster = Cluster(3, tmp_path)
+    for node in cluster.nodes:
+        node.settings["controller.quorum.voters"] = f"1@{cluster.peers[0]}"
+    for node in cluster.nodes[1:]:
+        node.settings["process.roles"] = "broker"
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        admin = AdminClient({"bootstrap.servers": cluster.bootstrap, "log_level": 0})
+        settings = {"flush.mode": "async", "min.insync.replicas": "2"}
+        admin.create_topics([NewTopic("orders", 1, replica_assignment=[[2, 3]], config=settings)])["orders"].result(30)
 
-    second, third = cluster.nodes[1:]
-    second.kill()
-    wait_for(lambda: leader() == 3)
-    third.kill()
-    if not has_power:
-        (second.data / ".lock").write_text("the boot before this one")
-    second.start()
-    wait_for(lambda: "broker 3 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
-    wait_for(lambda: leader() == (2 if has_power else -1))
-    third.start()
-    wait_for(lambda: leader() == (2 if has_power else 3))
+        def leader():
+            # If the client asks a node that has just ended, it waits for that one.
+            partitions = wait_for(lambda: admin.list_topics("orders", 2).topics["orders"].partitions, ignoring=(KafkaException,))
+            return partitions[0].leader
+
+        second, third = cluster.nodes[1:]
+        second.kill()
+        wait_for(lambda: leader() == 3)
+        third.kill()
+        if not has_power:
+            (second.data / ".lock").write_text("the boot before this one")
+        second.start()
+        wait_for(lambda: "broker 3 is fenced" in norn("cluster", "health", "-b", cluster.bootstrap).stderr)
+        wait_for(lambda: leader() == (2 if has_power else -1))
+        third.start()
+        wait_for(lambda: leader() == (2 if has_power else 3))
 
 
 def test_an_unclean_election_is_counted(cluster):

@@ -10,6 +10,7 @@ use norn_core::{
 };
 use norn_env::descriptors;
 use norn_log::dir::Health;
+use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
@@ -161,19 +162,29 @@ fn describe_leaderless(image: &Image) -> Option<String> {
     }
 
     let problem = format!("{count} partitions have no leader: producers are rejected");
+    match awaited_broker(image) {
+        Some((_, advice)) => Some(format!("{problem}. {advice}")),
+        None => Some(problem),
+    }
+}
+
+/// Returns a broker for which a partition waits although an eligible leader replica is running, with advice.
+pub(super) fn awaited_broker(image: &Image) -> Option<(NodeId, String)> {
+    if image.partition_totals().leaderless == 0 {
+        return None;
+    }
     for topic in image.topics() {
         for (index, partition) in topic.partitions() {
-            if partition.leader.is_some() || partition.elr.is_empty() {
-                continue;
-            }
-            let Some(node) = image.stopped_member(partition) else { continue };
-            return Some(format!(
-                "{problem}. Start broker {node}, which was shut down as the last in-sync replica, or give up its acks=1 \
-                 records with `kafka-leader-election.sh --election-type unclean --topic {} --partition {} \
-                 --bootstrap-server HOST:PORT`",
-                topic.name, index.0
-            ));
+            let Some(node) = image.awaited_member(partition) else { continue };
+            let name = &topic.name;
+            let index = index.0;
+            let advice = format!(
+                "Start broker {node}, the last in-sync replica of {name}-{index}, or give up its acks=1 records with \
+                 `kafka-leader-election.sh --election-type unclean --topic {name} --partition {index} \
+                 --bootstrap-server HOST:PORT`"
+            );
+            return Some((node, advice));
         }
     }
-    Some(problem)
+    None
 }

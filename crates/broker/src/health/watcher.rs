@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use norn_core::{
-    health::{Change, Facts, Trouble, Troubles},
+    health::{Change, Facts, Subject, Trouble, Troubles},
     metadata::Image,
     nodes::{InternalFactors, ShortTopic},
 };
@@ -22,7 +22,9 @@ use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, stopping, Questions};
+use super::{
+    frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, problems::awaited_broker, stopping, Questions,
+};
 use crate::{
     controller::Controller,
     effective_config::EffectiveConfig,
@@ -139,6 +141,7 @@ async fn watch_cluster(
     let mut frozen = FrozenTopics::default();
     let mut images = watched.controller.images();
     let mut short = vec![];
+    let mut awaited = None;
     let duty = Duty::new("health checks");
     loop {
         duty.due_in(TICK);
@@ -146,6 +149,7 @@ async fn watch_cluster(
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
+        log_awaited_broker(&mut awaited, &watched.controller.image(), &report);
         watched.board.publish(report);
         // Recheck as soon as a removal advances. Issues about a node must clear when the operator's command reports the node as
         // removed.
@@ -169,6 +173,19 @@ fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
         info!("{} has as many replicas as the cluster can give it", topic.name);
     }
     *logged = present;
+}
+
+/// Logs once that partitions wait for a broker. A broker that restarts quickly is not reported as fenced, and needs no advice.
+fn log_awaited_broker(logged: &mut Option<NodeId>, image: &Image, report: &Report) {
+    let Some((node, advice)) = awaited_broker(image) else {
+        *logged = None;
+        return;
+    };
+    let is_reported = report.troubles.iter().any(|trouble| trouble.subject == Subject::Fenced(node));
+    if is_reported && *logged != Some(node) {
+        warn!("partitions have no leader, because other replicas may lack acknowledged records. {advice}");
+        *logged = Some(node);
+    }
 }
 
 /// Logs new and resolved health issues, and returns the issues to report.

@@ -78,6 +78,12 @@ impl Broker {
             self.partitions.end().await
         };
         let ((), partitions) = join(fenced, ended).await;
+        // A controller that was elected meanwhile has heard this broker, and would take its exit for a crash.
+        let has_controller = self.membership.quorum.status().borrow().leader.is_some();
+        if moved.is_err() && self.membership.peers.is_some() && has_controller {
+            fence(&self.membership.controller).await;
+        }
+
         let partitions = partitions.unwrap_or_else(|_| CloseReport {
             failed: vec!["the partition manager was stopped".into()],
             ..CloseReport::default()

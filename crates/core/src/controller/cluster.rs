@@ -124,7 +124,7 @@ fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registrat
     if !is_any_left {
         reach::forget(draft, node);
     }
-    change_partitions(draft, |image, topic, partition| {
+    change_partitions(draft, |image, topic, _, partition| {
         let directory = partition.directory_on(node)?;
         let next = without_ineligible(
             image,
@@ -168,7 +168,9 @@ pub(super) fn unfence(
         return Err(ControllerError::ShuttingDown { node });
     }
     if present.fenced {
-        change_partitions(draft, |image, _, partition| elect_returned(image, sessions, partition, node));
+        change_partitions(draft, |image, topic, index, partition| {
+            elect_returned(image, sessions, (topic.id, index), partition, node)
+        });
         // The broker's registration may have lowered `min.insync.replicas`.
         complete_ready(draft);
         draft.write_splitting(&Record::BrokerRegistrationChange { node, epoch, fenced: false });
@@ -266,7 +268,7 @@ fn assign_directory(
     if !image.is_alive(node) {
         return Ok(());
     }
-    if let Some(next) = elect_returned(image, sessions, present, node) {
+    if let Some(next) = elect_returned(image, sessions, (topic, index), present, node) {
         change(draft, topic, index, next)?;
     }
     Ok(())
@@ -275,7 +277,7 @@ fn assign_directory(
 /// Removes replicas that are no longer eligible from leaderships and ISRs. The result depends only on the image, so a new
 /// controller completes the work that its predecessor had started.
 pub(super) fn remove_ineligible(draft: &mut Draft<'_>) {
-    change_partitions(draft, |image, topic, partition| {
+    change_partitions(draft, |image, topic, _, partition| {
         without_ineligible(
             image,
             topic.id,
@@ -308,8 +310,7 @@ fn without_ineligible(
     if eligible(leader) || (serves(leader) && !has_successor) {
         (next.isr != partition.isr).then(|| partition.with_isr(next.isr))
     } else {
-        // The ELR may lack records that the last member has acknowledged before its clean shutdown.
-        let is_awaited = !has_successor && image.stopped_member(&next).is_some();
-        Some(reach::elect(image, topic, &next, |node| !is_awaited && eligible(node)))
+        // The image does not show whether the ELR may replace the last member. `eligible.rs` decides that.
+        Some(reach::elect(image, topic, &next, |node| next.isr.contains(&node) && eligible(node)))
     }
 }

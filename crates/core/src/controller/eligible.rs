@@ -4,34 +4,104 @@
 //! `acks=1`, and the election of an eligible replica truncates those records. That is acceptable after a crash, but not after a
 //! clean shutdown.
 //!
-//! So the controller *awaits* a member of the ISR that has shut down cleanly or is starting, and elects no eligible replica
-//! meanwhile. The wait ends if the member returns without its log, or if its process fails during startup. An unclean election
-//! does not wait, and still prefers the eligible replicas.
+//! A shutdown without a metadata quorum leaves no record, so the absence of such a record proves nothing. The controller
+//! therefore *awaits* the last member of the ISR, as Kafka does with its default minimum of 1. It elects an eligible replica only
+//! with evidence from its own term:
+//!
+//! - The member has lost its log or its data directory, or has resigned because its log is offline.
+//! - The member has crashed: the controller has heard it, and has then lost it without a shutdown.
+//! - The member has not led without the replica: both were in the ISR when the term began, and the member is silent since. This
+//!   keeps partitions available if all nodes fail at once, and one does not return.
+//!
+//! An unclean election does not wait, and still prefers the eligible replicas.
 //!
 //! Emptying the ELR instead would be unsafe. A leader with `flush.mode=async` that has lost power would then be elected, and
 //! would truncate records that were acknowledged with `acks=all`.
 
-use norn_protocol::types::{NodeId, TopicId};
+use std::collections::{BTreeMap, BTreeSet};
+
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
 
 use super::reach;
-use super::replication::{min_insync_replicas, record_of_change};
+use super::replication::{self, min_insync_replicas, record_of_change};
 use super::sessions::Sessions;
-use crate::metadata::{Image, Partition, Record};
+use crate::metadata::{Broker, Image, Partition, Record};
 
 impl Image {
-    /// Returns a member of the partition's ISR that has begun or completed a clean shutdown, and has its data directory.
-    pub fn stopped_member(&self, partition: &Partition) -> Option<NodeId> {
-        let is_stopped = |node| self.broker(node).is_some_and(|broker| broker.shutting_down);
-        partition.isr.iter().copied().find(|node| is_stopped(*node) && self.has_directory(partition, *node))
+    /// Returns the member of the ISR that a partition without a leader waits for, although an eligible replica is running.
+    pub fn awaited_member(&self, partition: &Partition) -> Option<NodeId> {
+        let is_replaceable = partition.elr.iter().any(|node| self.is_eligible(partition, *node));
+        if partition.leader.is_some() || !is_replaceable {
+            return None;
+        }
+        self.absent_members(partition).next().map(|broker| broker.node)
+    }
+
+    /// The members of the ISR that cannot lead now, but may return with their logs.
+    fn absent_members<'a>(&'a self, partition: &'a Partition) -> impl Iterator<Item = &'a Broker> + 'a {
+        let members = partition.isr.iter().filter_map(|node| self.broker(*node));
+        members.filter(|broker| !broker.is_active() && self.has_directory(partition, broker.node))
     }
 }
 
-/// Whether the partition waits for a member of its ISR that has shut down cleanly or is starting.
-pub(super) fn awaits_member(image: &Image, sessions: &Sessions, partition: &Partition) -> bool {
-    let is_starting = |node: &NodeId| {
-        !image.is_alive(*node) && sessions.has(*node) && image.has_directory(partition, *node)
-    };
-    image.stopped_member(partition).is_some() || partition.isr.iter().any(is_starting)
+/// What this controller has seen of the brokers in its term.
+#[derive(Debug)]
+pub(super) struct Evidence {
+    /// The brokers that were not fenced when the term began, and have been silent since.
+    unheard: BTreeSet<NodeId>,
+    /// The image at the start of the term. It is dropped once all brokers are heard.
+    inherited: Image,
+    /// The registration of each broker that last failed while it served.
+    crashed: BTreeMap<NodeId, BrokerEpoch>,
+}
+
+impl Evidence {
+    pub fn new(image: &Image) -> Evidence {
+        let unheard = image.brokers().filter(|broker| !broker.fenced).map(|broker| broker.node).collect();
+        Evidence { unheard, inherited: image.clone(), crashed: BTreeMap::new() }
+    }
+
+    /// Records that a process of this node runs.
+    pub fn heard(&mut self, node: NodeId) {
+        let was_unheard = self.unheard.remove(&node);
+        if was_unheard && self.unheard.is_empty() {
+            self.inherited = Image::default();
+        }
+    }
+
+    /// Records the end of a session, before its broker is fenced. A broker that fails during startup has not crashed as a leader.
+    pub fn session_ended(&mut self, broker: &Broker) {
+        if broker.is_active() && !self.unheard.contains(&broker.node) {
+            self.crashed.insert(broker.node, broker.epoch);
+        }
+    }
+
+    fn has_crashed(&self, broker: &Broker) -> bool {
+        !broker.shutting_down && self.crashed.get(&broker.node) == Some(&broker.epoch)
+    }
+
+    /// Whether `member` cannot have led the partition since `node` left its ISR.
+    fn was_in_sync_with(&self, member: NodeId, id: PartitionId, node: NodeId) -> bool {
+        let (topic, index) = id;
+        let inherited = replication::partition(&self.inherited, topic, index);
+        self.unheard.contains(&member) && inherited.is_ok_and(|inherited| inherited.isr.contains(&node))
+    }
+}
+
+/// Whether the eligible replica on `node` must wait for a member of the ISR.
+pub(super) fn awaits_member(
+    image: &Image,
+    sessions: &Sessions,
+    id: PartitionId,
+    partition: &Partition,
+    node: NodeId,
+) -> bool {
+    let evidence = &sessions.evidence;
+    image.absent_members(partition).any(|member| {
+        // A fenced broker with a session is about to serve again.
+        let is_gone = evidence.has_crashed(member) && !sessions.has(member.node);
+        !is_gone && !evidence.was_in_sync_with(member.node, id, node)
+    })
 }
 
 /// Returns the partition with the newly available replica on `node` as leader. Returns `None` if the partition has a leader, or
@@ -39,13 +109,14 @@ pub(super) fn awaits_member(image: &Image, sessions: &Sessions, partition: &Part
 pub(super) fn elect_returned(
     image: &Image,
     sessions: &Sessions,
+    id: PartitionId,
     partition: &Partition,
     node: NodeId,
 ) -> Option<Partition> {
     if partition.leader.is_some() || !partition.is_electable(node) || !image.has_directory(partition, node) {
         return None;
     }
-    if !partition.isr.contains(&node) && awaits_member(image, sessions, partition) {
+    if !partition.isr.contains(&node) && awaits_member(image, sessions, id, partition, node) {
         return None;
     }
 
@@ -70,7 +141,7 @@ pub(super) fn without_log(image: &Image, topic: TopicId, partition: &Partition, 
     }
 }
 
-/// Returns the records that elect eligible replicas for the partitions whose wait for a member of the ISR has ended.
+/// Returns the records that elect eligible replicas for the partitions that need not wait for a member of the ISR.
 pub(super) fn overdue_elections(image: &Image, sessions: &Sessions) -> Vec<Record> {
     let mut records = vec![];
     if image.partition_totals().leaderless == 0 {
@@ -80,12 +151,16 @@ pub(super) fn overdue_elections(image: &Image, sessions: &Sessions) -> Vec<Recor
         for (index, partition) in topic.partitions().filter(|(_, known)| known.leader.is_none()) {
             // A member that could lead has resigned because its log is offline, and the ELR was considered then.
             let has_resigned = partition.isr.iter().any(|node| image.is_eligible(partition, *node));
-            if has_resigned || awaits_member(image, sessions, partition) {
+            if has_resigned {
                 continue;
             }
 
-            let can_lead =
-                |node| image.is_eligible(partition, node) && !sessions.is_offline(node, (topic.id, index));
+            let id = (topic.id, index);
+            let can_lead = |node| {
+                image.is_eligible(partition, node)
+                    && !sessions.is_offline(node, id)
+                    && !awaits_member(image, sessions, id, partition, node)
+            };
             let next = reach::elect(image, topic.id, partition, can_lead);
             if next.leader.is_some() {
                 let min_isr = min_insync_replicas(image, topic.id);

@@ -218,6 +218,7 @@ impl Controller {
             mutations,
         };
         leadership.write(cluster::remove_ineligible, actions);
+        leadership.elect_eligible(actions);
         leadership.write(reassignment::complete_ready, actions);
         leadership.dial_all(actions);
         self.leadership = Some(leadership);

@@ -145,7 +145,7 @@ pub(super) fn replica_online(
     if !image.is_alive(node) {
         return Ok(Response::Done);
     }
-    match elect_returned(image, sessions, partition, node) {
+    match elect_returned(image, sessions, (topic, index), partition, node) {
         Some(next) => change(draft, topic, index, next),
         None => Ok(Response::Done),
     }
@@ -209,13 +209,13 @@ pub(super) fn record_of_change(
 /// Changes each partition for which `next` gives a new state, in batches of bounded size. One pass over all partitions.
 pub(super) fn change_partitions(
     draft: &mut Draft<'_>,
-    next: impl Fn(&Image, &Topic, &Partition) -> Option<Partition>,
+    next: impl Fn(&Image, &Topic, PartitionIndex, &Partition) -> Option<Partition>,
 ) {
     let image = draft.image().clone();
     for topic in image.topics() {
         let min_isr = LazyCell::new(|| min_insync_replicas(&image, topic.id));
         for (index, partition) in topic.partitions() {
-            if let Some(next) = next(&image, topic, partition) {
+            if let Some(next) = next(&image, topic, index, partition) {
                 draft.write_splitting(&record_of_change(topic.id, index, partition, next, *min_isr));
             }
         }

@@ -34,7 +34,7 @@ use std::time::Duration;
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 
 use super::cluster;
-use super::eligible::overdue_elections;
+use super::eligible::{overdue_elections, Evidence};
 use super::error::ControllerError;
 use super::message::{Action, Asked, Registration, Request, Response, SessionEvent};
 use super::{Answer, ControllerConfig, Leadership};
@@ -67,6 +67,7 @@ pub(super) struct Sessions {
     unheard_ticks_max: u32,
     silent_ticks_max: u32,
     sessions: BTreeMap<NodeId, Session>,
+    pub evidence: Evidence,
 }
 
 #[derive(Debug)]
@@ -122,7 +123,8 @@ impl Sessions {
         for session in sessions.values_mut() {
             session.suspicion = Some(Suspicion::default());
         }
-        Sessions { own: config.node, unheard_ticks_max, silent_ticks_max, sessions }
+        let evidence = Evidence::new(image);
+        Sessions { own: config.node, unheard_ticks_max, silent_ticks_max, sessions, evidence }
     }
 
     /// Whether the node's process may be running.
@@ -140,6 +142,7 @@ impl Sessions {
         if image.broker(node).is_none_or(|broker| broker.epoch != epoch) {
             return;
         }
+        self.evidence.heard(node);
         match self.session_mut(node, epoch) {
             Some(session) => {
                 session.unheard_ticks = 0;
@@ -239,6 +242,7 @@ impl Leadership {
         match event {
             SessionEvent::Heard => self.sessions.heard(self.state.image(), node, epoch),
             SessionEvent::Runs => {
+                self.sessions.evidence.heard(node);
                 if let Some(session) = self.sessions.session_mut(node, epoch) {
                     session.silent_ticks = 0;
                 }
@@ -246,6 +250,7 @@ impl Leadership {
             // A broker whose metadata log hangs stops reading Raft messages, so it is dialed after each connection timeout. Its
             // answer shows only that the process runs, and must not renew the session.
             SessionEvent::Hello { incarnation: answered } if answered == incarnation => {
+                self.sessions.evidence.heard(node);
                 if let Some(session) = self.sessions.session_mut(node, epoch) {
                     session.silent_ticks = 0;
                     session.suspicion = None;
@@ -325,9 +330,15 @@ impl Leadership {
         if let Some(successor) = session.and_then(|session| session.successor) {
             self.execute(config, successor, actions);
         }
+        if let Ok(broker) = self.state.image().broker_in(node, epoch) {
+            self.sessions.evidence.session_ended(broker);
+        }
         self.write(|draft| cluster::fence(draft, node, epoch), actions);
+        self.elect_eligible(actions);
+    }
 
-        // Partitions may have waited for this broker to complete its startup.
+    /// Elects eligible leader replicas for the partitions that need not wait for a member of their ISR.
+    pub(super) fn elect_eligible(&mut self, actions: &mut Vec<Action>) {
         let elections = overdue_elections(self.state.image(), &self.sessions);
         self.write(
             |draft| {
@@ -366,6 +377,7 @@ impl Leadership {
 
     /// A session begins with its registration.
     pub(super) fn registered(&mut self, node: NodeId, epoch: BrokerEpoch, actions: &mut Vec<Action>) {
+        self.sessions.evidence.heard(node);
         let former = self.sessions.sessions.insert(node, Session::new(epoch));
         // If the node was removed during a probe, the probe never finished, and a registration may still be waiting for it.
         if let Some(Asked { ticket, .. }) = former.and_then(|session| session.successor) {

@@ -147,7 +147,7 @@ impl Operator {
     fn has_only_copy(&self, node: NodeId) -> bool {
         let image = self.newest.image();
         let is_only = |partition: &Arc<Partition>| {
-            let is_awaited = image.stopped_member(partition) == Some(node);
+            let is_awaited = image.awaited_member(partition) == Some(node);
             let has_no_other = partition.isr.union(&partition.elr).all(|other| *other == node);
             partition.leader.is_none() && (is_awaited || has_no_other)
         };

@@ -125,15 +125,10 @@ impl<'a> Images<'a> {
                          {next:?}"
                     );
                 }
-                None => {
-                    let is_awaited =
-                        [self.before, self.after].iter().any(|image| image.stopped_member(next).is_some());
-                    assert!(
-                        !former.isr.iter().any(is_eligible)
-                            && (is_awaited || !next.elr.iter().any(is_eligible)),
-                        "a partition with an eligible replica gets a leader: {former:?} to {next:?}"
-                    );
-                }
+                None => assert!(
+                    !former.isr.iter().any(is_eligible),
+                    "a partition with an eligible member of its ISR gets a leader: {former:?} to {next:?}"
+                ),
             }
             if std::ptr::eq(former, next) {
                 continue;

@@ -81,7 +81,7 @@ pub(super) fn check_accepted(
                 !sessions.is_offline(*node, id),
                 "a replica that is online again must no longer be marked offline"
             );
-            check_returned(images.after, sessions, former, next, *node);
+            check_returned(images.after, sessions, id, former, next, *node);
         }
         Request::ReplicaLost { topic, partition, node, .. } => {
             let Some((former, next)) = images.partition((*topic, *partition)) else { return };
@@ -184,12 +184,13 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
 pub(super) fn check_returned(
     image: &Image,
     sessions: &Sessions,
+    id: PartitionId,
     former: &Partition,
     next: &Partition,
     node: NodeId,
 ) {
-    let is_complete =
-        former.isr.contains(&node) || (former.elr.contains(&node) && !awaits_member(image, sessions, former));
+    let is_complete = former.isr.contains(&node)
+        || (former.elr.contains(&node) && !awaits_member(image, sessions, id, former, node));
     let can_lead = former.leader.is_none() && is_complete && image.serves(next, node);
     let expected = if can_lead { Some(node) } else { former.leader };
     assert_eq!(

@@ -94,8 +94,8 @@ fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, res
         (Request::UnfenceBroker { .. }, _) => {
             assert!(next.is_active(), "an unfenced broker is active: {next:?}");
             if former.fenced {
-                for (_, former, next) in images.partitions() {
-                    leaders::check_returned(after, sessions, former, next, node);
+                for (id, former, next) in images.partitions() {
+                    leaders::check_returned(after, sessions, id, former, next, node);
                 }
             }
         }
@@ -119,7 +119,7 @@ fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, res
                 );
                 if is_ok && old.directory_on(node) != Some(*directory) {
                     assert_eq!(new.directory_on(node), Some(*directory), "a replica's directory is stored");
-                    leaders::check_returned(after, sessions, old, new, node);
+                    leaders::check_returned(after, sessions, (*topic, *index), old, new, node);
                 }
             }
         }

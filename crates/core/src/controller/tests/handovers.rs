@@ -95,9 +95,71 @@ fn a_new_controller_keeps_waiting_for_a_stopped_leader() {
 }
 
 #[test]
+fn a_leader_that_fails_during_its_startup_is_still_awaited() {
+    let mut cluster = with_a_stopped_leader();
+    cluster.ask(register(1, 11));
+    cluster.fence(1);
+    assert_eq!(cluster.image().awaited_member(&cluster.partition(1, 0)), Some(NodeId(1)));
+}
+
+/// Broker 1 leads alone, and brokers 2 and 3 are eligible and run. A new controller has not heard broker 1 yet.
+fn with_an_unheard_leader() -> Cluster {
+    let mut cluster = with_min_isr_of_two();
+    cluster.ask(alter_isr(1, 0, 0, &[(1, 1)]));
+    cluster.elect();
+    cluster
+}
+
+#[test]
+fn a_leader_that_the_controller_has_never_heard_may_have_shut_down_and_is_awaited() {
+    let mut cluster = with_an_unheard_leader();
+    cluster.fence(1);
+    cluster.start(register(2, 12));
+    assert_eq!(cluster.image().awaited_member(&cluster.partition(1, 0)), Some(NodeId(1)));
+    cluster.start(register(1, 11));
+    assert_eq!(cluster.led(1).0, Some(1));
+}
+
+#[test]
+fn a_leader_that_returns_before_its_session_ends_leads_again() {
+    let mut cluster = with_an_unheard_leader();
+    cluster.start(register(1, 11));
+    assert_eq!((cluster.led(1).0, eligible(&cluster)), (Some(1), vec![2, 3]));
+}
+
+#[test]
+fn an_eligible_replica_follows_a_leader_that_the_controller_hears_and_then_loses() {
+    let hello = SessionEvent::Hello { incarnation: Uuid::from_u128(1) };
+    for event in [SessionEvent::Heard, SessionEvent::Runs, hello] {
+        let mut cluster = with_an_unheard_leader();
+        cluster.step(Event::Session { node: NodeId(1), broker_epoch: BrokerEpoch(1), event });
+        cluster.fence(1);
+        assert_eq!(cluster.led(1).0, Some(2), "{event:?}");
+    }
+}
+
+#[test]
+fn a_replica_that_was_in_sync_when_all_nodes_failed_does_not_wait() {
+    for is_fenced_first in [true, false] {
+        let mut cluster = with_min_isr_of_two();
+        cluster.elect();
+        cluster.ask(register(2, 12));
+        cluster.ask(register(3, 13));
+        assert_eq!((cluster.led(1).3, eligible(&cluster)), (vec![1], vec![3]));
+
+        if is_fenced_first {
+            cluster.fence(1);
+        }
+        let epoch = cluster.image().broker(NodeId(3)).unwrap().epoch;
+        cluster.ask(unfence(3, epoch.0));
+        cluster.fence(1);
+        assert_eq!(cluster.led(1).0, Some(3));
+    }
+}
+
+#[test]
 fn the_wait_ends_once_the_stopped_leader_cannot_provide_its_records() {
-    let endings: [fn(&mut Cluster, i64); 4] = [
-        |cluster, _| cluster.fence(1),
+    let endings: [fn(&mut Cluster, i64); 3] = [
         |cluster, epoch| drop(cluster.ask(lost(1, 1, epoch))),
         |cluster, epoch| drop(cluster.ask(set_directories(1, epoch, &[999]))),
         |cluster, _| drop(cluster.ask(Request::RegisterBroker(registration(1, 21, &[999])))),
