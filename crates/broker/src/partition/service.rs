@@ -177,17 +177,17 @@ async fn read(
             return None;
         }
     };
-    let records = Records { log: view.log.clone(), limit, chunks: vec![] };
+    let records = Records { log: view.stored_log(), limit, chunks: vec![] };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     // The current view decides, since the records may be deleted during the read.
     let without_batches = || {
-        let is_deleted = is_leader && offset < partition.view().log.start;
+        let is_deleted = is_leader && offset < partition.view().stored_start;
         ReadRecordsResponse { is_deleted, ..answer(Bytes::new()) }
     };
     match read_batches(&records, prev).await {
         Ok(Some((batches, _))) => Some(answer(batches)),
         // The log had the records, and was truncated meanwhile.
-        Ok(None) if offset >= view.log.start => None,
+        Ok(None) if offset >= view.stored_start => None,
         Ok(None) => Some(without_batches()),
         Err(cause) => {
             partition.log_read_error(&cause);

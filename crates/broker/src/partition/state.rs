@@ -288,6 +288,7 @@ impl PartitionState {
                 self.log.order(LogOrder::Truncate { end, high_watermark, lost })
             }
             Action::Restart { start, lost } => self.log.order(LogOrder::Restart { start, lost }),
+            Action::Pad { end, epoch } => self.log.order(LogOrder::Pad { end, epoch }),
             Action::DeleteRecords { start } => self.log.order(LogOrder::DeleteRecords { start }),
             Action::ReportSlowDisk { time, others } => self.report_slow_disk(time, others),
             Action::GiveUpEligibility => self.compaction.give_up_eligibility(&self.context),

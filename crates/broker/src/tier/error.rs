@@ -63,6 +63,12 @@ pub(super) enum TierError {
          -p PARTITION --before {next}`"
     )]
     LostRecords { name: String, first: Offset, next: Offset },
+    #[error(
+        "{0} is missing or corrupt, and a trim would also delete records that the local disks still have: \
+         restore the object, or continue with only the local records by running `norn topic config TOPIC \
+         remote.storage.enable=false remote.log.delete.on.disable=true`"
+    )]
+    LostBeforePadding(String),
     #[error("{0} is missing or corrupt immediately after its upload: check the remote storage")]
     NotKept(String),
     #[error(

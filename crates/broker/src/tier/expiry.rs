@@ -64,7 +64,7 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
         let wanted = led.snapshot().filter(|now| !now.tier.is_outdated).and_then(|now| {
             // The start stays fixed during a reassignment, because each increase would make the new replica restart its copy.
             move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));
-            Some(now.view.log.start..wanted_start(led, &now, move_start)?)
+            Some(now.view.stored_start..wanted_start(led, &now, move_start)?)
         });
         if let Some(offsets) = wanted {
             let reporter = reporter.get_or_insert_with(new_reporter);
@@ -187,7 +187,7 @@ fn wanted_start(led: &LedPartition, now: &Snapshot, move_start: Option<Offset>) 
     };
     let wanted =
         now.locally_expired(clock::wall_ms(), limit).max(move_start).max(is_corrupt.then_some(limit));
-    wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.log.start.max(now.tier.start))
+    wanted.map(|start| start.min(limit)).filter(|start| *start > now.view.stored_start.max(now.tier.start))
 }
 
 /// Commits the local log start offset, which the former leader did not know when it began to upload.

@@ -20,14 +20,20 @@
 //!
 //! A cluster never drops local records for a deletion that its own metadata lacks, unless its own `retention.ms`
 //! has expired them. An original that restarts after its clone has the same disks as a backup that starts after
-//! its original, so the rule applies to both. A log has no gaps, so the other writer's later records then become
-//! a fork. Only the store of a recovered cluster wins over a log that does not continue it.
+//! its original, so the rule applies to both. The other writer's later records then become a fork.
+//!
+//! That deletion may also come after the adoption. So the replicas do not empty a log that ends before the adopted
+//! records. They pad it with empty batches, and the store serves all offsets up to [`Tier::adopted_end`]. After the
+//! deletion, the tier restarts at the log's first record, and the log serves its records again. Copying the adopted
+//! records instead would delay writes, and their producer ids would collide with those that this cluster allocates.
+//!
+//! Only the store of a recovered cluster wins over a log that does not continue it.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
-    metadata::Tier,
+    metadata::{FeatureLevel, Tier},
     tier::{newest_manifest, Adoption, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange},
 };
 use norn_env::clock;
@@ -65,6 +71,7 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let names = while_mounted(context, context.store.list(&led.prefix.folder())).await?;
     let newest_id = newest_manifest(&names);
     let stored = read_newest(led, &tier, newest_id).await?;
+    let is_erased = tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none());
     let newest = match &stored {
         Newest::Corrupt(id) => adopt_objects(led, snapshot, *id).await?,
         Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, ledger, *first).await?,
@@ -73,17 +80,17 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
         Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
             ledger.manifest.tier_up_to(tier.end)
         }
-        _ if !tier.is_outdated => return Ok(()),
-        // The topic was deleted, or its tiering was switched off, in the part of the metadata that was lost.
-        _ if tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none()) => {
+        // Another copy of the cluster has deleted the topic, or has switched its tiering off.
+        _ if is_erased && (tier.is_outdated || (snapshot.view.is_padded() && snapshot.is_superseded())) => {
             return begin_anew(led, snapshot).await;
         }
+        _ if !tier.is_outdated => return Ok(()),
         _ => {
             led.is_manifest_in_doubt.store(newest_id < tier.manifest, Relaxed);
             tier
         }
     };
-    let newest = spare_local_records(led, snapshot, newest).await?;
+    let mut newest = spare_local_records(led, snapshot, newest).await?;
 
     if tier.is_outdated {
         // A write in progress has added records. The next check compares them.
@@ -99,8 +106,21 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
         );
     }
     let is_continued = newest.end <= tier.end || continues(log, &newest);
+    if !is_continued && must_pad(snapshot, &newest) {
+        newest.adopted_end = newest.end;
+    }
     led.commit(&tier, TierChange::Found { newest, is_continued }).await;
     Ok(())
+}
+
+/// Whether the replicas must keep their records as they continue after `newest`, which another copy of the cluster has written.
+fn must_pad(snapshot: &Snapshot, newest: &Tier) -> bool {
+    let Snapshot { view, image, .. } = snapshot;
+    let has_kept_records = view.stored_start.max(newest.start) < view.log.end;
+    has_kept_records
+        && view.log.end < newest.end
+        && image.tier_owner().has_yielded
+        && image.has_level(FeatureLevel::SAFE_DEFAULTS)
 }
 
 /// Returns `found`, unless its start offset results from a trim that this metadata lacks, of records that are still on the local
@@ -111,13 +131,17 @@ async fn spare_local_records(
     found: Tier,
 ) -> Result<Tier, TierError> {
     let Snapshot { tier, view, image, .. } = snapshot;
-    let log = &view.log;
-    let first = tier.start.max(log.start);
-    let end = found.start.min(log.end);
     let may_lack_commits = tier.is_outdated || snapshot.is_superseded();
     // Without a clone, the store has records that this cluster has acknowledged, and whose offsets it must not reuse.
-    let needs_store = !image.tier_owner().has_yielded && !continues(log, &found);
-    if end <= first || !may_lack_commits || needs_store || has_expired(led, log, first, end).await? {
+    let needs_store = !image.tier_owner().has_yielded && !continues(&view.log, &found);
+    if !may_lack_commits || needs_store {
+        return Ok(found);
+    }
+
+    let log = &view.stored_log();
+    let first = tier.start.max(log.start);
+    let end = without_padding(log, first, found.start.min(log.end)).await?;
+    if end <= first || has_expired(led, log, first, end).await? {
         return Ok(found);
     }
 
@@ -128,6 +152,18 @@ async fn spare_local_records(
         snapshot.topic.name, led.index
     );
     Ok(Tier { start: first, end: first, manifest: found.manifest, ..Tier::default() })
+}
+
+/// Returns `end` without the empty batches before it. It looks no further back than `first`.
+async fn without_padding(log: &LogView, first: Offset, mut end: Offset) -> Result<Offset, TierError> {
+    while first < end {
+        let batch = local_batch(log, end.plus(-1)).await?.unwrap_or_default();
+        match BatchIter::new(&batch).next() {
+            Some(Ok((header, _))) if header.is_empty() => end = header.base_offset,
+            _ => break,
+        }
+    }
+    Ok(end)
 }
 
 /// Whether this cluster's own `retention.ms` has expired the local records from `first` up to `end`.
@@ -258,9 +294,9 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
         answers.insert(offset, comparison);
     }
     let adopted = adoption.decide(&answers);
-    // Adopting later records empties the log, and the writer of a tombstone may delete its objects at any time.
+    // The store would serve the log's records too, and the writer of a tombstone may delete its objects at any time.
     let is_deleted_by_clone = newest.annex.deleted_ms.is_some() && image.tier_owner().has_yielded;
-    let has_local_records = view.log.start < view.log.end;
+    let has_local_records = view.stored_start < view.log.end;
     if is_deleted_by_clone && has_local_records && adopted.end > tier.end && !continues(&view.log, &adopted) {
         return Ok(manifest.tier_up_to(tier.end));
     }
@@ -330,7 +366,7 @@ pub(super) async fn begin_anew(led: &LedPartition, snapshot: &Snapshot) -> Resul
     // If the marker has disappeared since the last check, this may be a different store, which would lack the objects too.
     check_marker(&led.context).await?;
     let tier = &snapshot.tier;
-    let start = tier.start.max(snapshot.view.log.start);
+    let start = tier.start.max(snapshot.view.stored_start);
     if tier.start < start {
         error!(
             code = "tier-records-deleted",

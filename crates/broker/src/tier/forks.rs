@@ -2,7 +2,10 @@
 
 use norn_core::{
     metadata::Tier,
-    tier::{cluster_folder, fork_id, is_fork_of, Amendments, Comparison, Dropped, Ledger, ObjectId, Prefix},
+    tier::{
+        cluster_folder, fork_id, is_fork_of, Amendments, Comparison, Dropped, Ledger, Manifest, ObjectId,
+        Prefix,
+    },
 };
 use norn_env::clock;
 use norn_log::LogView;
@@ -40,6 +43,16 @@ pub(super) async fn compare(
     })
 }
 
+/// Returns whether the log and the manifest have different epochs at an offset from `from` on. Padding always does, even if both
+/// have the same records after it.
+fn has_other_epochs(log: &LogView, other: &Manifest, from: Offset) -> bool {
+    let common = from.max(log.start).max(other.start)..log.end.min(other.end);
+    let starts = log.epochs.entries().iter().map(|entry| entry.start.max(common.start));
+    starts.filter(|start| common.contains(start)).any(|start| {
+        log.epoch_at(start).zip(other.epoch_at(start)).is_some_and(|(own, stored)| own != stored)
+    })
+}
+
 /// Uploads a fork's manifest if `other` has diverged. Returns the objects that the ledger `own` must then preserve.
 pub(super) async fn preserve(
     led: &LedPartition,
@@ -50,12 +63,14 @@ pub(super) async fn preserve(
 ) -> Result<Vec<Dropped>, TierError> {
     let context = &led.context;
     let Snapshot { tier, view, image, .. } = snapshot;
-    let last = if other.manifest.end > tier.end {
-        compare(context, &view.log, other, other.manifest.end.plus(-1)).await?
-    } else {
-        Comparison::Same
-    };
     let has_clones = image.tier_store().is_some_and(|store| store.is_inherited);
+    let last = if other.manifest.end <= tier.end {
+        Comparison::Same
+    } else if has_clones && has_other_epochs(&view.log, &other.manifest, tier.end) {
+        Comparison::Different
+    } else {
+        compare(context, &view.log, other, other.manifest.end.plus(-1)).await?
+    };
     let start = own.fork_start(other, tier, view.log.start..view.log.end, last, has_clones);
     amendments.diverge(&other.divergences_for(tier, start, last, has_clones));
     let Some(start) = start else { return Ok(vec![]) };

@@ -1,6 +1,9 @@
 //! A tiered partition during one leader epoch of this broker, as its copier and its retention see it.
 
-use std::sync::{atomic::AtomicBool, Arc};
+use std::{
+    ops::Range,
+    sync::{atomic::AtomicBool, Arc},
+};
 
 use bytes::Bytes;
 use norn_core::{
@@ -77,6 +80,10 @@ impl LedPartition {
             return None;
         }
         let tier = topic.tier(self.index)?;
+        // The view's log must start where this tier needs it, or its missing records would seem lost.
+        if view.is_padded() && tier.adopted_end < view.log.start {
+            return None;
+        }
         let (config, total) = self.context.settings_of(&image, &topic);
         Some(Snapshot { partition, view, image, topic, tier, config, total })
     }
@@ -98,6 +105,16 @@ impl LedPartition {
         Ok(present.is_some_and(|present| {
             present.generation == tier.generation && present.manifest == tier.manifest
         }))
+    }
+
+    /// The error for a lost object with these offsets, which the log's readers do not see.
+    pub fn lost_records(&self, name: String, offsets: Range<Offset>) -> TierError {
+        let view = self.snapshot().map(|snapshot| snapshot.view);
+        if view.is_some_and(|view| view.is_padded() && view.stored_start < offsets.end) {
+            TierError::LostBeforePadding(name)
+        } else {
+            TierError::LostRecords { name, first: offsets.start, next: offsets.end }
+        }
     }
 
     /// Returns the partition's current deletion delay. There is no delay below feature level 7.
@@ -168,7 +185,7 @@ impl Snapshot {
 
     /// Returns the offset below which records have expired under local retention, considering only the records below `limit`.
     pub fn locally_expired(&self, now_ms: i64, limit: Offset) -> Option<Offset> {
-        self.config.local.expired(&segments_from(&self.view.log, self.view.log.start), now_ms, limit)
+        self.config.local.expired(&segments_from(&self.view.log, self.view.stored_start), now_ms, limit)
     }
 }
 

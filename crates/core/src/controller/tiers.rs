@@ -1,6 +1,6 @@
 //! Tiered storage in the controller: the commits of leaders, the store's identity, and topics that begin or cease to be tiered.
 
-use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -54,7 +54,12 @@ pub enum TierRequest {
 impl TierRequest {
     /// Returns the lowest feature level at which every controller supports this request.
     pub(super) fn level(&self) -> FeatureLevel {
+        let adopts = |commit: &TierCommit| match commit.change {
+            TierChange::Found { newest, .. } => newest.adopted_end > Offset::ZERO,
+            _ => false,
+        };
         match self {
+            TierRequest::Commit(commits) if commits.iter().any(adopts) => FeatureLevel::SAFE_DEFAULTS,
             TierRequest::Commit(_)
             | TierRequest::RegisterStore { .. }
             | TierRequest::Claim { .. }

@@ -39,6 +39,16 @@ pub struct Tier {
     pub is_outdated: bool,
     /// A counter that rises to invalidate the uploads in progress.
     pub generation: u32,
+    /// The end of the records that the partition has adopted from another copy of this cluster, from feature level 9 on.
+    ///
+    /// The local logs have empty batches in place of those records, so that they can keep their earlier ones. The store
+    /// therefore serves all offsets below this one, which is never above `end`.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub adopted_end: Offset,
+}
+
+fn is_zero(offset: &Offset) -> bool {
+    *offset == Offset::ZERO
 }
 
 impl Tier {

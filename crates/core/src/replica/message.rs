@@ -174,6 +174,9 @@ pub enum Action {
     Truncate { end: Offset, high_watermark: Offset, lost: i64 },
     /// Remove all records; the next one gets the offset `start`. `lost` as above.
     Restart { start: Offset, lost: i64 },
+    /// Append empty batches of this epoch up to `end`, in place of records that the object store serves. [`Event::Appended`]
+    /// must follow.
+    Pad { end: Offset, epoch: LeaderEpoch },
     /// Delete the records before `start`, as the leader has.
     DeleteRecords { start: Offset },
     /// Ask the controller to take this replica out of ISR and ELR (`ReplicaLost`): it has to copy the log again.

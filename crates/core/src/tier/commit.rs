@@ -62,7 +62,9 @@ impl Tier {
             }
             TierChange::Cleared | TierChange::Manifest { .. } | TierChange::Found { .. } => return None,
         };
-        let next = Tier { generation, is_outdated: false, ..next }.starting_at(self.start);
+        // No manifest knows the adopted range. Once the tier ends before it, the local logs serve its offsets again.
+        let adopted_end = self.adopted_end.max(next.adopted_end).min(next.end);
+        let next = Tier { generation, is_outdated: false, adopted_end, ..next }.starting_at(self.start);
         (next.start <= next.end).then_some(next)
     }
 
@@ -111,6 +113,13 @@ impl Tier {
     /// has one.
     pub fn is_continued_by(&self, log_end: Offset, epoch: Option<LeaderEpoch>) -> bool {
         let is_known = self.has_records() && self.end_epoch != LeaderEpoch::NONE;
-        log_end >= self.end && epoch.is_none_or(|epoch| !is_known || epoch == self.end_epoch)
+        // The empty batches in place of adopted records have the epoch of a later leader.
+        let is_last = |epoch| epoch == self.end_epoch || (self.ends_adopted() && epoch > self.end_epoch);
+        log_end >= self.end && epoch.is_none_or(|epoch| !is_known || is_last(epoch))
+    }
+
+    /// Whether the tier's last record is an adopted one. See [`Tier::adopted_end`].
+    pub(crate) fn ends_adopted(&self) -> bool {
+        self.has_records() && self.end == self.adopted_end
     }
 }

@@ -7,6 +7,7 @@
 //! - `live-clone`, `backup-beside`: a snapshot or a backup runs beside its original, and writes and deletes
 //!   records.
 //! - `backup-instead`, `take-over`: a backup or a new cluster replaces the original, which then returns.
+//!   The backup and the original may also own the store in turns, until one deletes the records that the other has on its disk.
 //! - `undelete`: a topic is deleted, restored, deleted and purged.
 //! - `rollback`, `unmount`, `expiry`: the store returns to an earlier state, is unmounted, or loses its
 //!   marker and its owner epoch.
@@ -19,7 +20,7 @@ use norn_env::sim::disk::DiskCopy;
 use norn_env::sim::{DiskCtl, ObjectsCtl, Stream};
 
 use super::drill::lone_broker;
-use super::site::{until, Site};
+use super::site::{until, Deletion, Site};
 use super::times::Times;
 use crate::report::Finding;
 use crate::tape::{StoreScenario, Tape, DELETE_DELAY, STORE_URL};
@@ -41,6 +42,8 @@ struct Stage {
     is_killed: bool,
     /// The time between two steps that could meet in any phase of the brokers' tasks.
     pause: Duration,
+    /// How a backup deletes its records, if it owns the store in turns with its original.
+    deletion: Option<Deletion>,
 }
 
 /// Runs the tape's scenario, if it has one.
@@ -56,7 +59,8 @@ pub async fn check(tape: &Tape) -> Option<Finding> {
     let rng = Stream::detached(tape.seed, "tier-act");
     let is_killed = rng.chance(0.5);
     let pause = Duration::from_millis(rng.below(3_000));
-    let mut stage = Stage { tape: tape.clone(), act, url, hosts: vec![], is_killed, pause };
+    let deletion = *rng.pick(&[None, Some(Deletion::Trim), Some(Deletion::Retention), Some(Deletion::Topic)]);
+    let mut stage = Stage { tape: tape.clone(), act, url, hosts: vec![], is_killed, pause, deletion };
     let play = async move {
         let played = stage.play().await;
         for host in &stage.hosts {
@@ -76,6 +80,9 @@ impl Stage {
     async fn play(&mut self) -> Result<(), String> {
         let mut first = self.start(None).await?;
         first.create().await?;
+        if let (StoreScenario::BackupInstead, Some(deletion)) = (self.act, self.deletion) {
+            return self.take_turns(first, deletion).await;
+        }
         first.write_and_verify().await?;
         match self.act {
             StoreScenario::LiveClone => self.live_clone(first).await,
@@ -136,6 +143,36 @@ impl Stage {
         successor.write_and_verify().await?;
         original.start().await?;
         withstand(&mut successor, original).await
+    }
+
+    /// Each cluster continues after the other's uploads. The original must keep its own records when the backup deletes all.
+    async fn take_turns(&mut self, mut original: Site, deletion: Deletion) -> Result<(), String> {
+        original.keep_local(true).await;
+        original.write().await?;
+        original.await_upload().await?;
+        original.stop(self.is_killed).await?;
+        let mut own = original.batches.clone();
+
+        let mut backup = self.start(Some(snapshot(&original))).await?;
+        backup.continue_after(&original).await?;
+        backup.stop(self.is_killed).await?;
+
+        original.start().await?;
+        original.continue_after(&backup).await?;
+        own.extend(original.batches.clone().split_off(&backup.end()));
+        original.stop(self.is_killed).await?;
+
+        backup.start().await?;
+        backup.continue_after(&original).await?;
+        backup.delete_all(deletion).await?;
+        clock::sleep(self.pause).await;
+        backup.stop(self.is_killed).await?;
+
+        original.batches = own;
+        original.start().await?;
+        original.reclaim().await?;
+        original.keep_local(false).await;
+        original.write_and_verify().await
     }
 
     async fn take_over(&mut self, mut old: Site) -> Result<(), String> {

@@ -35,6 +35,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Batches of one record, by their offsets.
 pub(super) type Batches = BTreeMap<i64, Bytes>;
 
+/// A way to delete all records of the topic.
+#[derive(Clone, Copy)]
+pub(super) enum Deletion {
+    Trim,
+    Retention,
+    Topic,
+}
+
 pub(super) struct Site {
     pub host: BrokerHost,
     /// The batches that this cluster must serve.
@@ -110,7 +118,7 @@ impl Site {
         Ok(prefix(&image, topic, PARTITION))
     }
 
-    fn end(&self) -> i64 {
+    pub fn end(&self) -> i64 {
         self.batches.keys().next_back().map_or(0, |last| last + 1)
     }
 
@@ -194,6 +202,20 @@ impl Site {
         let end = self.end();
         until("the local retention", || self.local_start.load(Relaxed) >= end).await?;
 
+        self.verify().await
+    }
+
+    /// Takes the store over from a stopped copy of this cluster, and writes after that copy's batches.
+    pub async fn continue_after(&mut self, former: &Site) -> Result<(), String> {
+        self.batches = former.batches.clone();
+        self.reclaim().await?;
+        self.write().await?;
+        self.await_upload().await?;
+        self.verify().await
+    }
+
+    /// Checks that both the store and the broker yield all batches.
+    async fn verify(&mut self) -> Result<(), String> {
         let stored = self.stored()?;
         let served = self.read(0).await?;
         for (holder, found) in [("the store", stored), ("the broker", served)] {
@@ -237,6 +259,20 @@ impl Site {
         self.tools.ask(&purge(&own)).await;
         clock::sleep(pause).await;
         Ok(())
+    }
+
+    /// Deletes all records as the store's owner.
+    pub async fn delete_all(&mut self, deletion: Deletion) -> Result<(), String> {
+        let end = self.end();
+        match deletion {
+            Deletion::Trim => self.tools.delete_records(self.host.address(), &partition(), end).await,
+            Deletion::Retention => self.tools.configure(TOPIC, "retention.ms", Some("1")).await,
+            Deletion::Topic => {
+                let own = self.prefix()?;
+                return self.erase(&own).await;
+            }
+        }
+        until("a deletion of records", || tier_of(&self.newest).is_some_and(|tier| tier.start.0 >= end)).await
     }
 
     /// Confirms that this cluster is the real owner and not a restore test, as the operator of a cluster with new addresses must.

@@ -207,7 +207,7 @@ impl PartitionState {
 }
 
 fn check_segments(published: &View, log: &PartitionLog) {
-    let published = &published.log;
+    let published = &published.stored_log();
     let current = log.view();
     assert_published!(published, current: start, end, epochs);
     assert_eq!(

@@ -38,6 +38,10 @@ pub(in crate::partition) enum LogOrder {
         start: Offset,
         lost: i64,
     },
+    Pad {
+        end: Offset,
+        epoch: LeaderEpoch,
+    },
     DeleteRecords {
         start: Offset,
     },

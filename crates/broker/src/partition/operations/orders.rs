@@ -7,7 +7,7 @@ use super::{
     compact::{report_cleaned, roll, save_notes, unsaved_notes},
     follow::lack_of_space,
     repair::{finish_replay, repair, rewrite},
-    tier::{complete_producers, discard},
+    tier::{complete_producers, discard, pad},
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -116,6 +116,7 @@ async fn execute(
             truncate(log, state, end, high_watermark, lost).await
         }
         LogOrder::Restart { start, lost } => restart(log, state, start, lost).await,
+        LogOrder::Pad { end, epoch } => pad(log, state, end, epoch).await,
         LogOrder::Repair(found) => repair(log, state, *found).await,
         LogOrder::Rewrite(found) => rewrite(log, state, *found).await,
         LogOrder::Replay => finish_replay(log, state).await,

@@ -1,16 +1,24 @@
-//! Keeps the producer state of a tiered partition complete, although its local log is short. Records that only the object store
-//! has still count for duplicate detection.
+//! Shortens and pads the local log of a tiered partition, and keeps its producer state complete. Records that only the object
+//! store has still count for duplicate detection.
 
 use std::pin::pin;
 
-use norn_core::{metadata::FeatureLevel, producer::ProducerTable, replica::Body};
+use norn_core::{
+    metadata::FeatureLevel,
+    producer::ProducerTable,
+    replica::{Body, Event},
+    Millis,
+};
 use norn_env::{
     clock::{self, Duration},
     select,
 };
 use norn_log::{LogError, PartitionLog};
-use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
-use tracing::debug;
+use norn_protocol::{
+    batch::empty_batch,
+    types::{LeaderEpoch, NodeId, Offset},
+};
+use tracing::{debug, info};
 
 use crate::{
     partition::{
@@ -23,6 +31,42 @@ use crate::{
 
 /// The timeout for the leader's answer. If there is none, the leader's next Append triggers another request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The maximum number of offsets in one batch.
+const BATCH_OFFSETS_MAX: i64 = 1 << 31;
+
+/// Appends empty batches up to `end`, in place of the records that the partition has adopted from the object store.
+pub(super) async fn pad(
+    log: &mut PartitionLog,
+    state: &mut PartitionState,
+    end: Offset,
+    epoch: LeaderEpoch,
+) -> Result<(), LogError> {
+    let from = log.end();
+    while log.end() < end {
+        let first = log.end();
+        let batch = empty_batch(first, end.min(first.plus(BATCH_OFFSETS_MAX)), epoch);
+        let header = batch.header;
+        let batches = [(batch, first)];
+        let Some(written) = serve_during(state, log.append(&batches, epoch, None)).await else {
+            return Ok(());
+        };
+        written?;
+        state.producers.visit(&header, Millis(clock::wall_ms()));
+    }
+    info!(
+        log = %state.context.id, %from, %end,
+        "continuing after the records that another copy of this cluster has uploaded; the earlier records stay on the disks"
+    );
+
+    // The adopted records may include later batches of this log's producers.
+    state.producers.accept_gaps();
+    state.producers.set_unknown_below(Some(end));
+    state.appender.continue_at(end);
+    state.log_changed(log);
+    state.step(Event::Appended { end });
+    Ok(())
+}
 
 /// Deletes the local records before `start`, after saving their producer state in a snapshot.
 pub(super) async fn discard(

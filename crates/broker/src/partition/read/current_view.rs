@@ -2,7 +2,7 @@
 
 use norn_core::record_rules::RecordRules;
 use norn_log::FilePosition;
-use norn_protocol::types::LeaderEpoch;
+use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::view::View;
 use crate::partition::state::PartitionState;
@@ -18,9 +18,22 @@ pub(in crate::partition) fn view_with_position(
     state: &PartitionState,
     high_watermark_at: FilePosition,
 ) -> View {
-    let bounds = state.replica.bounds();
+    let mut bounds = state.replica.bounds();
     let leads_in = state.replica.leads_in();
     let log = state.log.snapshot();
+    let tier = if state.tiering.is_hidden { None } else { state.tiering.tier() };
+    // The bounds move to the remote log end offset before the log has restarted there. Readers must not see the old log in the
+    // meantime.
+    let is_restarting = state.tiering.is_on() && log.view.start < bounds.start;
+
+    // Readers must not see the padding in place of adopted records, so their log starts after it. The store has committed all
+    // earlier offsets.
+    let padding_end = tier.map_or(Offset::ZERO, |tier| tier.adopted_end.min(bounds.end).min(log.view.end));
+    let mut readable = log.view.clone();
+    readable.start = readable.start.max(padding_end);
+    bounds.start = bounds.start.max(padding_end);
+    bounds.high_watermark = bounds.high_watermark.max(padding_end);
+
     // If the metadata log is on the same stalled disk, the image with the new leader never arrives. A resignation therefore
     // takes effect at once.
     let is_abandoned =
@@ -34,9 +47,6 @@ pub(in crate::partition) fn view_with_position(
     let lowered = before_repair.unwrap_or(stable).min(stable);
     let last_stable = lowered.max(bounds.start).max(log_start);
 
-    // The bounds move to the remote log end offset before the log has restarted there. Readers must not see the old log in the
-    // meantime.
-    let is_restarting = state.tiering.is_on() && log.view.start < bounds.start;
     let is_serving =
         leads_in.is_some() && !is_abandoned && !is_restarting && !state.leader_status.redirects();
     View {
@@ -47,7 +57,8 @@ pub(in crate::partition) fn view_with_position(
         reads: state.replication.reads().clone(),
         service: state.leader_status.service(),
         log_start,
-        tier: if state.tiering.is_hidden { None } else { state.tiering.tier() },
+        stored_start: log.view.start,
+        tier,
         last_stable,
         is_stable_lowered: last_stable < stable,
         aborted: transactions.aborted().clone(),
@@ -64,6 +75,6 @@ pub(in crate::partition) fn view_with_position(
         missing: state.repairs.missing(&state.context, &state.replica),
         is_restoring: state.repairs.is_restoring(),
         compaction: state.compaction.shown(),
-        log: log.view.clone(),
+        log: readable,
     }
 }

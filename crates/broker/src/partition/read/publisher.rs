@@ -65,6 +65,7 @@ impl Publisher {
             norn_env::sometimes!("rare: deleted replica releases older segments");
         }
         view.log.start = view.log.start.max(last.base());
+        view.stored_start = view.log.start;
         view.log.segments = Arc::from([last]);
         view.compaction.rules = None;
         self.published.publish(view);

@@ -52,8 +52,10 @@ pub(crate) struct View {
     pub reads: FollowerReads,
     /// Which requests the leader still serves if this node cannot reach a controller.
     pub service: Service,
-    /// The first offset that clients can read. Those below `log.start` are only in the object store.
+    /// The first offset that clients can read. The object store serves those below `log.start`.
     pub log_start: Offset,
+    /// The first offset on the disk. It is below `log.start` only while the tier has [adopted records](Tier::adopted_end).
+    pub stored_start: Offset,
     /// `None` unless the topic is tiered.
     pub tier: Option<Tier>,
     /// The last stable offset: all transactions that begin below it have a committed marker.
@@ -126,6 +128,7 @@ impl View {
             reads: FollowerReads::default(),
             service: Service::Full,
             log_start: log.start(),
+            stored_start: log.start(),
             tier: None,
             last_stable: log.start(),
             is_stable_lowered: false,
@@ -217,6 +220,18 @@ impl View {
     pub fn visible_log(&self) -> LogView {
         let mut log = self.log.clone();
         log.start = log.start.max(self.log_start);
+        log
+    }
+
+    /// Whether the disk has records or padding below `log.start`.
+    pub fn is_padded(&self) -> bool {
+        self.stored_start < self.log.start
+    }
+
+    /// Returns the local log from [`Self::stored_start`] onward. It has empty batches in place of adopted records.
+    pub fn stored_log(&self) -> LogView {
+        let mut log = self.log.clone();
+        log.start = self.stored_start;
         log
     }
 

@@ -125,7 +125,7 @@ impl Replacer {
             }
             None if !is_straddler && offsets.end <= local_start => {
                 // The object stays in the manifest, so that the operator can restore it.
-                let lost = TierError::LostRecords { name, first: offsets.start, next: offsets.end };
+                let lost = led.lost_records(name, offsets);
                 error!(code = "tier-object-lost", log = %led.name, "{lost}");
                 context.metrics.tier.errors.inc();
                 led.proofs.lock().mark_lost(object.id);

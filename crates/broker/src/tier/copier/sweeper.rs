@@ -215,11 +215,7 @@ impl Sweeper {
         let led = draft.led;
         let footer = while_mounted(&led.context, led.context.store.footer(name, object)).await?;
         if footer.is_none() && object.next > tier.start {
-            return Err(TierError::LostRecords {
-                name: name.clone(),
-                first: object.first.max(tier.start),
-                next: object.next,
-            });
+            return Err(led.lost_records(name.clone(), object.first.max(tier.start)..object.next));
         }
         // Further objects may be lost.
         self.lost = None;

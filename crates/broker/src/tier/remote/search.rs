@@ -158,7 +158,9 @@ impl RemoteLog<'_> {
     ) -> Result<(LeaderEpoch, Offset), ErrorCode> {
         let view = self.view;
         let local = &self.view.log;
-        let first_local = local.epochs.entries().first().map_or(view.epoch, |first| first.epoch);
+        // The epochs before the local log's start do not describe adopted records.
+        let first_known = local.epochs.entries().first().map_or(view.epoch, |first| first.epoch);
+        let first_local = local.epochs.epoch_at(local.start).unwrap_or(first_known);
         let is_tiered = is_remote(view, view.log_start) && (LeaderEpoch(0)..first_local).contains(&epoch);
         let tier = match view.tier {
             Some(tier) if is_tiered => tier,

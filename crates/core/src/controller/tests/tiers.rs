@@ -113,6 +113,32 @@ fn old_metadata_commits_nothing_before_the_found_manifest_and_leads_above_its_ep
 }
 
 #[test]
+fn adopted_records_need_level_9_and_stay_marked_until_the_tier_ends_before_them() {
+    let commit = |tier: &Tier, change| TierCommit {
+        topic: id(1),
+        partition: PartitionIndex(0),
+        leader_epoch: LeaderEpoch(0),
+        generation: tier.generation,
+        change,
+    };
+    let found = |newest| TierChange::Found { newest, is_continued: false };
+
+    let own = written(1, 0, 5);
+    let adoption = commit(&own, found(Tier { adopted_end: Offset(8), ..written(2, 0, 8) }));
+    assert_eq!(Request::Tier(TierRequest::Commit(vec![adoption])).level(), FeatureLevel::SAFE_DEFAULTS);
+    let adopted = own.committed(&adoption).unwrap();
+    assert!(adopted.is_continued_by(Offset(8), Some(LeaderEpoch(1))), "the padding has a later epoch");
+
+    let upload = TierChange::Manifest { base: adopted.manifest, written: written(3, 1, 12) };
+    let extended = adopted.committed(&commit(&adopted, upload)).unwrap();
+    assert_eq!(extended.adopted_end, Offset(8));
+    assert!(!extended.is_continued_by(Offset(12), Some(LeaderEpoch(1))));
+
+    let restarted = extended.committed(&commit(&extended, found(written(4, 1, 0)))).unwrap();
+    assert_eq!(restarted.adopted_end, Offset::ZERO);
+}
+
+#[test]
 fn only_in_a_copy_of_a_cluster_does_an_added_partition_look_into_the_store() {
     let adds_outdated = |cluster: &mut Cluster, total| {
         let topics = vec![PartitionsToCreate { name: "t".to_owned(), total, assignments: None }];

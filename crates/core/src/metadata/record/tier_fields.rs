@@ -38,6 +38,8 @@ pub(super) struct TierFields {
     is_outdated: bool,
     #[prost(uint32, tag = "14")]
     generation: u32,
+    #[prost(int64, tag = "15")]
+    adopted_end: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -74,6 +76,7 @@ impl From<&Record> for TierFields {
             is_trimmed: tier.is_trimmed,
             is_outdated: tier.is_outdated,
             generation: tier.generation,
+            adopted_end: tier.adopted_end.0,
         }
     }
 }
@@ -99,6 +102,7 @@ impl TryFrom<TierFields> for Record {
             is_trimmed: fields.is_trimmed,
             is_outdated: fields.is_outdated,
             generation: fields.generation,
+            adopted_end: Offset(fields.adopted_end),
         };
         Ok(Record::Tier { topic: topic(&fields.topic)?, index: PartitionIndex(fields.index), tier })
     }

@@ -24,6 +24,7 @@ fn for_tiers() -> Vec<Record> {
         is_trimmed: true,
         is_outdated: false,
         generation: 4,
+        ..Tier::default()
     };
     let outdated = Tier {
         end_epoch: LeaderEpoch::NONE,

@@ -457,6 +457,7 @@ impl World {
                 node.high_watermark = start.0;
                 node.disk.writes.push(Write::Restart { start: start.0 });
             }
+            Action::Pad { .. } => unreachable!("no history has a tier"),
             Action::DeleteRecords { start } => {
                 node.disk.delete_before(start.0);
                 events.push_back(Event::LogStartMoved { start });

@@ -12,6 +12,7 @@ mod reads;
 mod resignation;
 mod slow_disk;
 mod slow_link;
+mod tier;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
