@@ -5,7 +5,7 @@ import shutil
 import subprocess
 
 import pytest
-from broker import BINARY, Broker, Cluster, admin_of, partitions_of, start
+from broker import NORN, Broker, Cluster, admin_of, partitions_of, start
 from commands import Commands
 from confluent_kafka import Producer
 from confluent_kafka.admin import NewTopic
@@ -138,7 +138,7 @@ def test_an_idle_node_notices_its_deleted_metadata_log_and_its_records_can_be_co
         former = broker.data.rename(tmp_path / "former")
         broker.start()
         create(broker, 1)
-        dump = subprocess.run([BINARY, "log", "dump", former / "orders-0", "--records"], check=True, capture_output=True, text=True)
+        dump = subprocess.run([NORN, "log", "dump", former / "orders-0", "--records"], check=True, capture_output=True, text=True)
         Commands(broker.bootstrap).done("topic", "produce", "orders", "--json", "--partition", "0", input=dump.stdout)
         assert Commands(broker.bootstrap).values("orders") == ["one"]
 
