@@ -86,7 +86,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} rejects connections or new topics; its /healthz says why."
+          summary: "{{ $labels.instance }} rejects connections, new topics or new client state; its /healthz says why."
           manual: docs/operating/monitoring.md#health-issues
       - alert: NornBrokersFenced
         expr: max by (job) (norn_fenced_brokers{job=~"norn.*"}) > 0

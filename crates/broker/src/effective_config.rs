@@ -13,9 +13,13 @@ use norn_protocol::types::{NodeId, TopicId};
 use tracing::{error, warn};
 
 use crate::{
+    budgets::MemoryPlan,
     config::{setting, Config},
     ports::ConnectionLimits,
 };
+
+/// Kafka's default of `max.connections`. Here it stands for the connections for which the node has memory.
+const CONNECTIONS_UNLIMITED: usize = i32::MAX as usize;
 
 /// Resolves settings through their layers: topic, broker, cluster, and static configuration.
 #[derive(Clone, Debug)]
@@ -25,6 +29,8 @@ pub(crate) struct EffectiveConfig {
     /// The values of `static_config` by name.
     static_values: ConfigMap,
     none: ConfigMap,
+    /// The connections for which the node has memory, if its memory is known.
+    planned_connections: Option<u64>,
     /// The last logged problem of each kind in each topic's settings. They are resolved often, and each problem is logged once.
     logged: Arc<Mutex<BTreeMap<(TopicId, Problem), String>>>,
 }
@@ -48,6 +54,7 @@ impl EffectiveConfig {
             static_config: config.clone(),
             static_values: config.values().effective(),
             none: ConfigMap::new(),
+            planned_connections: MemoryPlan::of(config, config.storage.log_dirs.len()).connections_max(),
             logged: Arc::default(),
         }
     }
@@ -128,8 +135,13 @@ impl EffectiveConfig {
             value.and_then(|value| value.parse().ok())
         };
         let network = &self.static_config.network;
+        let stated = dynamic("max.connections").unwrap_or(network.max_connections);
+        let max = match self.planned_connections {
+            Some(planned) if stated == CONNECTIONS_UNLIMITED => planned as usize,
+            _ => stated,
+        };
         ConnectionLimits {
-            max: dynamic("max.connections").unwrap_or(network.max_connections),
+            max,
             per_ip_max: dynamic("max.connections.per.ip").unwrap_or(network.max_connections_per_ip),
         }
     }

@@ -28,6 +28,7 @@ pub mod replica;
 pub mod share;
 pub mod share_state;
 pub mod startup;
+pub mod state_limit;
 pub mod throttle;
 pub mod tier;
 mod time;

@@ -14,7 +14,7 @@ pub(crate) use holdings::{Held, Holdings};
 pub(crate) use long_responses::{LongResponses, Reservation};
 use norn_env::budget::{Budget, Permit};
 use norn_log::Decoding;
-pub(crate) use plan::MemoryPlan;
+pub(crate) use plan::{MemoryPlan, COORDINATOR_STATE_SETTING, PRODUCER_STATE_SETTING};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder},
@@ -34,6 +34,7 @@ struct Classes {
     large: Budget,
     decoded: DecodedRequests,
     request_bytes_max: u64,
+    share_partitions_max: Option<u64>,
     /// Path and budget of each open log directory.
     data: Vec<(String, Budget)>,
     /// The budgets for conversions, in the same order.
@@ -74,6 +75,7 @@ impl Budgets {
             large: Budget::new("the memory for large requests", total / 8 * 3),
             decoded: DecodedRequests::new(plan.decoded()),
             request_bytes_max: plan.request_max(),
+            share_partitions_max: plan.share_partitions_max(),
             data: dirs.into_iter().map(data).collect(),
             responses: Budget::new("the memory for responses", plan.responses()),
             long_responses: LongResponses::new(plan.long_responses()),
@@ -105,6 +107,11 @@ impl Budgets {
     /// The most memory that one request may need, as a frame or decoded.
     pub fn request_bytes_max(&self) -> u64 {
         self.0.request_bytes_max
+    }
+
+    /// The most share-partitions for which the node has memory, if its memory is known.
+    pub fn share_partitions_max(&self) -> Option<u64> {
+        self.0.share_partitions_max
     }
 
     /// Returns the budget for fetch sessions, held until they end.

@@ -244,7 +244,7 @@ impl Values {
     }
 
     /// Returns the effective value as a number in the unit of `name`: a synonym in hours is converted to milliseconds, -1 is not.
-    pub(super) fn number(&self, name: &str) -> Option<i64> {
+    pub(crate) fn number(&self, name: &str) -> Option<i64> {
         let setting = setting(name)?;
         let (synonym, value) = self.effective_value(setting)?;
         let number: i64 = value.parse().ok()?;

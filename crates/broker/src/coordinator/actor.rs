@@ -27,7 +27,9 @@ use super::{
     machine::{Effect, Machine, Milestone, Seat},
 };
 use crate::controller::Controller;
+use crate::metrics::GaugeShare;
 use crate::partition::{Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet};
+use crate::status::Board;
 use crate::{CoordinatorObservation, CoordinatorQueried, GroupObservation, Observation};
 
 /// How long the commit of an append may take. Then its outcome is unknown.
@@ -42,6 +44,7 @@ pub(crate) struct Setup<M: Machine> {
     pub incarnation: CoordinatorIncarnation,
     pub context: M::Context,
     pub controller: Controller,
+    pub board: Arc<Board>,
     /// `log.dir.stall.timeout.ms`.
     pub stall_timeout: Duration,
     pub queue: mpsc::Receiver<Message<M>>,
@@ -78,6 +81,8 @@ struct Actor<M: Machine> {
     seat: Seat,
     /// The state machine; `None` until it is loaded.
     state: Option<M>,
+    /// The state's part of the node's memory for coordinators; `None` until it is loaded.
+    memory: Option<GaugeShare>,
     pending: BTreeMap<Slot, oneshot::Sender<M::Response>>,
     next_slot: u64,
     actions: Vec<M::Action>,
@@ -173,6 +178,7 @@ impl<M: Machine> Actor<M> {
             setup,
             seat,
             state: None,
+            memory: None,
             pending: BTreeMap::new(),
             next_slot: 0,
             actions: vec![],
@@ -186,6 +192,7 @@ impl<M: Machine> Actor<M> {
     fn serve(&mut self, state: M) {
         M::probe(Milestone::Loaded);
         info!(partition = self.seat.index.0, epoch = %self.seat.epoch, "{} coordinator loaded", M::KIND);
+        self.memory = Some(self.setup.board.coordinator_state.share(state.state_bytes()));
         self.state = Some(state);
         self.setup.loaded.send_replace(true);
     }
@@ -269,10 +276,15 @@ impl<M: Machine> Actor<M> {
     }
 
     fn decide(&mut self, event: M::Event) {
-        if let Some(state) = &mut self.state {
-            state.set_batch_limit(self.setup.partition.view().record_rules.batch_bytes_max);
-            state.handle(event, &self.seat, &self.setup.controller.image(), &mut self.actions);
+        let (Some(state), Some(memory)) = (&mut self.state, &mut self.memory) else { return };
+        let image = self.setup.controller.image();
+        state.set_batch_limit(self.setup.partition.view().record_rules.batch_bytes_max);
+        if self.setup.board.admits_coordinator_state(state.state_growth(&event)) {
+            state.handle(event, &self.seat, &image, &mut self.actions);
+        } else {
+            state.handle_without_memory(event, &image, &mut self.actions);
         }
+        memory.set(state.state_bytes());
     }
 
     async fn perform(&mut self) {
@@ -410,6 +422,7 @@ impl<M: Machine> Actor<M> {
     fn unload(&mut self) {
         self.setup.queue.close();
         self.calls.clear();
+        self.memory = None;
         if let Some(state) = self.state.take() {
             state.end(&mut self.actions);
         }

@@ -5,6 +5,7 @@ use futures::future::BoxFuture;
 use norn_core::{
     group::{AppendToken, Slot, TopicChanges, TransactionWrite},
     metadata::Image,
+    state_limit::Growth,
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
@@ -49,6 +50,12 @@ pub(crate) trait Machine: Sized + Send + 'static {
         false
     }
     fn handle(&mut self, event: Self::Event, seat: &Seat, image: &Image, actions: &mut Vec<Self::Action>);
+    /// The estimated memory of the state.
+    fn state_bytes(&self) -> usize;
+    /// The memory that a request would add to the state.
+    fn state_growth(&self, event: &Self::Event) -> Growth;
+    /// Handles a request in place of [`Machine::handle`], since the node has no memory for its growth.
+    fn handle_without_memory(&mut self, event: Self::Event, image: &Image, actions: &mut Vec<Self::Action>);
     /// The time of the next [`Machine::deadline_reached`].
     fn deadline(&self) -> Option<Instant>;
     /// The number of changes that wait for their commit.

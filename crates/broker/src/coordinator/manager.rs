@@ -38,6 +38,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct CoordinatorManager<M: Machine> {
     partitions: watch::Receiver<Arc<PartitionTable>>,
     controller: Controller,
+    board: Arc<Board>,
     /// `log.dir.stall.timeout.ms`.
     stall_timeout: Duration,
     context: M::Context,
@@ -71,6 +72,7 @@ impl<M: Machine> CoordinatorManager<M> {
         let manager = CoordinatorManager {
             partitions: tables.clone(),
             controller: controller.clone(),
+            board: board.clone(),
             stall_timeout,
             context,
             table,
@@ -177,6 +179,7 @@ impl<M: Machine> CoordinatorManager<M> {
                 incarnation: CoordinatorIncarnation(self.started),
                 context: self.context.clone(),
                 controller: self.controller.clone(),
+                board: self.board.clone(),
                 queue,
                 loaded,
                 shapes: self.shapes.subscribe(),

@@ -9,6 +9,7 @@ use norn_core::{
         RemovalCause, Response, TopicChanges, TransactionWrite,
     },
     metadata::Image,
+    state_limit::Growth,
     Millis,
 };
 use norn_env::{
@@ -148,6 +149,18 @@ impl Machine for Coordinator {
         debug!(partition, event = event.name(), group = event.group(), "group coordinator handles event");
         let is_long = names_in(&event) > NAMES_AT_ONCE;
         task::compute(is_long, || self.step(event, clock::now(), Millis(clock::wall_ms()), image, actions));
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.memory_bytes()
+    }
+
+    fn state_growth(&self, event: &Event) -> Growth {
+        self.growth(event)
+    }
+
+    fn handle_without_memory(&mut self, event: Event, image: &Image, actions: &mut Vec<Action>) {
+        self.refuse(event, clock::now(), Millis(clock::wall_ms()), image, actions);
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -63,7 +63,7 @@ impl Collector for Gauges {
             ),
             (
                 "norn_rejection_causes",
-                "Above 0 if a connection or a topic auto-creation was rejected in the last 10 s",
+                "Above 0 if a connection, a topic auto-creation or new client state was rejected in the last 10 s",
                 self.board.rejections.recent(&image).len(),
             ),
             ("norn_quorum_unreachable", "1 while this node reaches no metadata quorum", no_quorum),

@@ -95,7 +95,10 @@ impl GaugeShare {
 
     pub fn set(&mut self, value: usize) {
         let before = std::mem::replace(&mut self.value, value as i64);
-        self.gauge.inc_by(self.value - before);
+        // Most calls change nothing, and must not write to memory that all threads share.
+        if self.value != before {
+            self.gauge.inc_by(self.value - before);
+        }
     }
 }
 

@@ -101,7 +101,7 @@ impl PartitionState {
             producers,
             expiry: ProducerExpiry::default(),
             producer_query: ProducerQuery::default(),
-            appender: Appender::new(log.end()),
+            appender: Appender::new(&context, log.end()),
             verifications: Verifications::default(),
             acks: PendingAcks::default(),
             log: LogState::new(log),
@@ -449,6 +449,7 @@ impl PartitionState {
     /// Updates the components from the replica's state. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
         self.decline_election_if_stalled();
+        self.appender.count_producers(&self.producers);
 
         let context = &self.context;
         let replica = &self.replica;

@@ -32,14 +32,14 @@ use crate::{
     controller::Controller,
     metrics::{Metrics, ShareGauges},
     partition::Partition,
-    status::Board,
+    status::{Board, Rejected},
     tier::remote::RemoteCache,
 };
 
 /// Each session has one message in a queue at a time, and a task takes them without waiting for anything.
 const QUEUE_LEN: usize = 256;
 
-/// The share-partitions in use on one broker. Each takes about 10 kB.
+/// The share-partitions in use on one broker, if it has the memory for them.
 const SHARE_PARTITIONS_MAX: u64 = 100_000;
 
 /// The share-partitions of this broker. The tasks end when this is dropped.
@@ -72,7 +72,9 @@ impl Shares {
     ) -> Self {
         let settings = &config.group_protocols;
         let session_slots = Budget::of_pending_work("share sessions", settings.share_sessions_max as u64);
-        let task_slots = Budget::new("share-partitions", SHARE_PARTITIONS_MAX);
+        let tasks_max =
+            budgets.share_partitions_max().map_or(SHARE_PARTITIONS_MAX, |max| max.min(SHARE_PARTITIONS_MAX));
+        let task_slots = Budget::new("share-partitions", tasks_max);
         metrics.register_collector(ShareGauges {
             sessions: session_slots.clone(),
             partitions: task_slots.clone(),
@@ -125,13 +127,16 @@ impl Shares {
         }
 
         let Some(slot) = self.task_slots.try_acquire(1) else {
+            let text = format!(
+                "share groups have reached this broker's limit of {} share-partitions, and get no records from further \
+                 ones: add brokers or memory",
+                self.task_slots.limit()
+            );
             if !tasks.has_warned {
                 tasks.has_warned = true;
-                warn!(
-                    "share groups have reached this broker's limit of {SHARE_PARTITIONS_MAX} \
-                     share-partitions, and get no records from further ones: add brokers"
-                );
+                warn!("{text}");
             }
+            self.context.board.rejections.note(Rejected::SharePartition, text);
             return Err(LinkError::Failed(ErrorCode::UnknownServerError));
         };
         if tasks.by_key.len() >= tasks.prune_at {

@@ -15,7 +15,8 @@ use norn_log::LogId;
 use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
 
-use super::{MirrorHealth, Rejections, TierFailures, TierWork};
+use super::{MirrorHealth, Rejections, StateMemory, TierFailures, TierWork};
+use crate::budgets::MemoryPlan;
 
 /// The watcher's latest findings.
 #[derive(Debug, Default)]
@@ -40,6 +41,9 @@ pub(crate) struct Board {
     pub mirrors: watch::Sender<BTreeMap<String, MirrorHealth>>,
     /// Recent client rejections. Any component that rejects a client records it here.
     pub rejections: Rejections,
+    /// Each coordinator and each partition counts its own state.
+    pub coordinator_state: StateMemory,
+    pub producer_state: StateMemory,
     /// Each task of tiered storage writes its own entry.
     pub tier: TierFailures,
     /// Set when shutdown begins, so that partitions that become leader later also hand over.
@@ -47,6 +51,14 @@ pub(crate) struct Board {
 }
 
 impl Board {
+    pub fn new(plan: &MemoryPlan) -> Board {
+        Board {
+            coordinator_state: StateMemory::new(plan.coordinator_state()),
+            producer_state: StateMemory::new(plan.producer_state()),
+            ..Board::default()
+        }
+    }
+
     pub fn report(&self) -> Arc<Report> {
         self.report.borrow().clone()
     }

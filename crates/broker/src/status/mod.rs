@@ -5,10 +5,12 @@ mod conflicts;
 mod mirrors;
 mod reachability;
 mod rejections;
+mod state_memory;
 mod tier;
 
 pub(crate) use board::{Board, Report};
 pub(crate) use mirrors::MirrorHealth;
 pub(crate) use reachability::Reachability;
 pub(crate) use rejections::{Rejected, Rejections};
+pub(crate) use state_memory::{StateMemory, StateMetrics};
 pub(crate) use tier::{TierFailures, TierWork};

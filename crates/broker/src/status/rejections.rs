@@ -16,6 +16,12 @@ pub(crate) enum Rejected {
     Connection,
     /// A connection that could not be accepted. The problem ends when another connection is accepted.
     Accept,
+    /// A request that would add to the state of a coordinator, for which the node has no memory.
+    CoordinatorState,
+    /// A batch of a new producer, for whose state the node has no memory.
+    ProducerState,
+    /// A share-partition beyond the broker's limit.
+    SharePartition,
     /// A topic that could not be created on demand with this number of active brokers. The problem ends when another broker is
     /// active.
     Topic { brokers: usize },
@@ -45,6 +51,7 @@ impl Rejections {
         let all = self.0.lock();
         let last = [Rejected::Connection, Rejected::Accept, Rejected::topic(image)]
             .into_iter()
+            .chain([Rejected::CoordinatorState, Rejected::ProducerState, Rejected::SharePartition])
             .filter_map(|kind| all.get(&kind));
         last.filter(|(at, _)| clock::now() < *at + SHOWN_FOR).map(|(_, text)| text.clone()).collect()
     }

@@ -6,6 +6,7 @@ use futures::FutureExt;
 use norn_core::{
     group::AppendToken,
     metadata::Image,
+    state_limit::Growth,
     txn::{
         Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TopicPartition, TxnConfig,
         TRANSACTION_STATE_TOPIC,
@@ -103,6 +104,18 @@ impl Machine for TxnMachine {
         self.core.step(event, clock::now(), Millis(clock::wall_ms()), actions);
         self.ids.set(self.core.id_count());
         self.open.set(self.core.open_count());
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.core.memory_bytes()
+    }
+
+    fn state_growth(&self, event: &Event) -> Growth {
+        self.core.growth(event)
+    }
+
+    fn handle_without_memory(&mut self, event: Event, _: &Image, actions: &mut Vec<Action>) {
+        self.core.refuse(&event, actions);
     }
 
     fn deadline(&self) -> Option<Instant> {

@@ -177,6 +177,11 @@ pub enum ControllerError {
     )]
     ImageFull { bytes: usize, added: usize },
     #[error(
+        "The cluster's metadata takes {bytes} bytes and would grow by {added}, but node {node} has memory for only {max} \
+         bytes. Give that node more memory, or delete topics, settings, ACLs or users that are not needed."
+    )]
+    ImageExceedsMemory { bytes: usize, added: usize, node: NodeId, max: usize },
+    #[error(
         "{QUOTA_ENTITIES_MAX} entities have quotas, which is the maximum. Use defaults, or delete some."
     )]
     TooManyQuotas,
@@ -218,6 +223,7 @@ impl ControllerError {
             | E::BatchTooLarge
             | E::TooManyReplicas { .. }
             | E::InternalTopic { .. }
+            | E::ImageExceedsMemory { .. }
             | E::ImageFull { .. } => ErrorCode::PolicyViolation,
             E::NoReplicas | E::TooFewBrokers { .. } | E::NoActiveBroker { .. } => {
                 ErrorCode::InvalidReplicationFactor

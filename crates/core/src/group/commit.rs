@@ -16,6 +16,7 @@ use super::state::ClassicGroup;
 use super::topics::is_same;
 use super::transaction::TransactionWrite;
 use crate::producer::Ending;
+use crate::state_limit::Priority;
 use crate::Millis;
 
 impl StepContext<'_> {
@@ -36,7 +37,11 @@ impl StepContext<'_> {
             let is_gone = !is_same(topic.topic_id, self.topics.id_of(&topic.topic));
             for commit in topic.partitions {
                 let error = match self.validate_partition(&topic.topic, &commit) {
-                    Ok(()) => is_gone.then_some(ErrorCode::UnknownTopicOrPartition),
+                    Ok(()) if is_gone => Some(ErrorCode::UnknownTopicOrPartition),
+                    Ok(()) => {
+                        let in_transaction = request.transaction.is_some();
+                        self.check_memory(&request.group_id, &topic.topic, &commit, in_transaction).err()
+                    }
                     Err(error) => Some(error),
                 };
                 outcomes.push(PartitionOutcome { partition: commit.partition, error });
@@ -97,6 +102,27 @@ impl StepContext<'_> {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
         Ok(())
+    }
+
+    /// Refuses an offset that needs memory, if the node has none.
+    fn check_memory(
+        &self,
+        group: &str,
+        topic: &Arc<str>,
+        commit: &PartitionCommit,
+        in_transaction: bool,
+    ) -> Result<(), ErrorCode> {
+        if self.may_grow
+            || self.offsets.growth(group, topic, commit, in_transaction, Priority::New).bytes == 0
+        {
+            return Ok(());
+        }
+        // A producer treats Kafka's error for an oversized commit as fatal, and could not even abort its transaction.
+        Err(if in_transaction {
+            ErrorCode::CoordinatorNotAvailable
+        } else {
+            ErrorCode::InvalidCommitOffsetSize
+        })
     }
 
     fn validate_commit(&mut self, groups: &Groups, request: &CommitRequest) -> Result<(), ErrorCode> {

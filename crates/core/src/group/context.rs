@@ -34,6 +34,8 @@ pub(super) struct StepContext<'a> {
     pub(super) actions: &'a mut Vec<Action>,
     /// The last append of this step.
     pub(super) appended: Option<AppendToken>,
+    /// Whether the node has memory for the offsets of this step's commit.
+    pub(super) may_grow: bool,
 }
 
 impl StepContext<'_> {

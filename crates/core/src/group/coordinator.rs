@@ -57,10 +57,15 @@ impl Coordinator {
         actions: &mut Vec<Action>,
     ) {
         let before = Before::new(self, &event, now, actions);
+        let is_classic_heartbeat = matches!(event, Event::Heartbeat { .. });
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
         handle(groups, event, ctx);
+        self.groups.measure_changed(is_classic_heartbeat);
         if let Some(before) = before {
             before.assert_step(self, now, wall, topics, actions);
+            if self.memory_bytes() <= invariants::RECOUNTED_BYTES_MAX {
+                self.assert_memory_is_counted();
+            }
         }
     }
 
@@ -123,6 +128,7 @@ impl Coordinator {
             topics,
             actions,
             appended: None,
+            may_grow: true,
         };
         (groups, ctx)
     }

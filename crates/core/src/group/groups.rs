@@ -1,6 +1,6 @@
 //! The groups of a coordinator. Classic, consumer and share groups share one namespace of ids.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -30,6 +30,15 @@ impl Group {
             Group::Classic(_) => GroupType::Classic,
             Group::Consumer(_) => GroupType::Consumer,
             Group::Share(_) => GroupType::Share,
+        }
+    }
+
+    /// The estimated memory of the group, without its offsets.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Group::Classic(group) => group.bytes(),
+            Group::Consumer(group) => group.bytes(),
+            Group::Share(group) => group.bytes(),
         }
     }
 
@@ -114,28 +123,42 @@ impl Group {
     }
 }
 
-/// All groups of a coordinator, by id.
+/// All groups of a coordinator, by id, and their memory. Each group that a step borrows mutably is measured again at its end.
 #[derive(Debug, Default)]
-pub(super) struct Groups(BTreeMap<Arc<str>, Group>);
+pub(super) struct Groups {
+    by_id: BTreeMap<Arc<str>, Measured>,
+    changed: BTreeSet<Arc<str>>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Measured {
+    id: Arc<str>,
+    group: Group,
+    /// The group's part of the total.
+    bytes: usize,
+}
 
 impl Groups {
     pub(super) fn get(&self, id: &str) -> Option<&Group> {
-        self.0.get(id)
+        self.by_id.get(id).map(|measured| &measured.group)
     }
 
     pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Group> {
-        self.0.get_mut(id)
+        let measured = self.by_id.get_mut(id)?;
+        self.changed.insert(measured.id.clone());
+        Some(&mut measured.group)
     }
 
     pub(super) fn classic_mut(&mut self, id: &str) -> Option<&mut ClassicGroup> {
-        match self.0.get_mut(id) {
+        match self.get_mut(id) {
             Some(Group::Classic(group)) => Some(group),
             _ => None,
         }
     }
 
     pub(super) fn consumer_mut(&mut self, id: &str) -> Option<&mut ConsumerGroup> {
-        match self.0.get_mut(id) {
+        match self.get_mut(id) {
             Some(Group::Consumer(group)) => Some(group),
             _ => None,
         }
@@ -143,15 +166,22 @@ impl Groups {
 
     /// Creates a group for offsets, unless the id has one.
     pub(super) fn ensure(&mut self, id: &Arc<str>) {
-        self.0.entry(id.clone()).or_insert_with(|| Group::simple(id.clone()));
+        if !self.by_id.contains_key(id) {
+            self.insert(id.clone(), Group::simple(id.clone()));
+        }
     }
 
     pub(super) fn insert(&mut self, id: Arc<str>, group: Group) {
-        self.0.insert(id, group);
+        self.remove(&id);
+        self.changed.insert(id.clone());
+        self.by_id.insert(id.clone(), Measured { id, group, bytes: 0 });
     }
 
     pub(super) fn remove(&mut self, id: &str) -> Option<Group> {
-        self.0.remove(id)
+        let measured = self.by_id.remove(id)?;
+        self.changed.remove(id);
+        self.bytes -= measured.bytes;
+        Some(measured.group)
     }
 
     /// The groups from this bound on, in the order of their ids.
@@ -159,10 +189,43 @@ impl Groups {
         &self,
         bound: Bound<&Arc<str>>,
     ) -> impl Iterator<Item = (&Arc<str>, &Group)> + use<'_> {
-        self.0.range::<Arc<str>, _>((bound, Bound::Unbounded))
+        self.by_id.range::<Arc<str>, _>((bound, Bound::Unbounded)).map(|(id, measured)| (id, &measured.group))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (&Arc<str>, &mut Group)> {
-        self.0.iter_mut()
+        self.changed.extend(self.by_id.keys().cloned());
+        self.by_id.iter_mut().map(|(id, measured)| (id, &mut measured.group))
+    }
+
+    /// The estimated memory of all groups, without their offsets.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Measures the groups that may have changed. Measuring a classic group reads all of its members, which a heartbeat must not
+    /// do and need not do.
+    pub(super) fn measure_changed(&mut self, is_classic_heartbeat: bool) {
+        while let Some(id) = self.changed.pop_first() {
+            let measured = self.by_id.get_mut(&id).expect("a removed group is not marked as changed");
+            if is_classic_heartbeat && matches!(measured.group, Group::Classic(_)) {
+                continue;
+            }
+            self.bytes -= measured.bytes;
+            measured.bytes = measured.group.bytes();
+            self.bytes += measured.bytes;
+        }
+    }
+
+    pub(super) fn assert_counted(&self) {
+        let mut bytes = 0;
+        for Measured { group, .. } in self.by_id.values() {
+            match group {
+                Group::Classic(_) => {}
+                Group::Consumer(group) => group.assert_counted(),
+                Group::Share(group) => group.assert_counted(),
+            }
+            bytes += group.bytes();
+        }
+        assert_eq!(self.bytes, bytes, "the memory of all groups must be the sum of each group's");
     }
 }

@@ -176,6 +176,7 @@ impl Loader {
         ctx.set(Timer::Retention, ctx.config.retention_check_interval);
         ctx.begin_cleanup(false);
         assert!(actions.is_empty(), "no request is pending while the coordinator is loaded");
+        self.coordinator.groups.measure_changed(false);
         self.coordinator
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::event::{JoinRequest, Protocol, Slot};
+use super::footprint;
 use super::records::MemberValue;
 
 /// A member of a group (Kafka's `ClassicGroupMember`).
@@ -75,6 +76,16 @@ impl Member {
         millis(self.rebalance_timeout_ms)
     }
 
+    /// The estimated memory of the member.
+    pub(super) fn bytes(&self) -> usize {
+        let texts =
+            footprint::texts([&self.client_id, &self.client_host].into_iter().chain(&self.instance_id));
+        footprint::member(&self.id)
+            + texts
+            + footprint::classic_protocols(&self.protocols)
+            + self.assignment.len()
+    }
+
     pub(super) fn is_static(&self) -> bool {
         self.instance_id.is_some()
     }
@@ -93,6 +104,13 @@ impl Member {
 }
 
 impl JoinRequest {
+    /// The estimated memory of a new member, without its protocols. Its id begins with its instance id or its client id.
+    pub(super) fn member_bytes(&self) -> usize {
+        let texts =
+            [&self.client_id, &self.client_host, &self.protocol_type].into_iter().chain(&self.instance_id);
+        footprint::member(self.instance_id.as_ref().unwrap_or(&self.client_id)) + footprint::texts(texts)
+    }
+
     pub(super) fn rebalance_timeout_ms(&self) -> i32 {
         if self.rebalance_timeout_ms < 0 {
             self.session_timeout_ms

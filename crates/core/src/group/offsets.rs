@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use norn_protocol::{PartitionIndex, ProducerId, TopicId};
 
-use super::event::AppendToken;
+use super::event::{AppendToken, PartitionCommit};
+use super::footprint;
 use super::invariants::ENTRIES_MAX;
 use super::pending::PendingOffsets;
 use super::records::{CopyMark, OffsetValue, Record};
 use super::topics::{is_same, Partition};
 use crate::reload::{same, same_entries};
+use crate::state_limit::{Growth, Priority};
 
 /// The offsets of all groups of a coordinator.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(super) struct Offsets {
     /// Keys of pending appends. A removal of offsets must write tombstones for these too, since their records come
     /// first in the log.
     in_flight: BTreeMap<Arc<str>, BTreeMap<Partition, Vec<InFlight>>>,
+    /// The estimated memory of the committed offsets, of their marks, and of the offsets in pending appends.
+    bytes: usize,
 }
 
 /// A pending offset record. If it is rejected, the previous record of its key applies again.
@@ -41,7 +45,7 @@ pub(super) struct InFlight {
 impl Offsets {
     /// Describes the first difference from the offsets that are loaded from the log. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
-        let Offsets { committed, marks, pending, in_flight: _ } = self;
+        let Offsets { committed, marks, pending, in_flight: _, bytes: _ } = self;
         same_entries("the mark of a copied offset", marks, &loaded.marks)?;
         for group in committed.keys().chain(loaded.committed.keys()) {
             let partitions = self.for_group(group, None).chain(loaded.for_group(group, None));
@@ -91,6 +95,48 @@ impl Offsets {
                 Some((token, value.map(|value| value.topic_id), in_transaction)),
                 "an offset is in flight until its append ends"
             );
+        }
+    }
+
+    /// The estimated memory of all offsets.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes + self.pending.bytes()
+    }
+
+    /// Asserts that the running totals equal a new count. `appends` are the records of the pending appends.
+    pub(super) fn assert_counted<'a>(&self, appends: impl Iterator<Item = &'a [Record]>) {
+        let mut bytes: usize = appends.map(bytes_in_flight).sum();
+        for (group, offsets) in &self.committed {
+            bytes += footprint::offset_map(group);
+            bytes += offsets
+                .iter()
+                .map(|((topic, _), value)| footprint::offset(topic, &value.metadata))
+                .sum::<usize>();
+        }
+        bytes +=
+            self.marks.keys().map(|(group, (topic, _))| footprint::offset_key(group, topic)).sum::<usize>();
+        assert_eq!(self.bytes, bytes, "the memory of all offsets must be the sum of each offset's");
+        self.pending.assert_counted();
+    }
+
+    /// The memory that committing one offset would add. `if_new` is the priority of a partition without an offset.
+    pub(super) fn growth(
+        &self,
+        group: &str,
+        topic: &Arc<str>,
+        commit: &PartitionCommit,
+        in_transaction: bool,
+        if_new: Priority,
+    ) -> Growth {
+        let mut bytes = footprint::offset(topic, commit.metadata.as_deref().unwrap_or_default());
+        if in_transaction {
+            bytes += footprint::offset_key(group, topic);
+        }
+        match self.get(group, topic, commit.partition) {
+            None => Growth::new(bytes, if_new),
+            // The committed offset stays until the transaction ends.
+            Some(_) if in_transaction => Growth::new(bytes, Priority::Change),
+            Some(value) => Growth::of_change(footprint::offset(topic, &value.metadata), bytes),
         }
     }
 
@@ -187,6 +233,7 @@ impl Offsets {
     /// Adds the keys of a new append, whose token is higher than all before. If an append has several records of one
     /// key, the last one counts, since they are committed or rejected together.
     pub(super) fn begin(&mut self, token: AppendToken, records: &[Record], in_transaction: bool) {
+        self.bytes += bytes_in_flight(records);
         for (group, partition, value) in offset_records(records) {
             let keys = self.in_flight.entry(group.clone()).or_default();
             let topic_id = value.map(|value| value.topic_id);
@@ -200,6 +247,7 @@ impl Offsets {
 
     /// Removes the keys of a completed append.
     pub(super) fn end(&mut self, token: AppendToken, records: &[Record]) {
+        self.bytes -= bytes_in_flight(records);
         for (group, partition, _) in offset_records(records) {
             let Entry::Occupied(mut keys) = self.in_flight.entry(group.clone()) else { continue };
             if let Entry::Occupied(mut key) = keys.get_mut().entry(partition) {
@@ -228,14 +276,15 @@ impl Offsets {
     }
 
     fn unmark(&mut self, group: &Arc<str>, partition: &Partition) {
-        if !self.marks.is_empty() {
-            self.marks.remove(&(group.clone(), partition.clone()));
+        if !self.marks.is_empty() && self.marks.remove(&(group.clone(), partition.clone())).is_some() {
+            self.bytes -= footprint::offset_key(group, &partition.0);
         }
     }
 
     /// Applies a committed record of a mirror.
     pub(super) fn apply_copy(&mut self, group: Arc<str>, key: Partition, value: OffsetValue, mark: CopyMark) {
         self.apply(group.clone(), key.clone(), Some(value));
+        self.bytes += footprint::offset_key(&group, &key.0);
         self.marks.insert((group, key), mark);
     }
 
@@ -243,7 +292,7 @@ impl Offsets {
     pub(super) fn end_transaction(&mut self, producer: ProducerId, is_commit: bool) {
         for (group, partition, value) in self.pending.end(producer, is_commit) {
             self.unmark(&group, &partition);
-            self.committed.entry(group).or_default().insert(partition, value);
+            self.insert(group, partition, value);
         }
     }
 
@@ -254,19 +303,47 @@ impl Offsets {
             Some(_) => self.pending.replace(&group, &partition),
             None => self.pending.delete(&group, &partition),
         }
-        match (value, self.committed.entry(group)) {
-            (Some(value), offsets) => {
-                offsets.or_default().insert(partition, value);
-            }
-            (None, Entry::Occupied(mut offsets)) => {
-                offsets.get_mut().remove(&partition);
-                if offsets.get().is_empty() {
-                    offsets.remove();
-                }
-            }
-            (None, Entry::Vacant(_)) => {}
+        match value {
+            Some(value) => self.insert(group, partition, value),
+            None => self.remove(&group, &partition),
         }
     }
+
+    fn insert(&mut self, group: Arc<str>, partition: Partition, value: OffsetValue) {
+        let map_bytes = footprint::offset_map(&group);
+        let offsets = self.committed.entry(group).or_default();
+        if offsets.is_empty() {
+            self.bytes += map_bytes;
+        }
+
+        let topic = partition.0.clone();
+        self.bytes += footprint::offset(&topic, &value.metadata);
+        if let Some(replaced) = offsets.insert(partition, value) {
+            self.bytes -= footprint::offset(&topic, &replaced.metadata);
+        }
+    }
+
+    fn remove(&mut self, group: &str, partition: &Partition) {
+        let Some(offsets) = self.committed.get_mut(group) else { return };
+        if let Some(removed) = offsets.remove(partition) {
+            self.bytes -= footprint::offset(&partition.0, &removed.metadata);
+        }
+        if offsets.is_empty() {
+            self.committed.remove(group);
+            self.bytes -= footprint::offset_map(group);
+        }
+    }
+}
+
+/// The memory that the offsets of a pending append will take. It counts at once, or a burst of commits would all be admitted.
+fn bytes_in_flight(records: &[Record]) -> usize {
+    let bytes = |record: &Record| match record {
+        Record::Offset { topic, value: Some(value), .. } | Record::CopiedOffset { topic, value, .. } => {
+            footprint::offset(topic, &value.metadata)
+        }
+        _ => 0,
+    };
+    records.iter().map(bytes).sum()
 }
 
 /// The partitions of a map that follow `after`, in order.

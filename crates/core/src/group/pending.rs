@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use norn_protocol::ProducerId;
 
+use super::footprint;
 use super::records::OffsetValue;
 use super::topics::Partition;
 use crate::reload::same_entries;
@@ -19,6 +20,8 @@ pub(super) struct PendingOffsets {
     by_group: BTreeMap<Arc<str>, BTreeMap<Partition, Vec<PendingOffset>>>,
     /// The keys that each open transaction has written. Some may have been deleted since.
     by_producer: BTreeMap<ProducerId, BTreeSet<(Arc<str>, Partition)>>,
+    /// The estimated memory of both maps.
+    bytes: usize,
 }
 
 #[derive(Debug, PartialEq)]
@@ -29,10 +32,29 @@ pub(super) struct PendingOffset {
     pub(super) is_replaced: bool,
 }
 
+impl PendingOffset {
+    fn bytes(&self, (topic, _): &Partition) -> usize {
+        footprint::offset(topic, &self.value.metadata)
+    }
+}
+
 impl PendingOffsets {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn assert_counted(&self) {
+        let keys = self.by_producer.values().flatten();
+        let mut bytes: usize = keys.map(|(group, (topic, _))| footprint::offset_key(group, topic)).sum();
+        for (partition, of_key) in self.by_group.values().flatten() {
+            bytes += of_key.iter().map(|pending| pending.bytes(partition)).sum::<usize>();
+        }
+        assert_eq!(self.bytes, bytes, "the memory of all pending offsets must be the sum of each offset's");
+    }
+
     /// Describes the first difference from the pending offsets that are loaded from the log. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &PendingOffsets) -> Result<(), String> {
-        let PendingOffsets { by_group, by_producer } = self;
+        let PendingOffsets { by_group, by_producer, bytes: _ } = self;
         same_entries("the pending offsets of a group", by_group, &loaded.by_group)?;
         same_entries("the keys of an open transaction", by_producer, &loaded.by_producer)
     }
@@ -62,10 +84,17 @@ impl PendingOffsets {
         partition: Partition,
         value: OffsetValue,
     ) {
-        self.by_producer.entry(producer).or_default().insert((group.clone(), partition.clone()));
-        let of_key = self.by_group.entry(group).or_default().entry(partition).or_default();
-        of_key.retain(|pending| pending.producer != producer);
-        of_key.push(PendingOffset { producer, value, is_replaced: false });
+        if self.by_producer.entry(producer).or_default().insert((group.clone(), partition.clone())) {
+            self.bytes += footprint::offset_key(&group, &partition.0);
+        }
+
+        let of_key = self.by_group.entry(group).or_default().entry(partition.clone()).or_default();
+        if let Some(at) = of_key.iter().position(|pending| pending.producer == producer) {
+            self.bytes -= of_key.remove(at).bytes(&partition);
+        }
+        let pending = PendingOffset { producer, value, is_replaced: false };
+        self.bytes += pending.bytes(&partition);
+        of_key.push(pending);
     }
 
     /// Marks the pending offsets of a key as replaced, since a record outside of transactions follows them.
@@ -80,7 +109,9 @@ impl PendingOffsets {
     /// Forgets a key, as after its tombstone.
     pub(super) fn delete(&mut self, group: &str, partition: &Partition) {
         let Some(keys) = self.by_group.get_mut(group) else { return };
-        keys.remove(partition);
+        for pending in keys.remove(partition).unwrap_or_default() {
+            self.bytes -= pending.bytes(partition);
+        }
         if keys.is_empty() {
             self.by_group.remove(group);
         }
@@ -94,6 +125,7 @@ impl PendingOffsets {
     ) -> Vec<(Arc<str>, Partition, OffsetValue)> {
         let mut counting = Vec::new();
         for (group, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
+            self.bytes -= footprint::offset_key(&group, &partition.0);
             let Some(of_key) = self.offsets_mut(&group, &partition) else { continue };
             let Some(at) = of_key.iter().position(|pending| pending.producer == producer) else { continue };
             let ended = of_key.remove(at);
@@ -105,6 +137,7 @@ impl PendingOffsets {
             if of_key.is_empty() {
                 self.delete(&group, &partition);
             }
+            self.bytes -= ended.bytes(&partition);
             if is_commit && !ended.is_replaced {
                 counting.push((group, partition, ended.value));
             }

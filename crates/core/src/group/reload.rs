@@ -29,6 +29,8 @@ impl Reload for Coordinator {
         replay(log, |header, record| loader.replay(header, record))?;
 
         let loaded = loader.finish_loading(now, Millis(0));
+        loaded.assert_memory_is_counted();
+        self.assert_memory_is_counted();
         offsets.compare(&loaded.offsets)?;
         let all = groups.starting_at(Bound::Unbounded).chain(loaded.groups.starting_at(Bound::Unbounded));
         for (id, _) in all {

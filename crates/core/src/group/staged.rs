@@ -114,6 +114,11 @@ impl<S: Replay> Staged<S> {
         self.queue.is_empty()
     }
 
+    /// The size of the changes that are not committed.
+    pub(super) fn queue_bytes(&self) -> usize {
+        self.queue_bytes
+    }
+
     /// The number of replies that wait for a commit.
     pub(super) fn unanswered(&self) -> usize {
         self.queue.iter().map(|change| change.replies.len()).sum()

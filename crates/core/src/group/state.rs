@@ -11,10 +11,13 @@ use bytes::Bytes;
 use norn_protocol::ErrorCode;
 
 use super::action::JoinedMember;
-use super::event::{AppendToken, Protocol};
+use super::event::{AppendToken, JoinRequest, Protocol};
+use super::footprint;
+use super::growth;
 use super::member::{Member, Members};
 use super::records::{GroupValue, MemberValue, OffsetValue, Record};
 use super::subscription::{self, CONSUMER_PROTOCOL};
+use crate::state_limit::Growth;
 use crate::Millis;
 
 /// The state of a group.
@@ -120,6 +123,28 @@ impl ClassicGroup {
         group.leader = value.leader.filter(|leader| group.members.contains(leader));
         group.subscribed_topics = group.compute_subscribed_topics();
         group
+    }
+
+    /// The estimated memory of the group.
+    pub(super) fn bytes(&self) -> usize {
+        let maps = if self.generation == 0 && self.is_vacant() { 0 } else { footprint::CLASSIC_MAPS_BYTES };
+        let names = footprint::texts(self.protocol_type.iter().chain(&self.protocol));
+        let members: usize = self.members.iter().map(Member::bytes).sum();
+        let pending: usize = self.pending_join.iter().map(|id| footprint::member(id)).sum();
+        footprint::classic_group(&self.id) + maps + names + members + pending
+    }
+
+    /// The memory that a JoinGroup would add.
+    pub(super) fn join_growth(&self, request: &JoinRequest) -> Growth {
+        let protocols = footprint::classic_protocols(&request.protocols);
+        let static_id = request.instance_id.as_ref().and_then(|instance| self.static_members.get(instance));
+        match self.members.get(static_id.unwrap_or(&request.member_id)) {
+            Some(member) => Growth::of_change(footprint::classic_protocols(&member.protocols), protocols),
+            None if request.member_id.is_empty() || self.pending_join.contains(&request.member_id) => {
+                growth::of_new_member(request.member_bytes() + protocols)
+            }
+            None => Growth::NONE,
+        }
     }
 
     pub(super) fn enter(&mut self, state: State, wall: Millis) {

@@ -23,6 +23,13 @@ pub(super) fn topics(metadata: &[u8]) -> Option<BTreeSet<Arc<str>>> {
     Some(topics)
 }
 
+/// The number of topics that a subscription announces, without decoding them. 0 if it is too short for that many.
+pub(super) fn topic_count(metadata: &[u8]) -> usize {
+    let Some((_version, mut rest)) = metadata.split_first_chunk::<2>() else { return 0 };
+    let count = take(&mut rest).and_then(|count| usize::try_from(i32::from_be_bytes(count)).ok());
+    count.filter(|count| *count <= rest.len() / 2).unwrap_or(0)
+}
+
 fn take<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     let (taken, after) = rest.split_first_chunk::<N>()?;
     *rest = after;

@@ -10,11 +10,15 @@ use norn_protocol::ErrorCode;
 use super::entry::ProducerEntry;
 use super::foreign::ForeignBatches;
 use super::transactions::{OpenTransaction, Transactions};
+use crate::state_limit::{Growth, Priority};
 use crate::Millis;
 
 /// The number of batches that are recorded per producer. Clients have at most as many in flight
 /// (`max.in.flight.requests.per.connection`), so that every batch that they may send again is recorded.
 pub const BATCHES_KEPT: usize = 5;
+
+/// The estimated memory of a producer with [`BATCHES_KEPT`] batches.
+const PRODUCER_BYTES: usize = 416;
 
 /// The broker's decision about a client's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,7 +61,8 @@ pub struct ProducerState {
 /// The producers of one partition, with what is needed to check their sequences.
 ///
 /// It has an entry for each producer id that was active within `producer.id.expiration.ms`, or has an open
-/// transaction. Nothing else limits its size.
+/// transaction. No entry is evicted, since a retry would then be appended twice. Instead, a leader without memory rejects the
+/// batches that would [add one](ProducerTable::growth).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerTable {
     pub(crate) producers: BTreeMap<ProducerId, ProducerEntry>,
@@ -89,6 +94,19 @@ impl ProducerTable {
 
     pub fn is_empty(&self) -> bool {
         self.producers.is_empty()
+    }
+
+    /// The estimated memory of the producers. See [`crate::state_limit`].
+    pub fn memory_bytes(&self) -> usize {
+        self.producers.len() * PRODUCER_BYTES
+    }
+
+    /// The memory that recording this batch would add.
+    pub fn growth(&self, batch: &BatchHeader) -> Growth {
+        if !batch.producer_id.is_some() || self.producers.contains_key(&batch.producer_id) {
+            return Growth::NONE;
+        }
+        Growth::new(PRODUCER_BYTES, Priority::New)
     }
 
     pub fn transactions(&self) -> &Transactions {

@@ -16,10 +16,11 @@ use super::deletions::Deletions;
 use super::event::{Action, Event, Outcome, Request};
 use super::records::Record;
 use super::rules::{self, Decision};
-use super::snapshot::{ShareKey, StateError};
-use super::table::Table;
+use super::snapshot::{Progress, ShareKey, StateError};
+use super::table::{state_bytes, Table};
 use crate::group::{AppendToken, RecordError, Slot, NAME_LEN_MAX};
 use crate::reload::{replay, same, Logged, Reload};
+use crate::state_limit::{Growth, Priority};
 use crate::Millis;
 
 /// The maximum size of an append with more than one record. Processing that size takes about a millisecond.
@@ -158,7 +159,10 @@ impl Coordinator {
         let (now, wall) = time;
         let before = invariants::Before::new(self, &event, actions);
         match event {
-            Event::Requests { slot, requests } => self.requests(slot, requests, wall, actions),
+            Event::Requests { slot, requests } => {
+                let may_grow = true;
+                self.requests(slot, requests, may_grow, wall, actions)
+            }
             Event::Appended { token, result } => self.appended(token, result, now, exists, actions),
             Event::TopicsDeleted => self.sweep.wake(now),
             Event::TopicsChecked { deleted } => {
@@ -191,6 +195,37 @@ impl Coordinator {
         self.table.count()
     }
 
+    /// Returns the estimated memory of all states. See [`crate::state_limit`].
+    pub fn memory_bytes(&self) -> usize {
+        self.table.bytes()
+    }
+
+    /// Returns the memory that the event would add.
+    pub fn growth(&self, event: &Event) -> Growth {
+        let Event::Requests { requests, .. } = event else { return Growth::NONE };
+        requests.iter().map(|(key, request)| self.growth_of(key, request)).fold(Growth::NONE, Growth::plus)
+    }
+
+    /// Handles requests in place of [`Coordinator::step`], if the node has no memory for their growth. Those that need memory
+    /// are `Unavailable`, and their callers repeat them.
+    pub fn refuse(&mut self, event: Event, wall: Millis, actions: &mut Vec<Action>) {
+        let Event::Requests { slot, requests } = event else { unreachable!("only a request has a growth") };
+        let may_grow = false;
+        self.requests(slot, requests, may_grow, wall, actions);
+    }
+
+    fn growth_of(&self, key: &ShareKey, request: &Request) -> Growth {
+        match (request, self.table.get(key)) {
+            (Request::Initialize { .. } | Request::Ensure { .. }, None) => {
+                Growth::new(state_bytes(key, &Progress::default()), Priority::New)
+            }
+            (Request::Write { progress, .. }, Some(stored)) => {
+                Growth::of_change(state_bytes(key, &stored.snapshot.progress), state_bytes(key, progress))
+            }
+            _ => Growth::NONE,
+        }
+    }
+
     /// Ends the coordinator. All pending requests are answered with NOT_COORDINATOR.
     pub fn unload(self, actions: &mut Vec<Action>) {
         let replies = self.appends.into_values().filter_map(|append| append.reply);
@@ -203,6 +238,7 @@ impl Coordinator {
         &mut self,
         slot: Slot,
         requests: Vec<(ShareKey, Request)>,
+        may_grow: bool,
         wall: Millis,
         actions: &mut Vec<Action>,
     ) {
@@ -211,9 +247,10 @@ impl Coordinator {
         let mut bytes = 0;
         for (key, request) in requests {
             let only_reads = matches!(request, Request::Read | Request::Summarize);
+            let lacks_memory = !may_grow && self.growth_of(&key, &request).bytes > 0;
             let decision = if key.group.len() > NAME_LEN_MAX {
                 Err(StateError::Invalid)
-            } else if !only_reads && (bytes > APPEND_BYTES_MAX || self.busy.contains(&key)) {
+            } else if !only_reads && (lacks_memory || bytes > APPEND_BYTES_MAX || self.busy.contains(&key)) {
                 Err(StateError::Unavailable)
             } else {
                 self.decide(&key, request, wall)

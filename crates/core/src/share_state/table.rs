@@ -6,19 +6,32 @@ use std::sync::Arc;
 use norn_protocol::types::{Offset, TopicId};
 
 use super::records::{Record, Stored};
-use super::snapshot::ShareKey;
+use super::snapshot::{Progress, ShareKey, StateBatch};
 use crate::reload::{same, same_entries};
+
+/// The estimated memory of a state without its group's id and its batches.
+const STATE_BYTES: usize = 256;
+
+/// The estimated memory of a share-partition's state.
+pub(super) fn state_bytes(key: &ShareKey, progress: &Progress) -> usize {
+    STATE_BYTES + key.group.len() + progress.batches.len() * size_of::<StateBatch>()
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Table {
     /// The states of each topic's share-partitions. No inner map is empty.
     by_topic: BTreeMap<TopicId, BTreeMap<ShareKey, Arc<Stored>>>,
     len: usize,
+    bytes: usize,
 }
 
 impl Table {
     pub fn apply(&mut self, record: Record) {
         let Record { key, value } = record;
+        let bytes = |stored: &Stored| state_bytes(&key, &stored.snapshot.progress);
+        self.bytes -= self.get(&key).map_or(0, bytes);
+        self.bytes += value.as_deref().map_or(0, bytes);
+
         let topic_id = key.topic_id;
         let of_topic = self.by_topic.entry(topic_id).or_default();
         self.len -= of_topic.len();
@@ -42,13 +55,20 @@ impl Table {
 
     /// Describes the first difference from the table that is loaded from the log. See [`crate::reload`].
     pub fn compare(&self, loaded: &Table) -> Result<(), String> {
-        let Table { by_topic, len } = self;
+        let Table { by_topic, len, bytes } = self;
         same_entries("the share-partitions of a topic", by_topic, &loaded.by_topic)?;
+        let states = by_topic.values().flatten();
+        let counted: usize = states.map(|(key, stored)| state_bytes(key, &stored.snapshot.progress)).sum();
+        same("the memory", "all share-partitions", *bytes, counted)?;
         same("the number of share-partitions", "the coordinator", *len, loaded.len)
     }
 
     pub fn get(&self, key: &ShareKey) -> Option<&Stored> {
         self.by_topic.get(&key.topic_id)?.get(key).map(Arc::as_ref)
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub fn count(&self) -> usize {

@@ -13,7 +13,7 @@ use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerId};
 use super::action::{Action, Answer};
 use super::config::TxnConfig;
 use super::context::{Appender, Appends, StepContext};
-use super::entry::{from_append, Entry};
+use super::entry::{self, from_append, Entry};
 use super::event::Event;
 use super::records::Record;
 use super::rules;
@@ -21,10 +21,14 @@ use super::state::{Producer, State, TopicPartition, Transaction};
 use super::testimony::Testimony;
 use crate::group::{RecordError, Slot};
 use crate::reload::{replay, same, Logged, Reload};
+use crate::state_limit::Growth;
 use crate::Millis;
 
 /// The maximum number of ids whose deadlines one step handles, since each may request an append.
 const DUE_AT_ONCE_MAX: usize = 256;
+
+/// The memory of more ids is not counted again after each change, in builds with debug assertions.
+const RECOUNTED_IDS_MAX: usize = 32;
 
 /// Applies the partition's records from first to last, and becomes the coordinator.
 #[derive(Debug)]
@@ -74,6 +78,7 @@ impl Loader {
             if let Some(producer_id) = entry.producer() {
                 ids.producers.insert((producer_id, id.clone()));
             }
+            ids.bytes += entry.bytes();
             ids.entries.insert(id, entry);
         }
         ids.assert_timely(&self.config, now);
@@ -138,6 +143,26 @@ impl Coordinator {
         self.appends.pending.len()
     }
 
+    /// Returns the estimated memory of all ids. See [`crate::state_limit`].
+    pub fn memory_bytes(&self) -> usize {
+        self.ids.bytes
+    }
+
+    /// Returns the memory that the event would add.
+    pub fn growth(&self, event: &Event) -> Growth {
+        match event {
+            Event::Request { id, request, .. } => entry::growth(self.ids.entries.get(id), id, request),
+            _ => Growth::NONE,
+        }
+    }
+
+    /// Handles a request in place of [`Coordinator::step`], if the node has no memory for its growth. Producers retry this
+    /// error, and can still end their transactions.
+    pub fn refuse(&self, event: &Event, actions: &mut Vec<Action>) {
+        let Event::Request { slot, .. } = event else { unreachable!("only a request has a growth") };
+        actions.push(Action::Reply { slot: *slot, response: Err(ErrorCode::CoordinatorNotAvailable) });
+    }
+
     pub fn id_count(&self) -> usize {
         self.ids.entries.len()
     }
@@ -192,8 +217,12 @@ impl Coordinator {
 
 impl Reload for Coordinator {
     fn compare_with_log(&self, log: &[Logged], now: Instant) -> Result<(), String> {
-        let Coordinator { config, epoch, ids: Ids { entries, deadlines: _, open, producers }, appends: _ } =
-            self;
+        let Coordinator {
+            config,
+            epoch,
+            ids: Ids { entries, deadlines: _, open, producers, bytes },
+            appends: _,
+        } = self;
         let mut loader = Loader::new(*config, *epoch);
         replay(log, |header, record| loader.replay(header, record))?;
         for (id, (stored, _)) in &mut loader.newest {
@@ -210,6 +239,7 @@ impl Reload for Coordinator {
             let stored = loaded.entries.get(id).and_then(Entry::stored);
             same("a transaction", id, live, stored)?;
         }
+        same("the memory", "all transactional ids", *bytes, entries.values().map(Entry::bytes).sum())?;
         same("an index", "the open transactions", open, &loaded.open)?;
         same("an index", "the producers", producers, &loaded.producers)
     }
@@ -224,11 +254,14 @@ struct Ids {
     open: BTreeSet<(ProducerId, Arc<str>)>,
     /// All ids with a state, by their producer id.
     producers: BTreeSet<(ProducerId, Arc<str>)>,
+    /// The estimated memory of all entries.
+    bytes: usize,
 }
 
 impl Ids {
     /// Changes the entry of an id, and keeps the indexes right.
     fn change(&mut self, id: Arc<str>, now: Instant, change: impl FnOnce(&mut Entry)) {
+        self.bytes -= self.entries.get(&id).map_or(0, Entry::bytes);
         let entry = self.entries.entry(id.clone()).or_insert_with(|| Entry::new(id.clone(), now));
         let deadline = entry.deadline();
         let open = entry.open_producer();
@@ -244,7 +277,14 @@ impl Ids {
         );
         if entry.is_vacant() {
             self.entries.remove(&id);
+        } else {
+            self.bytes += entry.bytes();
         }
+        debug_assert!(
+            self.entries.len() > RECOUNTED_IDS_MAX
+                || self.bytes == self.entries.values().map(Entry::bytes).sum::<usize>(),
+            "the memory of all transactional ids must be the sum of each id's"
+        );
         debug_assert!(
             !self.entries.get(&id).is_some_and(Entry::is_vacant),
             "a transactional id without state must be removed"

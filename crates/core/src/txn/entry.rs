@@ -33,6 +33,7 @@ use super::records::Record;
 use super::rules::{self, Facts, Verdict};
 use super::state::{State, Transaction};
 use crate::group::Slot;
+use crate::state_limit::{Growth, Priority};
 use crate::Millis;
 
 /// How long a request waits for its turn. Then its client gets CONCURRENT_TRANSACTIONS, and retries.
@@ -45,6 +46,27 @@ pub(super) const COMPLETION_LINGER: Duration = Duration::from_millis(100);
 /// The backoffs after the log has rejected the abort of a timed-out transaction, or the tombstone of an id.
 const ABORT_PAUSE: Duration = Duration::from_secs(1);
 const EXPIRY_PAUSE: Duration = Duration::from_secs(60);
+
+/// The estimated memory of an id with its index entries, and of each partition of its transaction.
+const ID_BYTES: usize = 1536;
+const PARTITION_BYTES: usize = 160;
+
+/// The memory that a request would add to the entry of `id`.
+pub(super) fn growth(entry: Option<&Entry>, id: &str, request: &Request) -> Growth {
+    match (request, entry) {
+        (Request::Init { .. }, None) => Growth::new(id_bytes(id), Priority::New),
+        (Request::Add { partitions, .. }, Some(Entry { state: Some(txn), .. })) => {
+            let added = partitions.iter().filter(|partition| !txn.partitions.contains(*partition)).count();
+            Growth::new(added * PARTITION_BYTES, Priority::Change)
+        }
+        _ => Growth::NONE,
+    }
+}
+
+/// The entry and its indexes may have different copies of the id.
+fn id_bytes(id: &str) -> usize {
+    ID_BYTES + 3 * id.len()
+}
 
 #[derive(Debug)]
 pub(super) struct Entry {
@@ -136,6 +158,16 @@ impl Entry {
         let Entry { state, offset, id: _, work: _, waiting: _, fresh_id: _, due: _, completion_due: _ } =
             self;
         state.as_ref().map(|txn| (txn, txn.state.is_open().then_some(*offset)))
+    }
+
+    /// The estimated memory of the entry, with the change that is being written.
+    pub fn bytes(&self) -> usize {
+        let next = match &self.work {
+            Work::Writing(change) => change.state.as_ref(),
+            Work::Idle | Work::AwaitsId | Work::Marking => None,
+        };
+        let partitions = self.state().into_iter().chain(next).map(|txn| txn.partitions.len()).max();
+        id_bytes(&self.id) + partitions.unwrap_or(0) * PARTITION_BYTES
     }
 
     /// The producer id of the open transaction.

@@ -7,6 +7,7 @@ mod group_protocols;
 mod groups;
 mod keys;
 mod log;
+mod memory;
 mod mirror;
 mod monitoring;
 mod quorum;
@@ -223,7 +224,7 @@ const NETWORK: [ConfigDef; 8] = [
         Int,
         "2147483647",
         Allowed::AtLeast(0),
-        "Maximum number of open connections of all listeners.",
+        "Maximum number of open connections of all listeners. The default means as many as the node has memory for.",
     )),
     dynamic(with_default(
         "max.connections.per.ip",
@@ -254,7 +255,7 @@ const NETWORK: [ConfigDef; 8] = [
         "Maximum memory for the received requests of all connections. Then the broker stops reading more. Half of it is for \
          records, in equal shares for the log directories. The limits for decoded requests, responses and sessions follow this \
          value, and together they may use about eight times as much. -1 means 64 MiB for each 4 of num.network.threads, from \
-         64 to 512 MiB, and at least 16 MiB for each log directory. That default shrinks until all buffers fit into half of the \
+         64 to 512 MiB, and at least 16 MiB for each log directory. Any value is lowered until all buffers fit into 3/8 of the \
          node's memory.",
     ),
     with_default(
@@ -417,6 +418,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &monitoring::METRICS,
     &LISTENERS,
     &NETWORK,
+    &memory::STATE,
     &acl::AUTHORIZER,
     &tls::STORES,
     &tls::HANDSHAKES,

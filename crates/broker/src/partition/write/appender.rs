@@ -18,6 +18,7 @@ use norn_protocol::{
 
 use super::pending_acks::{reject, PendingResponse, WritingRequest};
 use crate::{
+    metrics::GaugeShare,
     partition::{
         context::PartitionContext,
         mailbox::message::{CoordinatorIncarnation, Origin, Produce},
@@ -67,10 +68,12 @@ pub(in crate::partition) struct Appender {
     end_after_power_loss: Offset,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
+    /// The partition's part of the node's memory for producer state.
+    producer_memory: GaugeShare,
 }
 
 impl Appender {
-    pub fn new(log_end: Offset) -> Self {
+    pub fn new(context: &PartitionContext, log_end: Offset) -> Self {
         Appender {
             next_offset: log_end,
             rejections: Rejections::default(),
@@ -79,7 +82,13 @@ impl Appender {
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
             coordinator: None,
+            producer_memory: context.board.producer_state.share(0),
         }
+    }
+
+    /// Updates the partition's part of the node's memory. A follower counts too, although only a leader rejects producers.
+    pub fn count_producers(&mut self, producers: &ProducerTable) {
+        self.producer_memory.set(producers.memory_bytes());
     }
 
     pub fn next_offset(&self) -> Offset {
@@ -205,6 +214,15 @@ impl Appender {
                 };
                 self.rejections.add(producers, &batch.header, error);
                 reject(reply, error);
+                return None;
+            }
+            Verdict::New
+                if admission.sender == Sender::Client
+                    && !conditions.context.board.admits_producer_state(producers.growth(&batch.header)) =>
+            {
+                // As on a full disk, the producer retries in order until its delivery timeout.
+                self.rejections.add(producers, &batch.header, ErrorCode::KafkaStorageError);
+                reject(reply, ErrorCode::KafkaStorageError);
                 return None;
             }
             Verdict::New => {

@@ -7,6 +7,7 @@ use norn_core::{
     group::AppendToken,
     metadata::Image,
     share_state::{Action, Coordinator, Event, Loader, Record, Response, SHARE_STATE_TOPIC},
+    state_limit::Growth,
     Millis,
 };
 use norn_env::clock::{self, Duration, Instant};
@@ -98,6 +99,18 @@ impl Machine for ShareMachine {
         let exists = |topic_id: TopicId| image.topic(topic_id).is_some();
         self.core.step(event, (clock::now(), Millis(clock::wall_ms())), &exists, actions);
         self.partitions.set(self.core.partition_count());
+    }
+
+    fn state_bytes(&self) -> usize {
+        self.core.memory_bytes()
+    }
+
+    fn state_growth(&self, event: &Event) -> Growth {
+        self.core.growth(event)
+    }
+
+    fn handle_without_memory(&mut self, event: Event, _: &Image, actions: &mut Vec<Action>) {
+        self.core.refuse(event, Millis(clock::wall_ms()), actions);
     }
 
     fn deadline(&self) -> Option<Instant> {

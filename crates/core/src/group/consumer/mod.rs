@@ -22,6 +22,7 @@ mod classic;
 mod classic_format;
 mod commit;
 mod group;
+mod growth;
 mod heartbeat;
 mod held;
 mod invariants;

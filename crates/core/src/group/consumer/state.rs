@@ -9,9 +9,11 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use norn_protocol::types::PartitionId;
 
+use super::growth;
 use super::owners::Owners;
 use crate::assignor::Assignment;
 use crate::group::event::Protocol;
+use crate::group::footprint;
 use crate::group::records::{
     ConsumerRecord, CurrentAssignment, GroupEpoch, MemberMetadata, MemberState, Record, ResolvedPattern,
     TargetEpoch,
@@ -45,6 +47,8 @@ pub(super) struct State {
     /// The protocols of the classic members, and the number of those members.
     pub(super) protocols: Counted,
     pub(super) classic_members: usize,
+    /// The estimated memory of the members and the resolved patterns.
+    pub(super) bytes: usize,
 }
 
 impl Member {
@@ -143,7 +147,43 @@ impl State {
         ConsumerRecord::Epoch(Some(GroupEpoch { epoch: self.group.epoch.saturating_add(1), ..self.group }))
     }
 
+    /// Asserts that the running total equals a new count.
+    pub(super) fn assert_counted(&self) {
+        let members: usize = self.members.keys().map(|id| self.member_bytes(id)).sum();
+        let patterns: usize = self.resolved.keys().map(|pattern| self.pattern_bytes(pattern)).sum();
+        assert_eq!(self.bytes, members + patterns, "a consumer group's memory must be the sum of its parts");
+    }
+
+    fn member_bytes(&self, id: &str) -> usize {
+        let Some(Member { metadata, target, current }) = self.members.get(id) else { return 0 };
+        let owned = (current.assigned.len() + current.revoking.len()) * footprint::OWNED_PARTITION_BYTES;
+        footprint::member(id) + growth::metadata_bytes(metadata) + footprint::assignment(target) + owned
+    }
+
+    fn pattern_bytes(&self, pattern: &str) -> usize {
+        self.resolved
+            .get(pattern)
+            .map_or(0, |resolved| pattern.len() + footprint::subscription(&resolved.topics))
+    }
+
+    /// The estimated memory of the member or pattern that a record changes.
+    fn bytes_of(&self, record: &ConsumerRecord) -> usize {
+        match record {
+            ConsumerRecord::Epoch(_) | ConsumerRecord::TargetEpoch(_) => 0,
+            ConsumerRecord::Member(id, _)
+            | ConsumerRecord::Target(id, _)
+            | ConsumerRecord::Current(id, _) => self.member_bytes(id),
+            ConsumerRecord::Pattern(pattern, _) => self.pattern_bytes(pattern),
+        }
+    }
+
     fn set(&mut self, record: &ConsumerRecord) {
+        self.bytes -= self.bytes_of(record);
+        self.replace(record);
+        self.bytes += self.bytes_of(record);
+    }
+
+    fn replace(&mut self, record: &ConsumerRecord) {
         match record {
             ConsumerRecord::Epoch(epoch) => self.group = epoch.unwrap_or_default(),
             ConsumerRecord::TargetEpoch(epoch) => self.target = epoch.unwrap_or_default(),

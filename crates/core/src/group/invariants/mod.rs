@@ -35,6 +35,8 @@ const GROUPS_MAX: usize = 32;
 const TIMERS_MAX: usize = 256;
 /// The maximum number of members, names or offsets that one check reads.
 pub(super) const ENTRIES_MAX: usize = 64;
+/// The memory of a larger coordinator is not counted again after each step.
+pub(super) const RECOUNTED_BYTES_MAX: usize = 128 << 10;
 
 /// The facts from the beginning of a step that its end is compared with.
 #[derive(Default)]

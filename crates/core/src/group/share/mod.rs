@@ -7,6 +7,7 @@
 mod assignor;
 mod event;
 mod group;
+mod growth;
 mod invariants;
 mod read;
 mod records;

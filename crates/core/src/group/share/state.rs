@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::growth;
 use super::records::{MemberAssignment, MemberMetadata, ShareRecord};
 use super::stored::StoredPartitions;
+use crate::group::footprint;
 use crate::group::records::Record;
 use crate::group::staged::Replay;
 use crate::group::subscribed::Subscribed;
@@ -26,6 +28,8 @@ pub(super) struct ShareState {
     pub members: OrdMap<Arc<str>, Member>,
     pub subscribed: Subscribed,
     pub stored: Arc<StoredPartitions>,
+    /// The estimated memory of the members and the stored partitions.
+    pub bytes: usize,
 }
 
 impl ShareState {
@@ -61,7 +65,46 @@ impl ShareState {
         next
     }
 
+    /// Asserts that the running total equals a new count.
+    pub fn assert_counted(&self) {
+        let members: usize = self.members.keys().map(|id| self.member_bytes(id)).sum();
+        assert_eq!(
+            self.bytes,
+            members + self.stored_bytes(),
+            "a share group's memory must be the sum of its parts"
+        );
+    }
+
+    /// The member's assignment counts twice, since the target assignment has it too.
+    fn member_bytes(&self, id: &str) -> usize {
+        let Some(Member { metadata, current }) = self.members.get(id) else { return 0 };
+        let subscription = growth::text_bytes(metadata) + footprint::subscription(&metadata.topic_names);
+        footprint::member(id) + subscription + 2 * footprint::assignment(&current.partitions)
+    }
+
+    fn stored_bytes(&self) -> usize {
+        let stored = &self.stored;
+        let partitions =
+            footprint::assignment(&stored.initializing) + footprint::assignment(&stored.initialized);
+        partitions + footprint::texts(stored.names.values())
+    }
+
+    /// The estimated memory of the part of the state that a record changes.
+    fn bytes_of(&self, record: &ShareRecord) -> usize {
+        match record {
+            ShareRecord::Member { id, .. } | ShareRecord::Assignment { id, .. } => self.member_bytes(id),
+            ShareRecord::Epoch(_) => 0,
+            ShareRecord::Stored(_) => self.stored_bytes(),
+        }
+    }
+
     fn replay(&mut self, record: &ShareRecord) {
+        self.bytes -= self.bytes_of(record);
+        self.replace(record);
+        self.bytes += self.bytes_of(record);
+    }
+
+    fn replace(&mut self, record: &ShareRecord) {
         match record {
             ShareRecord::Member { id, value: Some(metadata) } => {
                 let member = self.members.entry(id.clone()).or_default();

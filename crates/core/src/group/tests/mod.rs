@@ -3,6 +3,7 @@
 
 mod consumer;
 mod copied;
+mod growth;
 mod model;
 mod ops;
 mod script;
