@@ -207,10 +207,8 @@ impl Joining {
         self.context.addresses.borrow().members().raft_id(other.node, other.directory)?;
 
         let Endpoint { host, port } = endpoint;
-        let reason = format!(
-            "node {} runs at {host}:{port}, and this process has the same node.id: give it a node.id of its own and empty log.dirs",
-            own.node
-        );
+        let reason =
+            format!("node {} runs at {host}:{port}, and this process has the same node.id", own.node);
         Some(Joined::Duplicate(Box::new(Duplicate { reason, kind: DuplicateKind::NodeId { is_new: true } })))
     }
 

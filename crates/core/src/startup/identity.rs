@@ -110,7 +110,8 @@ pub enum Refusal {
     )]
     OtherCluster { stated: String, found: String },
     #[error(
-        "the cluster has refused this node as a duplicate: {reason}. To replace the other process permanently, stop it"
+        "the cluster has refused this node as a duplicate: {reason}. To add this node beside the other process, give it a \
+         node.id of its own and empty log.dirs. To replace the other process permanently, stop it"
     )]
     Duplicate { reason: String },
     #[error(
