@@ -97,6 +97,10 @@ fn data(record: &Record) -> Value {
         Record::BrokerDirectories { node, epoch, directories } => {
             json!({ "brokerId": node, "brokerEpoch": epoch, "logDirs": ids(directories) })
         }
+        Record::BrokerSettings { node, epoch, authorization, retention } => {
+            let settings = &authorization.settings;
+            json!({ "brokerId": node, "brokerEpoch": epoch, "authorization": settings, "retention": retention })
+        }
         Record::UnregisterBroker { node } => json!({ "brokerId": node }),
         Record::NodeChanges(changes) => node_changes(changes),
         Record::Acl { acl, is_removed } => json!({ "acl": acl.to_string(), "removed": is_removed }),

@@ -6,7 +6,9 @@ use norn_core::acl::{Authorization, Mode, Policy, Principal, MODE_SETTING};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
+use super::posture::is_secured;
 use super::principals::{entries, user_of};
+use super::typed::Config;
 use super::values::Values;
 
 const CLASS: &str = "authorizer.class.name";
@@ -38,11 +40,17 @@ impl AclSettings {
             mode: values.value(MODE_SETTING).map(Mode::of).unwrap_or_default(),
         }
     }
+}
 
-    /// Returns these settings in the form in which a broker registers them.
+impl Config {
+    /// Returns the settings that a broker registers, so that other nodes can derive the cluster's rules from them.
     pub(crate) fn authorization(&self) -> Authorization {
-        let policy = Policy { super_users: self.super_users.clone(), allow_if_no_acl: self.allow_if_no_acl };
-        Authorization { mode: self.enabled.then_some(self.mode), policy }
+        let acl = &self.acl;
+        Authorization {
+            mode: acl.enabled.then_some(acl.mode),
+            policy: Policy { super_users: acl.super_users.clone(), allow_if_no_acl: acl.allow_if_no_acl },
+            is_secured: is_secured(self.values(), &self.listeners),
+        }
     }
 }
 
@@ -97,7 +105,7 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Config, Layer, Source};
+    use crate::config::{Layer, Source};
 
     fn read(settings: &[(&str, &str)]) -> Result<AclSettings, Vec<ConfigError>> {
         let layer = |(key, value): &(&str, &str)| Layer {

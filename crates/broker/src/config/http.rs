@@ -21,6 +21,9 @@ pub enum HttpAccess {
     Everyone,
     /// The clients on this machine. This is the default of a secured node.
     Localhost,
+    /// Like `Localhost` while the cluster has a secured broker, and otherwise like `Everyone`. This is the default of a dedicated
+    /// controller without security settings.
+    LikeBrokers,
     /// The clients with a trusted certificate. The handshake only asks for one, since health checks have none.
     Certificate,
 }
@@ -31,20 +34,33 @@ impl HttpAccess {
         let values = config.values();
         if needs_certificate(values) {
             HttpAccess::Certificate
-        } else if is_secured(values, &config.listeners) && !values.is_stated(CLIENT_AUTH) {
-            HttpAccess::Localhost
-        } else {
+        } else if values.is_stated(CLIENT_AUTH) {
             HttpAccess::Everyone
+        } else if is_secured(values, &config.listeners) {
+            HttpAccess::Localhost
+        } else if config.is_broker() {
+            HttpAccess::Everyone
+        } else {
+            HttpAccess::LikeBrokers
+        }
+    }
+
+    /// Returns the access in a cluster with or without a secured broker.
+    pub fn in_cluster(self, has_secured_broker: bool) -> HttpAccess {
+        match self {
+            HttpAccess::LikeBrokers if has_secured_broker => HttpAccess::Localhost,
+            HttpAccess::LikeBrokers => HttpAccess::Everyone,
+            own => own,
         }
     }
 
     /// Returns whether a client that has connected from `peer` to the address `local` may read all pages.
     pub fn admits(self, peer: IpAddr, local: IpAddr, has_certificate: bool) -> bool {
         // A proxy on this machine, such as a sidecar, may use other loopback addresses to forward remote clients.
-        let is_localhost = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
+        let is_localhost = |ip: IpAddr| ip.to_canonical() == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
         match self {
             HttpAccess::Everyone => true,
-            HttpAccess::Localhost => is_localhost(peer) && is_localhost(local),
+            HttpAccess::Localhost | HttpAccess::LikeBrokers => is_localhost(peer) && is_localhost(local),
             HttpAccess::Certificate => has_certificate,
         }
     }

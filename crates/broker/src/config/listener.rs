@@ -38,7 +38,7 @@ impl Endpoint {
 
     /// Returns whether only this machine can connect to the host.
     pub(super) fn is_loopback(&self) -> bool {
-        self.socket_addr().is_some_and(|address| address.ip().is_loopback())
+        self.socket_addr().is_some_and(|address| address.ip().to_canonical().is_loopback())
     }
 
     /// Returns whether the host is 0.0.0.0 or [::], to which no client can connect.

@@ -69,11 +69,12 @@ pub(crate) fn peer_tls(
         return Ok(None);
     }
 
-    let mapped = values.protocol_of(name);
-    let protocol = mapped.unwrap_or(SecurityProtocol::Plaintext);
+    let protocol = values.protocol_of(name).unwrap_or(SecurityProtocol::Plaintext);
     if !protocol.has_tls() {
         check_without_tls(values, name, protocol)?;
-        if mapped.is_none() && is_secured(values, listeners) {
+        // The default map also has an entry for a listener that is named PLAINTEXT.
+        let is_stated = values.is_stated(PROTOCOL_MAP) && values.protocol_of(name).is_some();
+        if !is_stated && is_secured(values, listeners) {
             return Err(Box::new(open_by_default(values, name)));
         }
         return Ok(None);
@@ -134,11 +135,15 @@ fn check_without_tls(
 
 /// Returns the error for a secured node whose peer listener is plaintext only by default.
 fn open_by_default(values: &Values, listener: &str) -> ConfigError {
-    let map = values.value(PROTOCOL_MAP).unwrap_or_default();
+    let entry = format!("{listener}:PLAINTEXT");
+    let mut entries = values.list(PROTOCOL_MAP);
+    entries.retain(|other| *other != entry);
+    entries.push(entry);
+    let map = entries.join(",");
     let allowed = format!(
-        "a list that names {listener}, the listener for other nodes. This node is secured, but anyone who reaches a \
+        "set to a list that names {listener}, the listener for other nodes. This node is secured, but anyone who reaches a \
          plaintext peer port can read and change everything. Add {listener}:SSL, with a key store and a trust store. \
-         If only nodes can reach the port, set {PROTOCOL_MAP}={map},{listener}:PLAINTEXT"
+         If only nodes can reach the port, set {PROTOCOL_MAP}={map}"
     );
     invalid(values, PROTOCOL_MAP, allowed)
 }

@@ -9,7 +9,8 @@ use super::tls::TlsSettings;
 use super::values::Values;
 
 /// Returns whether the node is secured. A broker is secured if one of its client `listeners` authenticates clients, and each
-/// listener beyond loopback does. A dedicated controller has no such listeners, so any security setting counts.
+/// listener beyond loopback does. A dedicated controller has no such listeners, so any security setting counts. Its HTTP port
+/// also follows the brokers: see [`HttpAccess::LikeBrokers`](super::HttpAccess::LikeBrokers).
 pub(super) fn is_secured(values: &Values, listeners: &[Listener]) -> bool {
     if !has_role(values, "broker") {
         return asks_for_security(values, listeners);

@@ -187,6 +187,11 @@ fn a_secured_node_opens_its_other_ports_only_if_a_setting_says_so() {
         (broker("SASL_SSL://a:2,PLAINTEXT://localhost:3", login), true),
         (broker("SASL_SSL://a:2,PLAINTEXT://:3", login), false),
         (broker("SASL_SSL://a:2,SSL://a:3", login), false),
+        (broker("SASL_SSL://a:2,PLAINTEXT://[::ffff:127.0.0.1]:3", login), true),
+        (
+            broker("SASL_SSL://a:2,PLAINTEXT://a:1", &format!("{login} controller.listener.names=PLAINTEXT")),
+            true,
+        ),
         (controller.to_owned(), false),
         (format!("{controller} authorizer.class.name=kafka.security.authorizer.AclAuthorizer"), true),
     ] {
@@ -198,7 +203,13 @@ fn a_secured_node_opens_its_other_ports_only_if_a_setting_says_so() {
         };
         let (refusal, http) = ports("");
         assert_eq!(refusal.is_some(), is_secured, "{settings}");
-        assert_eq!(http == HttpAccess::Localhost, is_secured, "{settings}");
+        assert_eq!(http.in_cluster(false) == HttpAccess::Localhost, is_secured, "{settings}");
+        let follows_brokers = settings == controller;
+        assert_eq!(
+            http.in_cluster(true) == HttpAccess::Localhost,
+            is_secured || follows_brokers,
+            "{settings}"
+        );
 
         let Some(refusal) = refusal else { continue };
         let advised = refusal.rsplit(' ').next().unwrap();
@@ -211,6 +222,7 @@ fn a_client_is_local_only_between_the_addresses_of_localhost() {
     for (peer, local, is_admitted) in [
         ("127.0.0.1", "127.0.0.1", true),
         ("::1", "::1", true),
+        ("::ffff:127.0.0.1", "::ffff:127.0.0.1", true),
         ("127.0.0.6", "127.0.0.1", false),
         ("127.0.0.1", "192.0.2.1", false),
         ("192.0.2.1", "192.0.2.1", false),

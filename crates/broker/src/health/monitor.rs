@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Weak};
 
-use norn_core::health::Obstacle;
+use norn_core::{health::Obstacle, metadata::Image};
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
@@ -25,6 +25,7 @@ pub struct Monitor {
     pub(crate) node: NodeId,
     /// Says whether this node is the controller.
     pub(crate) quorum: watch::Receiver<Status>,
+    pub(crate) images: watch::Receiver<Arc<Image>>,
     pub(crate) board: Arc<Board>,
     pub(crate) questions: Questions,
     pub(crate) load: Weak<Load>,
@@ -34,6 +35,11 @@ impl Monitor {
     /// Returns whether this node is the controller, as far as it knows.
     pub fn is_controller(&self) -> bool {
         self.quorum.borrow().leader == u64::try_from(self.node.0).ok()
+    }
+
+    /// Returns whether any broker of the cluster requires a login or a certificate from its clients.
+    pub fn has_secured_broker(&self) -> bool {
+        self.images.borrow().has_secured_broker()
     }
 
     /// Includes the keys of the program's HTTP port in metrics and health.

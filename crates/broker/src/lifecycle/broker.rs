@@ -78,6 +78,7 @@ impl Broker {
     /// Returns a source of metrics and health for the HTTP server, which outlives this value.
     pub fn monitor(&self) -> Monitor {
         Monitor {
+            images: self.membership.controller.images(),
             metrics: self.metrics.clone(),
             problems: self.oversight.problems.clone(),
             protocol_warning: self.membership.protocol_warning.clone(),

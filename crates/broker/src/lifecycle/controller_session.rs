@@ -1,11 +1,14 @@
 //! This broker's session with the controller (Kafka's `BrokerLifecycleManager`).
 //!
 //! One task sends heartbeats. It also asks the controller to unfence this broker: at the end of startup, and whenever the broker
-//! was fenced, such as after a pause of the whole process. The task ends when another process has registered with this node id,
-//! or when its handle is dropped.
+//! was fenced, such as after a pause of the whole process. When the feature level rises to 9, the task adds the broker's settings
+//! to its registration. The task ends when another process has registered with this node id, or when its handle is dropped.
 
 use futures::{future::BoxFuture, FutureExt};
-use norn_core::controller::Request;
+use norn_core::{
+    controller::{Registration, Request},
+    metadata::FeatureLevel,
+};
 use norn_env::{
     clock::{self, Duration},
     duty::Duty,
@@ -14,7 +17,7 @@ use norn_env::{
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::controller::Controller;
+use crate::controller::{Controller, RequestError};
 
 /// How long one request to unfence the broker may take.
 const UNFENCE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,14 +26,17 @@ const UNFENCE_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Keeps the session alive. The broker is unfenced only when `can_serve` is true, that is, when clients can connect, and not
-/// once it shuts down.
+/// once it shuts down. `registration` also has the settings that need feature level 9.
 pub(crate) async fn run(
     controller: Controller,
     heartbeat_interval: Duration,
     mut can_serve: watch::Receiver<bool>,
+    registration: Registration,
 ) {
     let mut images = controller.images();
     let mut unfencing: Option<BoxFuture<'static, ()>> = None;
+    let mut completion = registration.completion(controller.broker_epoch());
+    let mut completing: Option<BoxFuture<'static, ()>> = None;
     let mut heartbeat = clock::now();
     let duty = Duty::new("heartbeats");
     loop {
@@ -47,12 +53,16 @@ pub(crate) async fn run(
             norn_env::sometimes!("broker asks to be unfenced");
             unfencing = Some(unfence(controller.clone()).boxed());
         }
+        if completion.is_some() && can_complete(&controller) {
+            completing = completion.take().map(|request| complete(controller.clone(), request).boxed());
+        }
         select! {
             _ = clock::idle_until(heartbeat) => {
                 heartbeat = clock::now() + heartbeat_interval;
                 controller.heartbeat();
             }
             _ = finished(&mut unfencing), if unfencing.is_some() => unfencing = None,
+            _ = finished(&mut completing), if completing.is_some() => completing = None,
             changed = can_serve.changed() => {
                 if changed.is_err() {
                     return;
@@ -67,9 +77,9 @@ pub(crate) async fn run(
     }
 }
 
-async fn finished(unfencing: &mut Option<BoxFuture<'static, ()>>) {
-    match unfencing {
-        Some(unfencing) => unfencing.await,
+async fn finished(request: &mut Option<BoxFuture<'static, ()>>) {
+    match request {
+        Some(request) => request.await,
         None => std::future::pending().await,
     }
 }
@@ -82,5 +92,19 @@ async fn unfence(controller: Controller) {
     if let Err(error) = controller.request(request, clock::now() + UNFENCE_TIMEOUT).await {
         warn!("this broker is still fenced and leads no partitions; retrying the unfence request: {error}");
         task::wait(|| "the next request to unfence this broker".into(), clock::sleep(RETRY_PAUSE)).await;
+    }
+}
+
+/// Returns whether the feature level has risen to 9 since this broker has registered.
+fn can_complete(controller: &Controller) -> bool {
+    let image = controller.image();
+    image.has_level(FeatureLevel::SAFE_DEFAULTS)
+        && image.broker(controller.node()).is_some_and(|broker| broker.authorization.is_none())
+}
+
+/// Sends the `request` that completes this broker's registration. Repeats it until the controller has answered.
+async fn complete(controller: Controller, request: Request) {
+    if let Err(RequestError::Failed(failure)) = controller.request_until_answered(request).await {
+        warn!("the other brokers ignore this broker's authorizer and retention settings: {failure}");
     }
 }

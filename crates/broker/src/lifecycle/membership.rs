@@ -106,6 +106,7 @@ async fn register(
 
     let endpoint = peers.as_ref().map(|peers| peers.context.endpoint.clone());
     let registration = registration(config, incarnation, &open.dirs, endpoint, trust.lost_unsynced());
+    let complete = registration.clone();
     let registering = async {
         let controller = Controller::register(quorum.clone(), sender, calls, image, registration).await?;
         if let Err(refusal) =
@@ -135,7 +136,8 @@ async fn register(
     data_dirs::find_missing_dirs(&controller.image(), node, &logs.identified, &open.dirs, unavailable);
 
     let (can_serve, serving) = watch::channel(false);
-    let session = controller_session::run(controller.clone(), config.sessions.heartbeat_interval, serving);
+    let interval = config.sessions.heartbeat_interval;
+    let session = controller_session::run(controller.clone(), interval, serving, complete);
     let session = task::spawn("session with the controller", session);
     let membership = Membership {
         quorum,
@@ -190,7 +192,7 @@ fn registration(
         min_insync_replicas: config.topics.min_insync_replicas,
         lost_unsynced: lost_unsynced.then_some(config.storage.flush_mode),
         lacks_authorizer: config.is_broker() && !config.acl.enabled,
-        authorization: config.is_broker().then(|| Box::new(config.acl.authorization())),
+        authorization: config.is_broker().then(|| Box::new(config.authorization())),
         retention: config.is_broker().then(|| {
             Box::new(RetentionDefaults::of_file(&config.values().effective(), config.offsets.retention))
         }),

@@ -426,8 +426,7 @@ fn context(
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());
-    let authorizer =
-        Arc::new(Authorizer::new(&config.acl, config.is_broker(), controller.clone(), audit.clone()));
+    let authorizer = Arc::new(Authorizer::new(&config, controller.clone(), audit.clone()));
     partitions.metrics.register_collector(authorizer.metrics());
     partitions.metrics.register_collector(TlsMetrics(tls.clone()));
 

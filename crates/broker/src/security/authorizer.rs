@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::audit::{Audit, AuditCounts};
-use crate::{config::AclSettings, controller::Controller, metrics::encode_gauges};
+use crate::{config::Config, controller::Controller, metrics::encode_gauges};
 
 pub(crate) struct Authorizer {
     own: OwnSettings,
@@ -45,7 +45,7 @@ impl OwnSettings {
 
     /// Returns the settings with which this broker would allow more than it does under this image.
     fn overruled(&self, image: &Image) -> Vec<&'static str> {
-        let Authorization { mode, policy } = &self.settings;
+        let Authorization { mode, policy, .. } = &self.settings;
         let Some(applied_mode) = self.mode(image) else { return vec![] };
         let applied = self.policy(image);
         let is_audit_lost =
@@ -63,14 +63,9 @@ impl OwnSettings {
 impl Authorizer {
     /// Creates the authorizer. The image of `controller` is at least as new as this broker's registration, so it has all earlier
     /// ACLs (KAFKA-13649).
-    pub fn new(
-        settings: &AclSettings,
-        is_broker: bool,
-        controller: Controller,
-        audit: Arc<Audit>,
-    ) -> Authorizer {
-        let own = OwnSettings { node: controller.node(), settings: settings.authorization() };
-        if is_broker {
+    pub fn new(config: &Config, controller: Controller, audit: Arc<Audit>) -> Authorizer {
+        let own = OwnSettings { node: controller.node(), settings: config.authorization() };
+        if config.is_broker() {
             warn_at_startup(&own, &controller.image());
         }
         Authorizer { own, controller, audit }

@@ -8,6 +8,7 @@
 //! - A super user, or `allow.everyone.if.no.acl.found`, applies on a broker that states it, and only if most brokers with an
 //!   authorizer state it too. Requiring all of them would let one broker's missing setting lock everyone out.
 //! - In a tie, the settings that have been registered longest decide. A restart with the same settings changes nothing.
+//!   Settings from before feature level 9 are equally old, so among those the stricter ones decide.
 //!
 //! Fenced brokers count, because the rules must not depend on which brokers are running.
 
@@ -18,12 +19,15 @@ use serde::{Deserialize, Serialize};
 
 use super::policy::{Mode, Policy};
 
-/// The authorizer settings with which a broker was started.
+/// The settings with which a broker was started, as far as they decide who may access the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Authorization {
     /// The broker's own `authorizer.mode`, or `None` if it has no authorizer.
     pub mode: Option<Mode>,
     pub policy: Policy,
+    /// Whether a client listener requires a login or a certificate, and each one beyond loopback does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_secured: bool,
 }
 
 /// An [`Authorization`] as part of a broker's registration.
@@ -42,6 +46,11 @@ impl RegisteredAuthorization {
         let since = unchanged.map_or(epoch, |former| former.since);
         RegisteredAuthorization { settings, since }
     }
+
+    /// Registers `settings` that a broker has had since before feature level 9.
+    pub fn of_unknown_age(settings: Authorization) -> Self {
+        RegisteredAuthorization { settings, since: BrokerEpoch(0) }
+    }
 }
 
 /// The rules that follow from the registered settings of all brokers.
@@ -58,10 +67,9 @@ pub struct Agreement {
 impl Agreement {
     /// Combines the settings of the brokers that have registered theirs.
     pub fn new<'a>(brokers: impl Iterator<Item = (NodeId, &'a RegisteredAuthorization)>) -> Agreement {
-        let mut brokers: Vec<_> = brokers.filter(|(_, broker)| broker.settings.mode.is_some()).collect();
-        brokers.sort_by_key(|(_, broker)| broker.since);
-        let policies: Vec<&Policy> = brokers.iter().map(|(_, broker)| &broker.settings.policy).collect();
-        let Some(majority) = majority_of(&policies) else { return Agreement::default() };
+        let brokers: Vec<_> = brokers.filter(|(_, broker)| broker.settings.mode.is_some()).collect();
+        let voters: Vec<&RegisteredAuthorization> = brokers.iter().map(|(_, broker)| *broker).collect();
+        let Some(majority) = majority_of(&voters) else { return Agreement::default() };
 
         let is_enforcing = brokers.iter().any(|(_, broker)| broker.settings.mode == Some(Mode::Enforce));
         let by_broker = brokers
@@ -87,7 +95,7 @@ impl Agreement {
         }
     }
 
-    /// Returns the policy of the broker `node`, whose settings are `own`. A broker that has registered below feature level 9
+    /// Returns the policy of the broker `node`, whose settings are `own`. A broker that has not registered its settings yet
     /// keeps its own policy, because the majority was counted without it.
     pub fn policy<'a>(&'a self, node: NodeId, own: &'a Authorization) -> &'a Policy {
         let agreed = if own.mode.is_some() { self.by_broker.get(&node) } else { self.majority.as_ref() };
@@ -95,15 +103,17 @@ impl Agreement {
     }
 }
 
-/// Returns the permissions that most of the `policies` grant. The first policy breaks a tie.
-fn majority_of(policies: &[&Policy]) -> Option<Policy> {
-    let oldest = *policies.first()?;
+/// Returns the permissions that most of the `brokers` grant. In a tie, each of the oldest policies must grant a permission.
+fn majority_of(brokers: &[&RegisteredAuthorization]) -> Option<Policy> {
+    let earliest = brokers.iter().map(|broker| broker.since).min()?;
     let has_majority = |grants: &dyn Fn(&Policy) -> bool| {
-        let votes = policies.iter().filter(|policy| grants(policy)).count();
-        2 * votes + usize::from(grants(oldest)) > policies.len()
+        let votes = brokers.iter().filter(|broker| grants(&broker.settings.policy)).count();
+        let mut oldest = brokers.iter().filter(|broker| broker.since == earliest);
+        let wins_tie = oldest.all(|broker| grants(&broker.settings.policy));
+        2 * votes + usize::from(wins_tie) > brokers.len()
     };
     let mut majority = Policy {
-        super_users: policies.iter().flat_map(|policy| &policy.super_users).cloned().collect(),
+        super_users: brokers.iter().flat_map(|broker| &broker.settings.policy.super_users).cloned().collect(),
         allow_if_no_acl: has_majority(&|policy| policy.allow_if_no_acl),
     };
     majority.super_users.retain(|user| has_majority(&|policy| policy.super_users.contains(user)));
@@ -135,7 +145,7 @@ mod tests {
     /// `-` is a broker without an authorizer, and `?` selects audit mode.
     fn settings(letters: &str) -> Authorization {
         let mode = if letters.contains('?') { Mode::Audit } else { Mode::Enforce };
-        Authorization { mode: (letters != "-").then_some(mode), policy: policy(letters) }
+        Authorization { mode: (letters != "-").then_some(mode), policy: policy(letters), is_secured: true }
     }
 
     /// Starts the brokers in this order. Returns the agreement after the last startup.
@@ -170,6 +180,20 @@ mod tests {
                 let own = settings(letters);
                 assert_eq!(*agreement.policy(NodeId(node), &own), policy(expected), "{node} in {starts:?}");
             }
+        }
+    }
+
+    #[test]
+    fn the_stricter_settings_win_a_tie_if_their_age_is_unknown() {
+        let cases: [(&[&str], &str); 4] =
+            [(&["ab*", "a"], "a"), (&["a", "ab*"], "a"), (&["ab", "a", "ab"], "ab"), (&["ab", "-"], "ab")];
+        for (all, expected) in cases {
+            let brokers: Vec<_> = all
+                .iter()
+                .map(|letters| RegisteredAuthorization::of_unknown_age(settings(letters)))
+                .collect();
+            let agreement = Agreement::new((1..).map(NodeId).zip(&brokers));
+            assert_eq!(agreement.majority, Some(policy(expected)), "{all:?}");
         }
     }
 

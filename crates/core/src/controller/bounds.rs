@@ -7,6 +7,7 @@ use uuid::Uuid;
 use super::configs::ConfigChange;
 use super::error::ControllerError;
 use super::message::Registration;
+use crate::acl::Authorization;
 use crate::group::NAME_LEN_MAX;
 use crate::metadata::{
     size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic, ConfigMap, Image,
@@ -53,11 +54,16 @@ pub(super) fn check_registration(asked: &Registration) -> Result<(), ControllerE
     }
     check_text("broker.rack", asked.rack.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
     if let Some(authorization) = &asked.authorization {
-        let users: Vec<&str> = authorization.policy.super_users.iter().map(|user| user.as_str()).collect();
-        check_text("super.users", &users.join(";"), SUPER_USERS_BYTES_MAX)?;
+        check_authorization(authorization)?;
     }
     check_count("the list of listeners", asked.endpoints.len(), LISTENERS_MAX)?;
     check_directories(&asked.directories)
+}
+
+/// Checks the length of a broker's `super.users`.
+pub(super) fn check_authorization(authorization: &Authorization) -> Result<(), ControllerError> {
+    let users: Vec<&str> = authorization.policy.super_users.iter().map(|user| user.as_str()).collect();
+    check_text("super.users", &users.join(";"), SUPER_USERS_BYTES_MAX)
 }
 
 /// Checks the number of a broker's data directories.

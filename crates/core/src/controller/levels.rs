@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{BrokerEpoch, NodeId};
 use serde::{Deserialize, Serialize};
 
+use super::bounds;
 use super::configs::{ConfigTarget, ResourceEdits};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Request, Response};
-use crate::metadata::{FeatureLevel, Image, LevelTooLow, Record};
+use crate::acl::{Authorization, RegisteredAuthorization};
+use crate::metadata::{FeatureLevel, Image, LevelTooLow, Record, RetentionDefaults};
 
 /// The operator's request for a higher feature level.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -68,6 +70,24 @@ pub(super) fn upgrade(draft: &mut Draft<'_>, upgrade: &Upgrade) -> Result<Respon
     Ok(Response::Done)
 }
 
+/// Stores the settings of a broker that has registered below feature level 9. They do not change within a broker epoch.
+pub(super) fn complete_registration(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+    authorization: Authorization,
+    retention: RetentionDefaults,
+) -> Result<Response, ControllerError> {
+    let image = draft.image();
+    image.require_level(FeatureLevel::SAFE_DEFAULTS, "Registering a broker's settings")?;
+    bounds::check_authorization(&authorization)?;
+    if image.broker_in(node, epoch)?.authorization.is_none() {
+        let authorization = RegisteredAuthorization::of_unknown_age(authorization);
+        draft.write(&[Record::BrokerSettings { node, epoch, authorization, retention }])?;
+    }
+    Ok(Response::Done)
+}
+
 impl Request {
     /// Returns the lowest feature level at which every controller supports this request. Below that level, the request must not
     /// be sent.
@@ -76,6 +96,7 @@ impl Request {
             self,
             Request::ResignLeadership { successors: Some(_), .. }
                 | Request::ElectLeaders { drained: Some(_), .. }
+                | Request::CompleteRegistration { .. }
         ) {
             return FeatureLevel::SAFE_DEFAULTS;
         }
@@ -153,6 +174,16 @@ impl Registration {
             retention: self.retention.clone().filter(|_| level >= FeatureLevel::SAFE_DEFAULTS),
             ..self.clone()
         }
+    }
+
+    /// Returns the request that adds the fields of feature level 9 to this registration. A dedicated controller has none.
+    pub fn completion(self, broker_epoch: BrokerEpoch) -> Option<Request> {
+        Some(Request::CompleteRegistration {
+            node: self.node,
+            broker_epoch,
+            authorization: self.authorization?,
+            retention: self.retention?,
+        })
     }
 }
 

@@ -133,6 +133,7 @@ impl Request {
             Request::CreateAcls { acls } | Request::DeleteAcls { acls } => acls.len(),
             Request::FormCluster { .. }
             | Request::Upgrade(_)
+            | Request::CompleteRegistration { .. }
             | Request::AllocateProducerIds { .. }
             | Request::AlterPartition { .. }
             | Request::ResignLeadership { .. }
@@ -215,6 +216,13 @@ pub enum Request {
         node: NodeId,
         broker_epoch: BrokerEpoch,
         directories: Vec<Uuid>,
+    },
+    /// Adds the settings that a registration from before feature level 9 lacks.
+    CompleteRegistration {
+        node: NodeId,
+        broker_epoch: BrokerEpoch,
+        authorization: Box<Authorization>,
+        retention: Box<RetentionDefaults>,
     },
     /// Replicas of a broker are in other data directories than they were assigned to.
     AssignDirectories {

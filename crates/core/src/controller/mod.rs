@@ -420,6 +420,9 @@ fn decide(
         Request::SetDirectories { node, broker_epoch, directories } => {
             cluster::set_directories(draft, sessions, node, broker_epoch, directories)
         }
+        Request::CompleteRegistration { node, broker_epoch, authorization, retention } => {
+            levels::complete_registration(draft, node, broker_epoch, *authorization, *retention)
+        }
         Request::AssignDirectories { node, broker_epoch, replicas } => {
             cluster::assign_directories(draft, sessions, node, broker_epoch, &replicas)
         }

@@ -55,6 +55,9 @@ impl Image {
             Record::BrokerDirectories { node, epoch, directories } => {
                 self.registrations.change(*node, *epoch, |broker| broker.directories.clone_from(directories))
             }
+            Record::BrokerSettings { node, epoch, authorization, retention } => {
+                self.registrations.complete(*node, *epoch, authorization, *retention)
+            }
             Record::UnregisterBroker { node } => self.unregister(*node),
             Record::NodeChanges(changes) => {
                 self.node_changes = Arc::new(changes.clone());

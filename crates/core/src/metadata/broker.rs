@@ -64,9 +64,9 @@ pub struct Broker {
     pub logs_max: Option<u32>,
     /// The `min.insync.replicas` that it applies to topics for which nothing else is set. 0 stands for 1.
     pub min_insync_replicas: u32,
-    /// Its authorizer settings; `None` for a dedicated controller, and for a registration below feature level 9.
+    /// Its authorizer settings; `None` for a dedicated controller, and until it has reported them at feature level 9.
     pub authorization: Option<RegisteredAuthorization>,
-    /// The retention in its file; `None` for a dedicated controller, and for a registration below feature level 9.
+    /// The retention in its file; `None` for a dedicated controller, and until it has reported it at feature level 9.
     pub retention: Option<RetentionDefaults>,
     /// A fenced broker leads no partition and joins no ISR. It has not asked to serve yet, or its session has ended, or it has
     /// shut down.

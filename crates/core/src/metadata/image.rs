@@ -301,6 +301,16 @@ impl Image {
         self.registrations.agreement()
     }
 
+    /// Whether any broker requires a login or a certificate from its clients.
+    pub fn has_secured_broker(&self) -> bool {
+        let has_users_or_acls = self.users().count() > 0 || !self.acls().is_empty();
+        self.brokers().any(|broker| match &broker.authorization {
+            Some(registered) => registered.settings.is_secured,
+            // Below feature level 9, brokers do not register their settings, so any sign of logins counts.
+            None => has_users_or_acls || broker.endpoints.keys().any(|name| name.starts_with("SASL")),
+        })
+    }
+
     /// The client quotas.
     pub fn quotas(&self) -> &Quotas {
         &self.quotas

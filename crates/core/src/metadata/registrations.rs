@@ -7,8 +7,9 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use super::apply::Applied;
 use super::broker::Broker;
+use super::retention_defaults::RetentionDefaults;
 use super::size::{self, Resize};
-use crate::acl::Agreement;
+use crate::acl::{Agreement, RegisteredAuthorization};
 
 /// All registrations. Clones are cheap.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -54,6 +55,21 @@ impl Registrations {
         let before = size::broker(broker);
         change(broker);
         Ok(Resize { before, after: size::broker(broker) })
+    }
+
+    pub fn complete(
+        &mut self,
+        node: NodeId,
+        epoch: BrokerEpoch,
+        authorization: &RegisteredAuthorization,
+        retention: RetentionDefaults,
+    ) -> Applied {
+        let resize = self.change(node, epoch, |broker| {
+            broker.authorization = Some(authorization.clone());
+            broker.retention = Some(retention);
+        })?;
+        self.update_agreement();
+        Ok(resize)
     }
 
     pub fn unregister(&mut self, node: NodeId) -> Applied {

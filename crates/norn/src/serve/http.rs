@@ -16,6 +16,7 @@ use axum::routing::get;
 use axum::{Extension, Router};
 use norn_broker::config::HttpAccess;
 use norn_broker::security::pending::PendingLogins;
+use norn_broker::security::tls::ReloadingTls;
 use norn_broker::StartStep;
 use norn_core::health::Obstacle;
 use norn_env::descriptors::Share;
@@ -23,7 +24,7 @@ use norn_env::net::Listener;
 use norn_env::{task, wait_report};
 use tokio::sync::watch;
 
-use super::http_listener::{self, Access, Protection};
+use super::http_listener::{self, Client};
 use super::status_page::{self, Selection, StatusPage};
 
 /// Reads the state of a running broker.
@@ -49,6 +50,11 @@ pub trait Monitor: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Returns whether any broker of the cluster is secured.
+    fn has_secured_broker(&self) -> bool {
+        false
+    }
+
     /// Returns why the node should not be stopped now; empty if it can be.
     fn obstacles_to_stopping(&self) -> Obstacles<'_> {
         Box::pin(std::future::ready(vec![]))
@@ -67,6 +73,22 @@ pub enum Stage {
     Starting(watch::Receiver<StartStep>),
     Serving(Arc<dyn Monitor>),
     Stopping(Arc<dyn Monitor>),
+}
+
+/// How the HTTP port is protected.
+#[derive(Clone)]
+pub struct Protection {
+    /// The TLS keys, or `None` if the port speaks plaintext.
+    pub keys: Option<ReloadingTls>,
+    pub access: HttpAccess,
+}
+
+/// The endpoints that a request's client may read. The value is attached to each request as an extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Access {
+    /// Health checks without their details, which name topics, groups and directories. The value says who may read more.
+    HealthOnly(HttpAccess),
+    All,
 }
 
 /// Why the HTTP port could not be bound.
@@ -98,11 +120,12 @@ impl HttpServer {
 
     /// Serves requests until the process ends.
     pub async fn run(self, stage: watch::Receiver<Stage>, pending: PendingLogins, protection: Protection) {
-        http_listener::serve(self.listener, pending, protection, router(stage)).await;
+        let router = router(stage, protection.access);
+        http_listener::serve(self.listener, pending, protection.keys, router).await;
     }
 }
 
-fn router(stage: watch::Receiver<Stage>) -> Router {
+fn router(stage: watch::Receiver<Stage>, rule: HttpAccess) -> Router {
     Router::new()
         .route("/", get(status).layer(Extension(Arc::new(StatusPage::new()))))
         .merge(status_page::assets())
@@ -113,7 +136,30 @@ fn router(stage: watch::Receiver<Stage>) -> Router {
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
         .route("/stoppablez", get(stoppablez))
+        .layer(middleware::from_fn_with_state(stage.clone(), add_access))
+        .layer(Extension(rule))
         .with_state(stage)
+}
+
+/// Decides what the client may read. It does so for each request, because a cluster may become secured while a connection is open.
+async fn add_access(
+    stage: CurrentStage,
+    rule: Extension<HttpAccess>,
+    client: Extension<Client>,
+    mut request: Request,
+    next: Next,
+) -> Response {
+    let stage = stage.borrow().clone();
+    let has_secured_broker = match stage {
+        // The pages of a starting node contain no metadata.
+        Stage::Starting(_) => false,
+        Stage::Serving(monitor) | Stage::Stopping(monitor) => monitor.has_secured_broker(),
+    };
+    let rule = rule.0.in_cluster(has_secured_broker);
+    let is_admitted = rule.admits(client.peer, client.local, client.has_certificate);
+    let access = if is_admitted { Access::All } else { Access::HealthOnly(rule) };
+    request.extensions_mut().insert(access);
+    next.run(request).await
 }
 
 async fn restrict(access: Extension<Access>, request: Request, next: Next) -> Response {
@@ -130,7 +176,7 @@ pub(super) fn requirement(rule: HttpAccess) -> &'static str {
     if rule == HttpAccess::Certificate {
         "needs a client certificate (http.ssl.client.auth)"
     } else {
-        "is served only at 127.0.0.1 and ::1, since the node is secured: set http.ssl.client.auth=required with the \
+        "is served only at 127.0.0.1 and ::1, since the cluster is secured: set http.ssl.client.auth=required with the \
          http.ssl.* stores, or http.ssl.client.auth=none to open the HTTP port to everyone"
     }
 }

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,6 @@ use axum::response::Response;
 use axum::Router;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use norn_broker::config::HttpAccess;
 use norn_broker::security::pending::{LoginSlot, PendingLogins};
 use norn_broker::security::tls::ReloadingTls;
 use norn_env::budget::Permit;
@@ -43,33 +43,26 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two log messages about failed accepts, or about failed handshakes.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How the HTTP port is protected.
-#[derive(Clone)]
-pub struct Protection {
-    /// The TLS keys, or `None` if the port speaks plaintext.
-    pub keys: Option<ReloadingTls>,
-    pub access: HttpAccess,
-}
-
-/// The endpoints that a connection's client may read. The value is attached to each request as an extension.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// Health checks without their details, which name topics, groups and directories. The value says who may read more.
-    HealthOnly(HttpAccess),
-    All,
+/// The client of a connection. The value is attached to each request as an extension.
+#[derive(Clone, Copy, Debug)]
+pub struct Client {
+    pub peer: IpAddr,
+    /// The address to which the client has connected.
+    pub local: IpAddr,
+    pub has_certificate: bool,
 }
 
 /// The state that all connections share.
 struct Port {
     router: Router,
-    protection: Protection,
+    /// The TLS keys, or `None` if the port speaks plaintext.
+    keys: Option<ReloadingTls>,
     handshake_warnings: Mutex<LogLimit>,
 }
 
 /// Serves requests until it is dropped.
-pub async fn serve(listener: Listener, pending: PendingLogins, protection: Protection, router: Router) {
-    let port =
-        Arc::new(Port { router, protection, handshake_warnings: Mutex::new(LogLimit::new(LOG_INTERVAL)) });
+pub async fn serve(listener: Listener, pending: PendingLogins, keys: Option<ReloadingTls>, router: Router) {
+    let port = Arc::new(Port { router, keys, handshake_warnings: Mutex::new(LogLimit::new(LOG_INTERVAL)) });
     let mut connections = Tasks::<()>::new();
     let mut accept_warnings = LogLimit::new(LOG_INTERVAL);
     loop {
@@ -97,9 +90,9 @@ pub async fn serve(listener: Listener, pending: PendingLogins, protection: Prote
 
 impl Port {
     async fn serve(self: Arc<Self>, stream: Stream, slot: LoginSlot) {
-        let Ok(Some((io, access))) = slot.guard(self.open(stream)).await else { return };
+        let Ok(Some((io, client))) = slot.guard(self.open(stream)).await else { return };
         slot.progress();
-        let connection = Connection { slot, access, active: Notify::new(), memory: Mutex::default() };
+        let connection = Connection { slot, client, active: Notify::new(), memory: Mutex::default() };
         let service = service_fn(|request| connection.answer(self.router.clone(), request));
         let served =
             http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(io), service);
@@ -110,24 +103,16 @@ impl Port {
     }
 
     /// Performs the TLS handshake, if the port uses TLS.
-    async fn open(&self, stream: Stream) -> Option<(Io, Access)> {
+    async fn open(&self, stream: Stream) -> Option<(Io, Client)> {
         let peer = stream.peer_addr();
-        let local = stream.local_addr();
-        let rule = self.protection.access;
-        let access_of = |has_certificate| {
-            if rule.admits(peer.ip(), local.ip(), has_certificate) {
-                Access::All
-            } else {
-                Access::HealthOnly(rule)
-            }
-        };
-        let Some(keys) = &self.protection.keys else { return Some((stream.into_io(), access_of(false))) };
+        let mut client = Client { peer: peer.ip(), local: stream.local_addr().ip(), has_certificate: false };
+        let Some(keys) = &self.keys else { return Some((stream.into_io(), client)) };
         match stream.accept_tls(&keys.server()).await {
             Ok(stream) => {
-                let access = access_of(!stream.peer_certificates().is_empty());
+                client.has_certificate = !stream.peer_certificates().is_empty();
                 let (mut reader, writer) = stream.split();
                 reader.fail_after(keys.until_refused(reader.peer_certificates()));
-                return Some((Io::new(bytes::Bytes::new(), reader, writer), access));
+                return Some((Io::new(bytes::Bytes::new(), reader, writer), client));
             }
             // A TCP health probe closes its connection without sending any data.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {}
@@ -145,7 +130,7 @@ impl Port {
 
 struct Connection {
     slot: LoginSlot,
-    access: Access,
+    client: Client,
     /// Notified for each request.
     active: Notify,
     /// The memory permit of the last response, which the peer may be slow to read.
@@ -160,7 +145,7 @@ impl Connection {
     ) -> Result<Response, Infallible> {
         self.active.notify_one();
         self.hold(None);
-        request.extensions_mut().insert(self.access);
+        request.extensions_mut().insert(self.client);
         let response = self.slot.working(router.call(request)).await?;
         self.slot.last_progress();
         let len = (response.body().size_hint().lower() as usize).min(COUNTED_BYTES_MAX);

@@ -12,8 +12,7 @@ use norn_env::task::{self, Shutdown};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
-use super::http::{requirement, HttpError, HttpServer, Measurement, Monitor, Obstacles, Stage};
-use super::http_listener::Protection;
+use super::http::{requirement, HttpError, HttpServer, Measurement, Monitor, Obstacles, Protection, Stage};
 use super::signals::Signals;
 use super::topics::Creation;
 use crate::client::host_port;
@@ -112,6 +111,10 @@ impl Monitor for norn_broker::Monitor {
         norn_broker::Monitor::readiness(self)
     }
 
+    fn has_secured_broker(&self) -> bool {
+        norn_broker::Monitor::has_secured_broker(self)
+    }
+
     fn obstacles_to_stopping(&self) -> Obstacles<'_> {
         Box::pin(norn_broker::Monitor::obstacles_to_stopping(self))
     }
@@ -152,8 +155,9 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, protection: &Prote
     if let Some(address) = http {
         let scheme = if protection.keys.is_some() { "https" } else { "http" };
         tracing::info!("status page, metrics and health on {scheme}://{address}");
-        if protection.access != HttpAccess::Everyone {
-            tracing::info!("everything but health checks {}", requirement(protection.access));
+        let access = protection.access.in_cluster(broker.monitor().has_secured_broker());
+        if access != HttpAccess::Everyone {
+            tracing::info!("everything but health checks {}", requirement(access));
         }
         lines.push_str(&format!("http {address}\n"));
     }

@@ -154,6 +154,10 @@ fn shows_change(image: &Image, record: &Record) -> Option<bool> {
         Record::BrokerDirectories { node, directories, .. } => {
             image.broker(*node)?.directories == *directories
         }
+        Record::BrokerSettings { node, authorization, retention, .. } => {
+            let broker = image.broker(*node)?;
+            broker.authorization.as_ref() == Some(authorization) && broker.retention == Some(*retention)
+        }
         Record::NodeChanges(changes) => image.node_changes() == changes,
         Record::Acl { acl, is_removed } => image.acls().contains(acl) != *is_removed,
         Record::Topic { id, name } => image.topic_by_name(name).is_some_and(|topic| topic.id == *id),

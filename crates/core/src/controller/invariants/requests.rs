@@ -68,6 +68,7 @@ fn sender(request: &Request) -> Option<(NodeId, BrokerEpoch)> {
         Request::UnfenceBroker { node, broker_epoch }
         | Request::BeginShutdown { node, broker_epoch, .. }
         | Request::SetDirectories { node, broker_epoch, .. }
+        | Request::CompleteRegistration { node, broker_epoch, .. }
         | Request::AssignDirectories { node, broker_epoch, .. }
         | Request::AllocateProducerIds { node, broker_epoch, .. }
         | Request::ResignLeadership { node, broker_epoch, .. }

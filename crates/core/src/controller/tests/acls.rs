@@ -5,7 +5,7 @@ use crate::acl::{
     Acl, Authorization, Mode, Operation, PatternType, Permission, Policy, Principal, ResourceType, ACLS_MAX,
     MODE_SETTING,
 };
-use crate::metadata::FeatureLevel;
+use crate::metadata::{FeatureLevel, RetentionDefaults};
 
 fn acl(name: &str) -> Acl {
     Acl {
@@ -120,7 +120,7 @@ fn with_mode(node: i32, incarnation: u128, mode: Option<Mode>) -> Registration {
     Registration {
         features: FeatureLevel::HIGHEST.and_below(),
         lacks_authorizer: mode.is_none(),
-        authorization: Some(Box::new(Authorization { mode, policy })),
+        authorization: Some(Box::new(Authorization { mode, policy, is_secured: false })),
         ..registration(node, incarnation, &[])
     }
 }
@@ -149,4 +149,41 @@ fn a_broker_needs_an_authorizer_once_another_may_enforce_acls() {
         let checked = crate::controller::acls::check_registration(cluster.state.image(), &asked);
         assert_eq!(checked.is_err(), is_refused, "level {level}, {mode:?}, {has_acls}, {is_new}");
     }
+}
+
+#[test]
+fn a_broker_adds_its_settings_to_its_registration_once_the_level_allows() {
+    let mut cluster = at_level(FeatureLevel::SAFEGUARDS);
+    let asked = with_mode(1, 1, Some(Mode::Enforce));
+    cluster.start(Request::RegisterBroker(asked.at_level(FeatureLevel::SAFEGUARDS)));
+    assert!(!cluster.state.image().has_secured_broker());
+    assert_eq!(cluster.ask(Request::CreateAcls { acls: vec![acl("a")] }), Response::Done);
+    assert!(cluster.state.image().has_secured_broker());
+
+    let node = asked.node;
+    let epoch = cluster.state.image().broker(node).unwrap().epoch;
+    let retention = RetentionDefaults::of_file(&Default::default(), std::time::Duration::from_secs(1));
+    let complete = Registration { retention: Some(Box::new(retention)), ..asked };
+    let report = |epoch| complete.clone().completion(epoch).unwrap();
+    assert_eq!(report(epoch).level(), FeatureLevel::SAFE_DEFAULTS);
+    assert!(matches!(cluster.ask(report(epoch)), Response::Failed(_)));
+
+    let upgrade = crate::controller::Upgrade {
+        level: FeatureLevel::SAFE_DEFAULTS.0,
+        voters: [node].into(),
+        exempt: [].into(),
+        validate_only: false,
+    };
+    assert_eq!(cluster.ask(Request::Upgrade(upgrade)), Response::Done);
+    let stale = report(BrokerEpoch(epoch.0 + 1));
+    assert_eq!(codes(cluster.ask(stale)), [Some(ErrorCode::StaleBrokerEpoch)]);
+    assert!(!cluster.state.image().authorizer_agreement().is_enforcing());
+
+    for _retry in 0..2 {
+        assert_eq!(cluster.ask(report(epoch)), Response::Done);
+        assert!(cluster.state.image().authorizer_agreement().is_enforcing());
+        assert!(!cluster.state.image().has_secured_broker());
+        assert_eq!(RetentionDefaults::agreed(cluster.state.image()), Some(retention));
+    }
+    assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
 }

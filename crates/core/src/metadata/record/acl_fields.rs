@@ -76,16 +76,19 @@ pub(super) struct AuthorizationFields {
     allow_if_no_acl: bool,
     #[prost(int64, tag = "4")]
     since: i64,
+    #[prost(bool, tag = "5")]
+    is_secured: bool,
 }
 
 impl From<&RegisteredAuthorization> for AuthorizationFields {
     fn from(registered: &RegisteredAuthorization) -> Self {
-        let Authorization { mode, policy } = &registered.settings;
+        let Authorization { mode, policy, is_secured } = &registered.settings;
         AuthorizationFields {
             is_enforcing: mode.map(|mode| mode == Mode::Enforce),
             super_users: policy.super_users.iter().map(Principal::to_string).collect(),
             allow_if_no_acl: policy.allow_if_no_acl,
             since: registered.since.0,
+            is_secured: *is_secured,
         }
     }
 }
@@ -100,7 +103,7 @@ impl AuthorizationFields {
         let policy = Policy { super_users, allow_if_no_acl: self.allow_if_no_acl };
         let mode = self.is_enforcing.map(|enforces| if enforces { Mode::Enforce } else { Mode::Audit });
         Ok(RegisteredAuthorization {
-            settings: Authorization { mode, policy },
+            settings: Authorization { mode, policy, is_secured: self.is_secured },
             since: BrokerEpoch(self.since),
         })
     }

@@ -70,6 +70,7 @@ kinds! {
     21, 1, "BrokerDirectoriesRecord" => BrokerDirectoriesFields for Record::BrokerDirectories { .. },
     22, 1, "ReplicaDirectoryRecord" => ReplicaDirectoryFields for Record::ReplicaDirectory { .. },
     23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
+    24, 1, "BrokerSettingsRecord" => BrokerSettingsFields for Record::BrokerSettings { .. },
     40, 1, "NodeChangesRecord" => NodeChangesFields for Record::NodeChanges(_),
     41, 1, "UnregisterBrokerRecord" => UnregisterBrokerFields for Record::UnregisterBroker { .. },
     42, 1, "AccessControlEntryRecord" => AclFields for Record::Acl { .. },
@@ -250,6 +251,29 @@ fields! {
         node: NodeId(fields.node),
         epoch: BrokerEpoch(fields.epoch),
         directories: uuids(&fields.directories)?,
+    };
+
+    BrokerSettingsFields {
+        #[prost(int32, tag = "1")]
+        node: i32,
+        #[prost(int64, tag = "2")]
+        epoch: i64,
+        #[prost(message, required, tag = "3")]
+        authorization: AuthorizationFields,
+        #[prost(message, required, tag = "4")]
+        retention: RetentionFields,
+    }
+    Record::BrokerSettings { node, epoch, authorization, retention } => BrokerSettingsFields {
+        node: node.0,
+        epoch: epoch.0,
+        authorization: authorization.into(),
+        retention: (*retention).into(),
+    },
+    |fields| Record::BrokerSettings {
+        node: NodeId(fields.node),
+        epoch: BrokerEpoch(fields.epoch),
+        authorization: fields.authorization.decode_settings()?,
+        retention: fields.retention.into(),
     };
 
     ReplicaDirectoryFields {

@@ -28,9 +28,10 @@ use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
 use super::reach::ReachReport;
+use super::retention_defaults::RetentionDefaults;
 use super::tiers::{Tier, TierOwner, TierStore};
 use super::users::{CredentialId, ScramCredential, ScramMechanism};
-use crate::acl::Acl;
+use crate::acl::{Acl, RegisteredAuthorization};
 use crate::quota::{Entity, Rates};
 
 pub(crate) use encoding::put_record;
@@ -52,6 +53,13 @@ pub enum Record {
     BrokerShutdown { node: NodeId, epoch: BrokerEpoch },
     /// Sets the complete list of a broker's working data directories.
     BrokerDirectories { node: NodeId, epoch: BrokerEpoch, directories: Vec<Uuid> },
+    /// Adds a broker's settings to a registration from before feature level 9.
+    BrokerSettings {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        authorization: RegisteredAuthorization,
+        retention: RetentionDefaults,
+    },
     /// The registration of a broker without replicas has ended.
     UnregisterBroker { node: NodeId },
     /// Replaces the state of all node removals and of replica balancing.

@@ -33,6 +33,12 @@ fn any_change_of_broker() -> impl Strategy<Value = Record> {
         1 => (node(), epoch()).prop_map(|(node, epoch)| Record::BrokerShutdown { node, epoch }),
         1 => (node(), epoch(), directory_ids())
             .prop_map(|(node, epoch, directories)| Record::BrokerDirectories { node, epoch, directories }),
+        1 => (node(), epoch(), any::<bool>()).prop_map(|(node, epoch, is_secured)| {
+            let settings = crate::acl::Authorization { is_secured, ..Default::default() };
+            let authorization = crate::acl::RegisteredAuthorization::of_unknown_age(settings);
+            let retention = crate::metadata::RetentionDefaults::of_file(&Default::default(), Default::default());
+            Record::BrokerSettings { node, epoch, authorization, retention }
+        }),
         3 => replica.prop_map(|(topic, index, node, directory)| {
             Record::ReplicaDirectory { topic, index, node, directory: Uuid::from_u128(directory) }
         }),
