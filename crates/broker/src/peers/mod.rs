@@ -15,6 +15,8 @@ mod acceptor;
 mod addresses;
 mod connection;
 mod context;
+#[cfg(test)]
+mod golden_tests;
 mod greeting;
 mod invariants;
 mod joining;

@@ -23,6 +23,17 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum delay before an unknown peer gets its rejection, because each attempt triggers probes to other nodes.
 const REFUSAL_PAUSE: Duration = Duration::from_millis(500);
 
+/// Encodes the transport ack for this number of frames.
+pub(super) fn encode_ack(frames: u64) -> Bytes {
+    Bytes::copy_from_slice(&frames.to_be_bytes())
+}
+
+/// Returns the number of frames that a transport ack confirms.
+pub(super) fn decode_ack(ack: &[u8]) -> io::Result<u64> {
+    let count = ack.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
+    Ok(u64::from_be_bytes(count))
+}
+
 /// Reads the handshake and responds to it. Returns `None` if this node rejects the other.
 pub(super) async fn greeted(
     source: &mut FrameSource,
@@ -90,7 +101,7 @@ pub(super) async fn run(
         context.check_present(&member, from.incarnation)?;
         confirmed_at = clock::now();
         received += frames.len() as u64;
-        sink.push(Bytes::copy_from_slice(&received.to_be_bytes()));
+        sink.push(encode_ack(received));
         sink.flush().await?;
         frames.retain(|frame| !frame.is_empty());
         if frames.is_empty() {

@@ -199,8 +199,7 @@ impl Confirmations {
 
     /// Handles an acknowledgement. Returns the number of the ping round that it answers, if any.
     fn received(&mut self, confirmation: &[u8]) -> io::Result<Option<u64>> {
-        let count = confirmation.try_into().map_err(|_| io::ErrorKind::InvalidData)?;
-        self.confirmed = u64::from_be_bytes(count);
+        self.confirmed = super::raft_receiver::decode_ack(confirmation)?;
         self.deadline = (self.confirmed < self.sent).then(|| clock::now() + self.timeout);
         self.long_frame.take_if(|(_, frame)| *frame <= self.confirmed);
         Ok(self.question.take_if(|(_, frame)| *frame <= self.confirmed).map(|(question, _)| question))

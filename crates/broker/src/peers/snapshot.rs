@@ -77,6 +77,17 @@ async fn try_send(
     if !answer.is_accepted || answer.hello.from.directory != member.directory {
         return Err(io::Error::other("the peer has a different data directory than expected"));
     }
+    write_snapshot(&mut sink, message, &file, len).await?;
+    source.next_unless_silent(PROGRESS_TIMEOUT + sink.drain_time()).await.map(drop)
+}
+
+/// Sends the frames that follow the handshake.
+pub(super) async fn write_snapshot(
+    sink: &mut FrameSink,
+    message: &RaftMessage,
+    file: &File,
+    len: u64,
+) -> io::Result<()> {
     sink.push(message.encode());
 
     let mut at = 0;
@@ -89,9 +100,19 @@ async fn try_send(
         sink.push(chunk);
         sink.flush().await?;
     }
+    write_end(sink).await
+}
+
+/// Sends the empty frame with which the sender ends the file, and the receiver acknowledges it.
+pub(super) async fn write_end(sink: &mut FrameSink) -> io::Result<()> {
     sink.push(Bytes::new());
-    sink.flush().await?;
-    source.next_unless_silent(PROGRESS_TIMEOUT + sink.drain_time()).await.map(drop)
+    sink.flush().await
+}
+
+/// Returns the next chunk of the file, or `None` at its end.
+pub(super) async fn read_chunk(source: &mut FrameSource) -> io::Result<Option<Bytes>> {
+    let frame = source.next_unless_silent(PROGRESS_TIMEOUT).await?;
+    Ok((!frame.is_empty()).then_some(frame))
 }
 
 /// Receives one snapshot.
@@ -115,8 +136,7 @@ pub(super) async fn receive(
         return Ok(());
     }
     if context.incoming.send(Incoming::Message(message)).await.is_ok() {
-        sink.push(Bytes::new());
-        sink.flush().await?;
+        write_end(&mut sink).await?;
     }
     Ok(())
 }
@@ -139,11 +159,8 @@ async fn copy(
     source: &mut FrameSource,
     file: &mut ReceivedSnapshot,
 ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    loop {
-        let chunk = source.next_unless_silent(PROGRESS_TIMEOUT).await?;
-        if chunk.is_empty() {
-            return Ok(file.finish().await?);
-        }
+    while let Some(chunk) = read_chunk(source).await? {
         file.write(chunk).await?;
     }
+    Ok(file.finish().await?)
 }

@@ -22,8 +22,8 @@ use crate::error::BrokerError;
 use crate::security::keys::Certificate;
 use crate::security::pending::PendingLogins;
 
-const ADMITTED: u8 = 0;
-const REFUSED: u8 = 1;
+pub(super) const ADMITTED: u8 = 0;
+pub(super) const REFUSED: u8 = 1;
 
 /// How this node connects with others. Clones share it.
 #[derive(Clone)]

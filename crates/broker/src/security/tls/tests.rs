@@ -192,3 +192,9 @@ fn only_a_node_that_is_alone_starts_without_the_port_that_it_cannot_protect() {
         }
     });
 }
+
+/// Version 0.6 sends and expects these bytes after a TLS handshake.
+#[test]
+fn the_verdict_on_a_certificate_keeps_its_encoding() {
+    assert_eq!([super::peers::ADMITTED, super::peers::REFUSED], [0, 1]);
+}
