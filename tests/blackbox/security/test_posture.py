@@ -2,14 +2,17 @@
 
 import pytest
 from acl_rows import OF_BROKER, topic
-from acl_server import OPEN_PEER_PORT, READ, SETTINGS, TOPIC_DENIED, Connection, Server, codes
-from broker import Broker, get, running
+from acl_server import OPEN_PEER_PORT, PASSWORD, READ, SETTINGS, TOPIC_DENIED, Connection, Server, codes
+from broker import Broker, get, norn, running
 from certificates import Authority, write_private
-from voters import BOOTSTRAP_SERVERS, founders, node
+from cluster import free_port
+from logins import Login
+from voters import BOOTSTRAP_SERVERS, VOTERS, founders, node
 from waiting import TIMEOUT_S, wait_for
 
 AUTHORIZER_SETTING, ALLOW_EVERYONE = "authorizer.class.name", "allow.everyone.if.no.acl.found"
 PROTOCOL_MAP = "listener.security.protocol.map"
+CAP = "internal.feature.level.max"
 
 
 def secure(broker, **settings):
@@ -50,6 +53,41 @@ def test_a_plaintext_peer_port_needs_the_line_that_the_refusal_names(tmp_path, r
     two.settings[PROTOCOL_MAP] = advised
     with running(one, two):
         assert is_allowed(one, "admin")
+
+
+def test_the_default_protocol_map_does_not_open_a_peer_listener_named_plaintext(tmp_path):
+    (one, two), peers = founders(tmp_path, 2)
+    secure(one)
+    secure(two, **{"controller.listener.names": "PLAINTEXT"})
+    two.settings["listeners"] += f",PLAINTEXT://{peers[1]}"
+    del two.settings[PROTOCOL_MAP]
+    two.settings[PROTOCOL_MAP] = refusal(two).partition(f"set {PROTOCOL_MAP}=")[2].split()[0]
+    with running(one, two):
+        assert is_allowed(two, "admin")
+
+
+@pytest.mark.parametrize("level", [8, 9])
+def test_the_http_port_of_a_dedicated_controller_follows_its_brokers(tmp_path, level):
+    peer = f"127.0.0.2:{free_port()}"
+    shared = {VOTERS: f"1@{peer}", CAP: level}
+    controller = node(tmp_path, 1, {**shared, "process.roles": "controller", "listeners": f"CONTROLLER://{peer}"})
+    broker = node(tmp_path, 2, {**shared, "process.roles": "broker"})
+    remote = f"127.0.0.2:{controller.http}"
+    with running(controller, broker):
+        assert get(remote, "/metrics")[0] == 200
+        secure(broker)
+        restart(broker)
+        wait_for(lambda: get(remote, "/metrics")[0] == 403)
+        status, text = get(remote, "/")
+        assert status == 403 and "http.ssl.client.auth=none" in text
+        assert get(remote, "/readyz") == (200, "ready\n")
+
+        broker.kill()
+        restart(controller)
+        assert get(remote, "/metrics")[0] == 403
+        controller.settings["http.ssl.client.auth"] = "none"
+        restart(controller)
+        assert get(remote, "/metrics")[0] == 200
 
 
 def test_the_http_port_gives_names_only_to_localhost_until_it_is_opened(tmp_path):
@@ -113,6 +151,25 @@ def test_a_broker_grants_only_what_the_cluster_grants(tmp_path):
             old.settings |= wider
             restart(old)
             wait_for(lambda: all(is_allowed(broker, "u0", "payroll") and is_allowed(broker, "u2") for broker in (old, new)))
+
+
+def test_differing_settings_are_overruled_as_soon_as_the_level_is_raised(tmp_path):
+    (wider, strict), _ = founders(tmp_path, 2, {CAP: 8})
+    secure(wider, **{"super.users": "User:admin;User:u0", ALLOW_EVERYONE: "true"})
+    secure(strict)
+    login = Login(user="admin", password=PASSWORD, mechanism="PLAIN").write(tmp_path / "admin.properties")
+    with running(wider, strict):
+        for broker in (wider, strict):
+            del broker.settings[CAP]
+            restart(broker)
+        assert is_allowed(wider, "u0") and is_allowed(wider, "u1")
+
+        raised = norn("cluster", "upgrade", "-b", strict.bootstrap, "--command-config", login)
+        assert raised.returncode == 0, raised.stderr
+        wait_for(lambda: wider.metric("norn_authorizer_overruled_settings") == 2)
+        assert is_allowed(wider, "admin") and not is_allowed(wider, "u0") and not is_allowed(wider, "u1")
+        restart(strict)
+        assert not is_allowed(wider, "u0")
 
 
 def test_acls_are_turned_off_by_audit_mode_and_not_by_a_lost_setting(tmp_path):

@@ -101,10 +101,10 @@ class TimedLoad(Load):
 class Reader:
     """Reads a topic from the last position, or again from the start, and keeps the records."""
 
-    def __init__(self, bootstrap, topic):
+    def __init__(self, bootstrap, topic, **config):
         self.topic, self.seen, self.next = topic, {}, dict.fromkeys(range(PARTITIONS), 0)
         self.config = {"bootstrap.servers": bootstrap, "group.id": "reader", "enable.auto.commit": False,
-                       "auto.offset.reset": "error", **QUICK}
+                       "auto.offset.reset": "error", **QUICK, **config}
 
     def catch_up(self, again=False):
         consumer, ends, was = confluent_kafka.Consumer(self.config), {}, dict(self.next)
