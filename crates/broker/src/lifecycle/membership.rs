@@ -157,13 +157,12 @@ async fn register(
 /// Returns the most replicas that fit into this node's memory. The controller rejects further partitions.
 fn replicas_max(config: &Config, dirs: usize) -> Option<u32> {
     let plan = MemoryPlan::of(config, dirs);
+    for (name, applied) in plan.lowered(config) {
+        warn!("{name} does not fit into this node's memory, so {name}={applied} applies: set that, or add memory");
+    }
     if config.is_broker() && !plan.fits() {
-        let remedy = match config.network.queued_max_request_bytes {
-            Some(_) => "add memory, or lower queued.max.request.bytes",
-            None => "give it at least 128 MiB for each data directory",
-        };
         warn!(
-            "this node may need {} MiB at peak load, which exceeds its memory: {remedy}",
+            "this node may need {} MiB at peak load, which exceeds its memory: give it at least 128 MiB for each data directory",
             plan.total() >> 20
         );
     }

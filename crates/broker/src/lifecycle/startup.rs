@@ -60,7 +60,7 @@ use crate::{
     },
     server,
     share::Shares,
-    status::Board,
+    status::{Board, StateMetrics},
     tier::{self, remote::RemoteCache, TierContext},
     transactions::HangingTransactions,
 };
@@ -226,7 +226,8 @@ async fn start_partitions(
     progress: &Progress,
 ) -> Partitions {
     let metrics = Metrics::new(API_NAMES);
-    let board = Arc::<Board>::default();
+    let board = Arc::new(Board::new(&MemoryPlan::of(config, dirs.dirs.len())));
+    metrics.register_collector(StateMetrics(board.clone()));
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();

@@ -10,7 +10,7 @@ use super::message::Registration;
 use crate::acl::Authorization;
 use crate::group::NAME_LEN_MAX;
 use crate::metadata::{
-    size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic, ConfigMap, Image,
+    size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic, Broker, ConfigMap, Image,
 };
 use crate::quota::Entity;
 
@@ -20,6 +20,14 @@ pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 /// The maximum size of the metadata image, in snapshot bytes: about a million partitions. Every node keeps the image in memory
 /// and reads it at startup.
 pub const IMAGE_BYTES_MAX: usize = 128 << 20;
+
+/// A broker has memory for this much of the image, in snapshot bytes, per replica that it has memory for. The plan of its memory
+/// gives the image an eleventh of a replica's 20 KiB, and the image takes up to six times its snapshot bytes.
+const IMAGE_BYTES_PER_REPLICA: usize = 320;
+/// A dedicated controller has no replicas and no clients, and so has memory for a larger image.
+const DEDICATED_CONTROLLER_FACTOR: usize = 8;
+/// The size of the image that any node accepts.
+const IMAGE_BYTES_MIN: usize = 2 << 20;
 
 /// The maximum number of entities with client quotas.
 pub(super) const QUOTA_ENTITIES_MAX: usize = 100_000;
@@ -89,9 +97,10 @@ pub(super) fn check_partitions(image: &Image, assignments: &[Vec<NodeId>]) -> Re
     check_image(image, partitions(assignments))
 }
 
-/// Checks that the image stays within its bound with `added` more replicas.
+/// Checks that the image stays within its bound with `added` more replicas. The nodes' memory does not count, since moving
+/// replicas is the way to remove a small node.
 pub(super) fn check_replicas(image: &Image, added: usize) -> Result<(), ControllerError> {
-    check_image(image, size_of_partition(added) - size_of_partition(0))
+    check_size(image, size_of_partition(added) - size_of_partition(0))
 }
 
 /// Checks changes of the settings in `present`: the length of each value, and the size of the image.
@@ -139,6 +148,26 @@ pub(super) fn check_group(
 
 /// Checks that the image stays within its bound with `added` more bytes. A change that makes the image smaller is always allowed.
 pub(super) fn check_image(image: &Image, added: usize) -> Result<(), ControllerError> {
+    check_size(image, added)?;
+    let bytes = image.bytes();
+    let smallest =
+        image.registrations().filter_map(|broker| Some((image_bytes_max(broker)?, broker.node))).min();
+    match smallest {
+        Some((max, node)) if added > 0 && bytes + added > max => {
+            Err(ControllerError::ImageExceedsMemory { bytes, added, node, max })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The largest image for which a node has memory. `None` if its memory is unknown.
+fn image_bytes_max(broker: &Broker) -> Option<usize> {
+    let factor = if broker.is_broker() { 1 } else { DEDICATED_CONTROLLER_FACTOR };
+    let bytes = broker.logs_max? as usize * IMAGE_BYTES_PER_REPLICA * factor;
+    Some(bytes.max(IMAGE_BYTES_MIN))
+}
+
+fn check_size(image: &Image, added: usize) -> Result<(), ControllerError> {
     if added > 0 && image.bytes().saturating_add(added) > IMAGE_BYTES_MAX {
         Err(ControllerError::ImageFull { bytes: image.bytes(), added })
     } else {

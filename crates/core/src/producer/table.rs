@@ -18,7 +18,7 @@ use crate::Millis;
 pub const BATCHES_KEPT: usize = 5;
 
 /// The estimated memory of a producer with [`BATCHES_KEPT`] batches.
-const PRODUCER_BYTES: usize = 416;
+const PRODUCER_BYTES: usize = 448;
 
 /// The broker's decision about a client's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -83,3 +83,20 @@ fn a_full_image_takes_only_what_makes_it_smaller() {
     cluster.elect();
     assert!(cluster.create(plain("u")).is_ok());
 }
+
+#[test]
+fn the_image_grows_only_as_far_as_the_smallest_node_has_memory() {
+    let mut cluster = Cluster::with(settings());
+    for (node, logs_max) in [(1, 1_000_000), (2, 10_000)] {
+        let registration =
+            Registration { logs_max: Some(logs_max), ..registration(node, 1, &[node as u128]) };
+        cluster.ask(Request::RegisterBroker(registration));
+    }
+    let free = 3_200_000 - cluster.image().bytes();
+    assert_eq!(bounds::check_image(cluster.image(), free), Ok(()));
+
+    let error = bounds::check_image(cluster.image(), free + 1).unwrap_err();
+    assert_eq!(error.code(), ErrorCode::PolicyViolation);
+    assert!(error.to_string().contains("node 2 has memory for only 3200000 bytes"), "{error}");
+    assert_eq!(bounds::check_replicas(cluster.image(), 1 << 20), Ok(()));
+}
