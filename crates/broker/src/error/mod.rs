@@ -39,7 +39,8 @@ pub enum BrokerError {
     #[error(
         "{dir} may lack acknowledged records: its journal ({dir}/.journal) is missing or corrupt, and nothing shows that its logs \
          were synced. No other replica can lead {partitions} of its partitions, such as {first}. If the directory is a copy, copy \
-         it again with its hidden files (cp -a). To accept the loss instead, run this and start the node again: \
+         it again with its hidden files (cp -a). Otherwise check each log that contains a file unverified-replay, since a corrupt \
+         journal can restore records of a deleted topic. To accept the loss, run this and start the node again: \
          touch {dir}/{ACCEPT_LOSS_FILE}"
     )]
     LostJournal { dir: String, partitions: usize, first: String },
