@@ -84,6 +84,29 @@ def test_an_eligible_replica_waits_for_the_last_leader_after_its_clean_shutdown(
         assert_kept(first, ["alone"])
 
 
+def test_an_eligible_replica_waits_for_a_last_leader_that_cannot_read_its_log(tmp_path: pathlib.Path, preload: dict[str, str]) -> None:
+    with Cluster(3, tmp_path) as cluster:
+        first, second, _ = cluster.nodes
+        wait_until_healthy(cluster.bootstrap)
+        create(first, "t", [1, 2], **{"min.insync.replicas": "2"})
+        assert second.stop() == 0
+        wait_for(lambda: in_sync(first, "t") == {1})
+        produce_with_acks_one(first, "alone")
+        assert first.stop() == 0
+
+        cold = tmp_path / "cold"
+        cold.write_text("t-0/00000000000000000000.log")
+        first.env = {**preload, "NORN_TEST_COLD_AT": str(cold), "NORN_TEST_COLD_FAILS": "1"}
+        start(first, second)
+        wait_for(lambda: leader(second) == 2 or "Repair the offline log on broker 1" in second.get("/healthz")[1])
+        assert leader(second) == -1
+
+        first.stop()
+        cold.unlink()
+        first.start()
+        assert_kept(first, ["alone"])
+
+
 def test_an_unclean_election_ends_the_wait_and_keeps_the_committed_records(tmp_path: pathlib.Path) -> None:
     with Cluster(3, tmp_path) as cluster:
         first, second, third = cluster.nodes

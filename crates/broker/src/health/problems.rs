@@ -178,8 +178,9 @@ pub(super) fn awaited_broker(image: &Image) -> Option<(NodeId, String)> {
             let Some(node) = image.awaited_member(partition) else { continue };
             let name = &topic.name;
             let index = index.0;
+            let remedy = if image.is_alive(node) { "Repair the offline log on" } else { "Start" };
             let advice = format!(
-                "Start broker {node}, the last in-sync replica of {name}-{index}, or give up its acks=1 records with \
+                "{remedy} broker {node}, the last in-sync replica of {name}-{index}, or give up its acks=1 records with \
                  `kafka-leader-election.sh --election-type unclean --topic {name} --partition {index} \
                  --bootstrap-server HOST:PORT`"
             );

@@ -182,7 +182,7 @@ fn log_awaited_broker(logged: &mut Option<NodeId>, image: &Image, report: &Repor
         return;
     };
     let is_reported = report.troubles.iter().any(|trouble| trouble.subject == Subject::Fenced(node));
-    if is_reported && *logged != Some(node) {
+    if (is_reported || image.is_alive(node)) && *logged != Some(node) {
         warn!("partitions have no leader, because other replicas may lack acknowledged records. {advice}");
         *logged = Some(node);
     }

@@ -8,12 +8,13 @@
 //! therefore *awaits* the last member of the ISR, as Kafka does with its default minimum of 1. It elects an eligible replica only
 //! with evidence from its own term:
 //!
-//! - The member has lost its log or its data directory, or has resigned because its log is offline.
+//! - The member has lost its log or its data directory, or has resigned because a write has failed.
 //! - The member has crashed: the controller has heard it, and has then lost it without a shutdown.
 //! - The member has not led without the replica: both were in the ISR when the term began, and the member is silent since. This
 //!   keeps partitions available if all nodes fail at once, and one does not return.
 //!
-//! An unclean election does not wait, and still prefers the eligible replicas.
+//! Internal topics have no `acks=1` records, and never wait. An unclean election does not wait either,
+//! and still prefers the eligible replicas.
 //!
 //! Emptying the ELR instead would be unsafe. A leader with `flush.mode=async` that has lost power would then be elected, and
 //! would truncate records that were acknowledged with `acks=all`.
@@ -24,7 +25,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
 
 use super::reach;
 use super::replication::{self, min_insync_replicas, record_of_change};
-use super::sessions::Sessions;
+use super::sessions::{OfflineLog, Sessions};
 use crate::metadata::{Broker, Image, Partition, Record};
 
 impl Image {
@@ -34,13 +35,13 @@ impl Image {
         if partition.leader.is_some() || !is_replaceable {
             return None;
         }
-        self.absent_members(partition).next().map(|broker| broker.node)
+        self.members_with_logs(partition).next().map(|broker| broker.node)
     }
 
-    /// The members of the ISR that cannot lead now, but may return with their logs.
-    fn absent_members<'a>(&'a self, partition: &'a Partition) -> impl Iterator<Item = &'a Broker> + 'a {
+    /// The members of the ISR whose logs may still exist.
+    fn members_with_logs<'a>(&'a self, partition: &'a Partition) -> impl Iterator<Item = &'a Broker> + 'a {
         let members = partition.isr.iter().filter_map(|node| self.broker(*node));
-        members.filter(|broker| !broker.is_active() && self.has_directory(partition, broker.node))
+        members.filter(|broker| self.has_directory(partition, broker.node))
     }
 }
 
@@ -97,10 +98,16 @@ pub(super) fn awaits_member(
     node: NodeId,
 ) -> bool {
     let evidence = &sessions.evidence;
-    image.absent_members(partition).any(|member| {
+    let (topic, _) = id;
+    if image.topic(topic).is_some_and(|topic| topic.is_internal()) {
+        return false;
+    }
+
+    image.members_with_logs(partition).any(|member| {
         // A fenced broker with a session is about to serve again.
         let is_gone = evidence.has_crashed(member) && !sessions.has(member.node);
-        !is_gone && !evidence.was_in_sync_with(member.node, id, node)
+        let has_failed = sessions.offline_log(member.node, id) == Some(OfflineLog::Failed);
+        !is_gone && !has_failed && !evidence.was_in_sync_with(member.node, id, node)
     })
 }
 

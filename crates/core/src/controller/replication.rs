@@ -12,7 +12,7 @@ use super::error::ControllerError;
 use super::message::{Failure, IsrChange, Response};
 use super::reach;
 use super::reassignment::handed_over;
-use super::sessions::Sessions;
+use super::sessions::{OfflineLog, Sessions};
 use crate::metadata::{
     ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
 };
@@ -103,7 +103,8 @@ pub(super) fn resign(
 
     let resigned = change(draft, topic, index, next)?;
     if is_offline {
-        sessions.replica_offline(draft.image(), node, id);
+        let log = if successors.is_some() { OfflineLog::Unopened } else { OfflineLog::Failed };
+        sessions.replica_offline(draft.image(), node, id, log);
     }
     Ok(resigned)
 }

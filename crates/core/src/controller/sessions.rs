@@ -28,10 +28,10 @@
 
 pub(super) mod invariants;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::cluster;
 use super::eligible::{overdue_elections, Evidence};
@@ -83,9 +83,18 @@ struct Session {
     successor: Option<Asked>,
     /// Replicas that have resigned because their logs are offline. The image does not show this, since their data directory
     /// works.
-    offline: BTreeSet<(TopicId, PartitionIndex)>,
+    offline: BTreeMap<PartitionId, OfflineLog>,
     /// Whether all of the broker's data directories are short of space. It reports that to each new controller.
     is_full: bool,
+}
+
+/// Why a replica's log is offline.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OfflineLog {
+    /// A write has failed, which counts as a crash.
+    Failed,
+    /// The log could not be opened, and may have acknowledged records that no other replica has.
+    Unopened,
 }
 
 /// The evidence for and against the death of a broker's process.
@@ -107,7 +116,7 @@ impl Session {
             silent_ticks: 0,
             suspicion: None,
             successor: None,
-            offline: BTreeSet::new(),
+            offline: BTreeMap::new(),
             is_full: false,
         }
     }
@@ -158,11 +167,11 @@ impl Sessions {
     }
 
     /// Records that a replica of the broker is offline, until its log is open again or the broker registers again.
-    pub fn replica_offline(&mut self, image: &Image, node: NodeId, replica: (TopicId, PartitionIndex)) {
+    pub fn replica_offline(&mut self, image: &Image, node: NodeId, replica: PartitionId, log: OfflineLog) {
         let Some(session) = self.sessions.get_mut(&node) else { return };
-        session.offline.insert(replica);
+        session.offline.insert(replica, log);
         if session.offline.len() > image.replicas_on(node).all {
-            session.offline.retain(|(topic, _)| image.topic(*topic).is_some());
+            session.offline.retain(|(topic, _), _| image.topic(*topic).is_some());
         }
     }
 
@@ -175,7 +184,11 @@ impl Sessions {
 
     /// Whether the replica has resigned since its log is offline, as far as this controller knows.
     pub fn is_offline(&self, node: NodeId, replica: (TopicId, PartitionIndex)) -> bool {
-        self.sessions.get(&node).is_some_and(|session| session.offline.contains(&replica))
+        self.offline_log(node, replica).is_some()
+    }
+
+    pub fn offline_log(&self, node: NodeId, replica: PartitionId) -> Option<OfflineLog> {
+        self.sessions.get(&node)?.offline.get(&replica).copied()
     }
 
     pub fn set_full(&mut self, node: NodeId, epoch: BrokerEpoch, is_full: bool) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
-use norn_core::metadata::{Image, ImageDelta, RetentionDefaults, Topic, TopicConfig};
+use norn_core::metadata::{FeatureLevel, Image, ImageDelta, RetentionDefaults, Topic, TopicConfig};
 use norn_env::{clock, task};
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
@@ -206,14 +206,32 @@ impl PartitionManager {
     /// controller may also elect it later: it knows which brokers are alive, but not which logs are open.
     fn resign_offline(&mut self, id: PartitionId) {
         let Some(epoch) = self.led_in(id) else { return };
-        if self.offline.resign(id, epoch) {
-            let controller = self.setup.controller.clone();
-            let (topic, index) = id;
-            let is_offline = true;
-            let resigning =
-                async move { controller.resign_leadership(topic, index.0, epoch, is_offline).await };
-            self.background.push(resigning.boxed());
+        if !self.offline.resign(id, epoch) {
+            return;
         }
+
+        let controller = self.setup.controller.clone();
+        let (topic, index) = id;
+        let is_offline = true;
+        let has_no_successor = self.may_have_only_copy(id);
+        let resigning = async move {
+            if has_no_successor {
+                controller.resign_at_once(topic, index.0, epoch, is_offline, Some(vec![])).await;
+            } else {
+                controller.resign_leadership(topic, index.0, epoch, is_offline).await;
+            }
+        };
+        self.background.push(resigning.boxed());
+    }
+
+    /// Whether a log that cannot be read may have `acks=1` records that the eligible leader replicas lack. Below feature level 9,
+    /// a resignation cannot exclude those replicas.
+    fn may_have_only_copy(&self, id: PartitionId) -> bool {
+        let (topic, _) = id;
+        let is_unreadable = self.offline.get(id).is_some_and(|offline| offline.cause == OfflineCause::Failed);
+        let is_last = assigned(&self.image, id).is_some_and(|partition| partition.isr.len() == 1);
+        let has_producers = self.image.topic(topic).is_some_and(|topic| !topic.is_internal());
+        is_unreadable && is_last && has_producers && self.image.has_level(FeatureLevel::SAFE_DEFAULTS)
     }
 
     /// The epoch in which the image makes this node the partition's leader.

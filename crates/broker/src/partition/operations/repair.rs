@@ -4,7 +4,7 @@ use norn_core::Millis;
 use norn_env::clock;
 use norn_log::{CleaningStep, LogError, PartitionLog};
 use norn_protocol::types::Offset;
-use tracing::info;
+use tracing::{info, warn};
 
 use super::{
     compact::{apply, make_sparse},
@@ -77,7 +77,16 @@ pub(super) async fn finish_replay(
     state: &mut PartitionState,
 ) -> Result<(), LogError> {
     let Some(replayed) = serve_during(state, replay(log)).await else { return Ok(()) };
-    let (producers, hidden) = replayed?;
+    let (producers, hidden) = match replayed {
+        // A failed read has changed nothing. Going offline would lose the `acks=1` records that the followers still lack.
+        Err(cause) if state.replica.leads_in().is_some() => {
+            warn!(log = %state.context.id, "the producer state cannot be rebuilt yet; check the disk: {cause}");
+            state.repairs.pause();
+            state.note_failed_read();
+            return Ok(());
+        }
+        replayed => replayed?,
+    };
     state.expiry.raise(state.producers_active_from());
     let earlier = earlier_producers(state, log.end());
     state.producers = producers;

@@ -49,7 +49,7 @@ enum Stage {
     Searching(task::Handle<SearchEnd>),
     /// Records were found, and are not written or replayed yet.
     Repairing,
-    /// No replica had the remaining records. The search is repeated after this pause.
+    /// No replica had the remaining records, or a replay could not read the log. Both are repeated after this pause.
     Pausing(BoxFuture<'static, SearchEnd>),
 }
 
@@ -210,11 +210,7 @@ impl Repairs {
             }
             Next::End(restored) => {
                 if !self.records.missing().is_empty() {
-                    let pause = async {
-                        clock::sleep(RETRY_PAUSE).await;
-                        SearchEnd::PauseOver
-                    };
-                    self.stage = Stage::Pausing(pause.boxed());
+                    self.pause();
                 }
                 if restored.log {
                     self.incomplete = None;
@@ -222,6 +218,15 @@ impl Repairs {
                 restored
             }
         }
+    }
+
+    /// Repeats the searches for missing records, and a replay that is still due, after a pause.
+    pub fn pause(&mut self) {
+        let pause = async {
+            clock::sleep(RETRY_PAUSE).await;
+            SearchEnd::PauseOver
+        };
+        self.stage = Stage::Pausing(pause.boxed());
     }
 
     /// Waits for the end of the search. Pending forever if there is none. Cancel-safe.

@@ -158,6 +158,25 @@ fn a_replica_that_was_in_sync_when_all_nodes_failed_does_not_wait() {
 }
 
 #[test]
+fn a_last_member_that_cannot_open_its_log_is_awaited() {
+    let mut cluster = with_a_stopped_leader();
+    let broker_epoch = cluster.start(register(1, 11));
+    cluster.ask(Request::ResignLeadership {
+        topic: id(1),
+        partition: PartitionIndex(0),
+        node: NodeId(1),
+        broker_epoch,
+        leader_epoch: cluster.partition(1, 0).leader_epoch,
+        is_offline: true,
+        successors: Some(vec![]),
+    });
+    cluster.start(register(3, 23));
+    assert_eq!(cluster.image().awaited_member(&cluster.partition(1, 0)), Some(NodeId(1)));
+    cluster.ask(online(1, 1, broker_epoch.0));
+    assert_eq!(cluster.led(1).0, Some(1));
+}
+
+#[test]
 fn the_wait_ends_once_the_stopped_leader_cannot_provide_its_records() {
     let endings: [fn(&mut Cluster, i64); 3] = [
         |cluster, epoch| drop(cluster.ask(lost(1, 1, epoch))),
