@@ -6,6 +6,8 @@
 //!   handover no loss is tolerated. A preferred election requires the leader to drain its writes, even if no record is at risk.
 //! - `isolated-leader`: a replaced leader that cannot reach any other broker stops acknowledging when its session expires.
 
+mod causes;
+
 use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,12 +18,12 @@ use norn_core::metadata::{Image, Partition};
 use norn_core::replica::{EpochEnd, ReplicaState};
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
+pub(super) use self::causes::QuorumMoment;
+use self::causes::{Change, Transition};
 use super::{ensure, Checked, Process};
 use crate::faults::injector::FaultLog;
-use crate::faults::{operator, Direction, Fault, Unclean};
+use crate::faults::{Direction, Fault};
 
-/// How long a shutdown waits for followers, and then for the controller to remove them from the ISR.
-const DRAINS_FOR: Duration = Duration::from_secs(12);
 /// How long a broker may take to notice that its connections are silent, however short its session is.
 const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a broker may take to tell its partitions that it is isolated.
@@ -41,8 +43,10 @@ pub(super) struct Moment<'a> {
 pub(super) struct LeaderAckCheck {
     /// The partition's state in the newest image.
     assignment: Option<Arc<Partition>>,
-    /// Why each epoch began. An epoch without an entry began with a [`Change::Failover`].
-    changes: BTreeMap<LeaderEpoch, Change>,
+    /// Why each epoch began. An epoch has no entry if it ended before any node published an image of it.
+    transitions: BTreeMap<LeaderEpoch, Transition>,
+    /// Since when each eligible leader replica is outside the ISR.
+    left_isr_at: BTreeMap<NodeId, Duration>,
     /// The epochs whose leaders have asked to be replaced, each with whether all of its requests were planned.
     resigned: BTreeMap<LeaderEpoch, bool>,
     /// Whether a leader has confirmed a drain, or there was no leader to ask. The flag stays set, because an election may arrive
@@ -57,20 +61,6 @@ pub(super) struct LeaderAckCheck {
     uncommitted: Vec<Ack>,
     /// When each process was first seen to serve producers.
     serving_since: BTreeMap<Process, Duration>,
-}
-
-/// The cause of a new leader epoch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Change {
-    Handover,
-    /// A leader that shuts down is replaced by a member of its ISR.
-    Shutdown,
-    /// An eligible replica is elected, although the last member of the ISR has shut down cleanly.
-    Bypass,
-    /// This leader is replaced without a handover, although the controller counts it as alive.
-    Resignation(NodeId),
-    /// The controller has found the leader or its data directory gone.
-    Failover,
 }
 
 #[derive(Clone, Copy)]
@@ -90,15 +80,33 @@ impl Ack {
 
 impl LeaderAckCheck {
     /// Records the partition's state in the newest image.
-    pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image) {
+    pub fn assign(&mut self, assignment: Option<Arc<Partition>>, image: &Image, quorum: QuorumMoment) {
         let former = std::mem::replace(&mut self.assignment, assignment.clone());
         let Some((former, next)) = former.zip(assignment) else { return };
         self.may_elect |= former.leader.is_none();
-        if next.leader_epoch.0 != former.leader_epoch.0 + 1 {
+        self.note_changes(&former, &next, image, quorum);
+
+        self.left_isr_at.retain(|node, _| next.elr.contains(node));
+        for node in &next.elr {
+            self.left_isr_at.entry(*node).or_insert(quorum.at);
+        }
+    }
+
+    fn note_changes(&mut self, former: &Partition, next: &Partition, image: &Image, quorum: QuorumMoment) {
+        let epochs = next.leader_epoch.0 - former.leader_epoch.0;
+        // One image may show both that the last member of the ISR is gone, and who follows it.
+        let gone = former.leader.filter(|leader| former.isr.len() == 1 && !image.serves(former, *leader));
+        if let (2, Some(leader)) = (epochs, gone) {
+            let vacant = LeaderEpoch(former.leader_epoch.0 + 1);
+            self.transitions.insert(vacant, Transition { change: Change::Vacancy(leader), quorum });
+            let change = self.classify_return(next);
+            self.transitions.insert(next.leader_epoch, Transition { change, quorum });
+        }
+        if epochs != 1 {
             return;
         }
-        let change = self.classify(&former, &next, image);
-        self.changes.insert(next.leader_epoch, change);
+        let change = self.classify(former, next, image);
+        self.transitions.insert(next.leader_epoch, Transition { change, quorum });
 
         let Some(leader) = former.leader else { return };
         let changes_only_leader = former.isr == next.isr
@@ -113,20 +121,13 @@ impl LeaderAckCheck {
 
     /// Returns why the epoch of `next` has followed that of `former`.
     fn classify(&self, former: &Partition, next: &Partition, image: &Image) -> Change {
-        let is_stopped = |node: &NodeId| {
-            image.broker(*node).is_some_and(|broker| broker.shutting_down)
-                && image.has_directory(former, *node)
-        };
+        let Some(leader) = former.leader else { return self.classify_return(next) };
         let is_planned = self.resigned.get(&former.leader_epoch).copied();
         let is_from_isr = next.leader.is_some_and(|successor| former.isr.contains(&successor));
-        if !is_from_isr && former.isr.iter().all(is_stopped) && is_planned != Some(false) {
-            return if next.leader.is_some() { Change::Bypass } else { Change::Handover };
-        }
-
-        let Some(leader) = former.leader else { return Change::Failover };
         let is_replaced = is_from_isr && next.leader != former.leader;
-        if is_replaced && is_stopped(&leader) && image.is_alive(leader) {
-            return Change::Shutdown;
+        let is_stopping = image.broker(leader).is_some_and(|broker| broker.shutting_down);
+        if is_replaced && is_stopping && image.serves(former, leader) && is_planned != Some(false) {
+            return Change::Shutdown(leader);
         }
         // A leader that fails or resigns leaves the ISR.
         let is_elected = next.leader == Some(next.replicas[0]) || !image.reaches_store(leader);
@@ -135,12 +136,25 @@ impl LeaderAckCheck {
         }
 
         if !image.serves(former, leader) {
-            Change::Failover
+            if is_from_isr {
+                Change::Failover(leader)
+            } else {
+                Change::Vacancy(leader)
+            }
         } else if is_replaced && is_planned == Some(true) {
             Change::Handover
         } else {
             Change::Resignation(leader)
         }
+    }
+
+    /// Returns why a partition without a leader has got that of `next`.
+    fn classify_return(&self, next: &Partition) -> Change {
+        if next.last_unclean_epoch == next.leader_epoch {
+            return Change::Unclean;
+        }
+        let left_isr_at = next.leader.and_then(|leader| self.left_isr_at.get(&leader).copied());
+        Change::Return { left_isr_at }
     }
 
     pub fn note_drain(&mut self) {
@@ -180,9 +194,9 @@ impl LeaderAckCheck {
         if let Entry::Vacant(inherited) = self.inherited.entry(epoch) {
             inherited.insert(state.last);
             let lost = self.uncommitted.extract_if(.., |ack| ack.epoch < epoch && ack.is_lost(state.last));
-            // The oldest lost batch shows how long its leader waited.
-            if let Some(oldest) = lost.collect::<Vec<_>>().first() {
-                checked = self.check_loss(oldest, epoch, moment);
+            // The fewest faults can explain the loss of the newest batch.
+            if let Some(newest) = lost.last() {
+                checked = self.check_loss(&newest, epoch, moment);
             }
         }
         self.uncommitted.retain(|ack| ack.epoch > epoch || ack.first >= state.high_watermark);
@@ -215,20 +229,14 @@ impl LeaderAckCheck {
 
     /// Checks that a fault explains why the leader of the `later` epoch lacks the batch.
     fn check_loss(&self, ack: &Ack, later: LeaderEpoch, moment: &Moment<'_>) -> Checked {
-        let periods = moment.fault_log.periods.iter().filter(|period| *period.span.start() <= moment.now);
-        let faults: Vec<&Fault> = periods.map(|period| &period.fault).collect();
-        let has_fault = faults.iter().any(|fault| may_lose_records(fault, ack.node));
-        let explains_loss = |change: &Change| match *change {
-            Change::Handover => false,
-            // No controller has answered in time, so the leader was isolated.
-            Change::Shutdown => has_fault && moment.now - ack.at >= DRAINS_FOR,
-            Change::Bypass => moment.fault_log.unclean != Unclean::Never,
-            Change::Resignation(leader) => faults.iter().any(|fault| may_stop_writes(fault, leader)),
-            Change::Failover => has_fault,
-        };
-        let change_of = |epoch| self.changes.get(&LeaderEpoch(epoch)).copied().unwrap_or(Change::Failover);
-        let changes: Vec<Change> = (ack.epoch.0 + 1..=later.0).map(change_of).collect();
-        ensure(changes.iter().any(explains_loss), "leader-acked", || {
+        let transitions =
+            || (ack.epoch.0 + 1..=later.0).map(|epoch| self.transitions.get(&LeaderEpoch(epoch)));
+        let is_explained = transitions().any(|transition| match transition {
+            Some(transition) => transition.explains_loss(ack, moment),
+            None => causes::may_explain_loss(ack, moment),
+        });
+        ensure(is_explained, "leader-acked", || {
+            let changes: Vec<Change> = transitions().flatten().map(|transition| transition.change).collect();
             format!(
                 "node {} acknowledged offset {} with acks=1 in epoch {}, but the leader of epoch {later} \
                  does not have that record, and no fault explains a loss in these leader changes: {changes:?}",
@@ -259,29 +267,6 @@ impl LeaderAckCheck {
             )
         })
     }
-}
-
-/// Returns whether the fault may force this node to lose leadership, or keep a successor behind. The node's own clean shutdown
-/// does neither.
-fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
-    match fault {
-        Fault::GracefulStop { broker, .. } | Fault::Reconfigure { broker, .. } => {
-            *broker as i32 + 1 != leader.0
-        }
-        _ if fault.needs_store() => false,
-        _ if operator::is_change(fault.kind()) || fault.kind().starts_with("tls-") => {
-            fault.affected_client().is_some()
-        }
-        _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
-    }
-}
-
-/// Returns whether the fault may make writes hang or fail on this node, or damage its log.
-fn may_stop_writes(fault: &Fault, node: NodeId) -> bool {
-    let is_on_node = fault.broker().is_none_or(|broker| broker as i32 + 1 == node.0);
-    let is_of_network = fault.kind().starts_with("peer-");
-    let is_on_all = matches!(fault, Fault::LostMajority { .. });
-    is_on_all || (is_on_node && !is_of_network && may_lose_records(fault, node))
 }
 
 /// Since when all links between the node and the other brokers are interrupted, if they are.
@@ -319,9 +304,9 @@ mod tests {
         let period = |fault| FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX };
         let fault_log = FaultLog { periods: fault.into_iter().map(period).collect(), ..FaultLog::default() };
         let mut check = LeaderAckCheck::default();
-        check.assign(partition(1, 0, &[1, 2]), &Image::default());
+        check.assign(partition(1, 0, &[1, 2]), &Image::default(), QuorumMoment::default());
         check.note_drain();
-        check.assign(partition(2, 1, isr), &Image::default());
+        check.assign(partition(2, 1, isr), &Image::default(), QuorumMoment::default());
         let ack = |offset| ReplicaObservation::AcknowledgedByLeader(Offset(offset));
         let steps = [(1, leads(0, 0), 0), (1, ack(4), 0), (2, leads(1, end), 1)];
         steps.into_iter().chain(late_s.map(|at| (1, ack(5), at))).find_map(|(node, observation, seconds)| {
@@ -345,29 +330,6 @@ mod tests {
         assert_eq!(failed(Some(kill), &[1, 2], 5, Some(2)), lost);
     }
 
-    /// Returns whether a loss of node 1's record is tolerated after this change and fault.
-    fn is_tolerated(change: Change, fault: Fault) -> bool {
-        let periods = vec![FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX }];
-        let fault_log = FaultLog { periods, ..FaultLog::default() };
-        let now = Duration::from_secs(60);
-        let moment = Moment { now, fault_log: &fault_log, brokers: 2, session: &|| Duration::from_secs(9) };
-        let check =
-            LeaderAckCheck { changes: [(LeaderEpoch(1), change)].into(), ..LeaderAckCheck::default() };
-        let ack = Ack { node: NodeId(1), epoch: LeaderEpoch(0), first: Offset(4), at: Duration::ZERO };
-        check.check_loss(&ack, LeaderEpoch(1), &moment).is_ok()
-    }
-
-    #[test]
-    fn a_running_leader_may_lose_a_record_only_if_its_own_writes_stop() {
-        let stall = |broker| Fault::DiskStall { broker, dir: None, for_ms: 20_000 };
-        let resignation = Change::Resignation(NodeId(1));
-        assert!(is_tolerated(resignation, stall(0)));
-        assert!(!is_tolerated(resignation, stall(1)));
-        assert!(!is_tolerated(resignation, Fault::PeerReset { broker: 0, other: 1 }));
-        assert!(!is_tolerated(Change::Handover, stall(0)));
-        assert!(!is_tolerated(Change::Bypass, Fault::Restart { broker: 1 }));
-    }
-
     #[test]
     fn a_preferred_election_needs_a_drain() {
         for may_elect in [false, true] {
@@ -375,8 +337,8 @@ mod tests {
             let former = partition(1, 0, &[1, 2]).unwrap();
             let mut next = Arc::unwrap_or_clone(partition(2, 1, &[1, 2]).unwrap());
             next.partition_epoch.0 = former.partition_epoch.0 + 1;
-            check.assign(Some(former), &Image::default());
-            check.assign(Some(Arc::new(next)), &Image::default());
+            check.assign(Some(former), &Image::default(), QuorumMoment::default());
+            check.assign(Some(Arc::new(next)), &Image::default(), QuorumMoment::default());
             assert_eq!(check.undrained.is_none(), may_elect);
         }
     }

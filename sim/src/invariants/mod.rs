@@ -444,7 +444,7 @@ impl Cluster {
         for changed in &delta.changed {
             for index in &changed.partitions {
                 let acks = self.leader_acks.entry((changed.topic.id, *index)).or_default();
-                acks.assign(changed.topic.partition(*index).cloned(), &image);
+                acks.assign(changed.topic.partition(*index).cloned(), &image, self.quorum.current());
                 let partition = self.partitions.entry((changed.topic.id, *index)).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
                 let moved = self.follow_move(&image, changed.topic.id, *index);

@@ -16,6 +16,7 @@ use norn_protocol::types::NodeId;
 use norn_quorum::promise::ReadStep;
 use norn_quorum::{Founders, Member, Members, Observation, Status};
 
+use super::leader_acks::QuorumMoment;
 use super::{ensure, Checked, Process};
 use crate::report::Terms;
 
@@ -81,6 +82,12 @@ impl QuorumCheck {
                 })
             }
         }
+    }
+
+    /// The newest leader at the present time.
+    pub fn current(&self) -> QuorumMoment {
+        let controller = self.leaders.values().next_back().map(|(process, since)| (process.node, *since));
+        QuorumMoment { at: norn_env::sim::world().elapsed(), controller }
     }
 
     /// The first and the last term that had a leader.

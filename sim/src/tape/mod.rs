@@ -7,6 +7,7 @@ mod auth;
 mod bursts;
 mod changes;
 mod class;
+mod cluster_restart;
 mod compaction;
 mod config;
 mod dense;

@@ -8,7 +8,7 @@ use norn_env::sim::Stream;
 
 use super::sequence::{self, Weather, RECOVERS_MS};
 use super::subject::Subject;
-use super::{is_dense, Tape, Timed};
+use super::{cluster_restart, is_dense, Tape, Timed};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
     FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
@@ -22,6 +22,8 @@ const ENABLED: f64 = 0.025;
 const ENABLED_IF_DENSE: f64 = 0.3;
 /// These kinds destroy data only in a healthy cluster. They come first, so that the sequences overlap their repair.
 const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
+/// The name under which a seed enables a [`cluster_restart`].
+const CLUSTER_RESTART: &str = "cluster restart";
 /// These kinds need a node that serves, and the files that it has written in some time.
 const LAST: [&str; 3] = ["file-damage", "bad-start", "partial-copy"];
 /// No sequence has these kinds, which are variants of its steps.
@@ -49,6 +51,7 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         "tls-expiry" | "tls-rotation" | "tls-stall" => 0.7,
         "tls-file-damage" | "tls-stranger" | "mirror append is late" | "mirror round is late" => 0.5,
         "verification is late" | "tier commit is late" => 0.33,
+        CLUSTER_RESTART => 0.35,
         "switch-tier" | "disk-restore" => 0.25,
         "recreate" if tape.world.store.is_some() => 0.25,
         "disk-slow" if compares_disks_soon(tape) => 0.25,
@@ -87,7 +90,8 @@ fn enabled(name: &str, tape: &Tape) -> Option<Stream> {
 
 /// Adds the sequences of a seed, which `rng` draws, and the single faults before, among and after them.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
-    let opened_ms = inject_in_turn(tape, weather, &FIRST, 0);
+    let restarted_ms = restart_cluster(tape, weather).unwrap_or(0);
+    let opened_ms = inject_in_turn(tape, weather, &FIRST, restarted_ms);
     let burst_ms = sequence::draw_from(rng, tape, weather, opened_ms);
 
     // A fault that begins in the first half of the sequences mostly ends with them.
@@ -103,6 +107,16 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     arm_fail_points(tape, weather, &burst_ms);
     arm_sync_errors(tape, weather, burst_ms.start);
     tape.faults.sort_by_key(|timed| timed.at_ms);
+}
+
+/// Adds a restart of the whole cluster, if the seed enables it, and returns its end. It comes first, because any other fault of a
+/// leader would explain a lost record.
+fn restart_cluster(tape: &mut Tape, weather: Weather) -> Option<u64> {
+    if weather == Weather::Delays || tape.world.brokers.len() == 1 || tape.world.is_source() {
+        return None;
+    }
+    let rng = enabled(CLUSTER_RESTART, tape)?;
+    Some(cluster_restart::add(&rng, tape))
 }
 
 /// Arms the enabled fail points and failed syncs of a dense world, from the start of this span.

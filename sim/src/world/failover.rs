@@ -170,6 +170,7 @@ pub async fn check(
     let mut producers = task::spawn("failover", on_host("failover", host_numbers::FAILOVER, producers));
     let lost = &brokers[index];
     let mut lost_at = None;
+    let elections_before = controller_elections();
     let mut disruption = None;
     let measured = async {
         let _ = stages.wait_for(|stage| *stage == Stage::Whole).await;
@@ -196,6 +197,12 @@ pub async fn check(
         note_stall(lost, began, fault_log);
     }
     drop(disruption);
+
+    // Only the first controller after the blackout knows which replicas were in sync then. A later one awaits the last member.
+    let has_second_controller = controller_elections() > elections_before + 1;
+    if loss == Loss::LeftDark && has_second_controller && is_awaited(lost, fault_log) {
+        return vec![];
+    }
 
     // After an outage the only broker of a rack may still be fenced.
     if !had_outage && metadata_logs::is_in_one_rack(brokers, failover::TOPIC).await {
@@ -224,6 +231,18 @@ pub async fn check(
         _ => format!("{partition}: clients did not resume within {LASTS_MAX:?} {when}"),
     };
     vec![Finding::new("failover", detail)]
+}
+
+fn controller_elections() -> u64 {
+    probes::probes().get("controller elected").copied().unwrap_or(0)
+}
+
+/// Whether a partition of the producers waits for this node, although an eligible leader replica runs.
+fn is_awaited(host: &BrokerHost, fault_log: &FaultLog) -> bool {
+    let image = fault_log.newest.image();
+    let Some(topic) = image.topic_by_name(failover::TOPIC) else { return false };
+    let mut awaited = topic.partitions().filter_map(|(_, partition)| image.awaited_member(partition));
+    awaited.any(|node| node == host.node())
 }
 
 /// Delays the last frame from the next process that ends, so that the controller receives it late.
