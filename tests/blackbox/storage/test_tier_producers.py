@@ -8,7 +8,7 @@ from broker import start
 from commands import Commands
 from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
-from tiered import LATEST, LATEST_TIERED, NOT_LEADER_OR_FOLLOWER, TIERED, TieredCluster
+from tiered import KEPT_LOCALLY, LATEST, LATEST_TIERED, NOT_LEADER_OR_FOLLOWER, TIERED, TieredCluster
 from transactional import begin, producer_of
 from waiting import wait_for
 
@@ -176,10 +176,11 @@ def test_a_restored_topic_knows_a_retry_from_a_new_producer_with_the_same_id(tmp
         assert new.cli.values("t") == ["same", "old", "same", "new"]
 
 
-def test_a_backup_drops_no_batch_of_an_id_that_its_original_has_given_out_since(tmp_path, store):
+@pytest.mark.parametrize("config", [{}, KEPT_LOCALLY], ids=["short local retention", "kept locally"])
+def test_a_backup_drops_no_batch_of_an_id_that_its_original_has_given_out_since(tmp_path, store, config):
     original, backup = (TieredCluster(1, tmp_path / name, store) for name in ("original", "backup"))
     with original:
-        original.create("t")
+        original.create("t", **config)
         original.upload("t", "before")
         original.stop()
     original.clone_into(backup)
