@@ -1,9 +1,10 @@
 """A node that refuses its settings starts once the operator has followed the advice in the error."""
 
 import shutil
+import subprocess
 
 import pytest
-from broker import Broker, Cluster, norn, start, wait_until_healthy
+from broker import NORN, Broker, Cluster, norn, start, wait_until_healthy
 from certificates import Authority, write_private
 from cluster import free_port
 from commands import Commands
@@ -82,3 +83,17 @@ def test_a_node_with_the_id_of_a_running_one_joins_with_its_own_id_and_empty_dir
         cluster.nodes.append(new)
         start(new)
         assert new.answers()
+
+
+@pytest.mark.root
+def test_a_read_only_directory_as_under_systemd_must_be_replaced(tmp_path):
+    read_only = tmp_path / "tmp"
+    read_only.mkdir()
+    broker = Broker(tmp_path, log__dirs=read_only / "kafka-logs")
+    script = 'mount -t tmpfs -o ro none "$0" && exec "$@"'
+    command = ["unshare", "--mount", "sh", "-c", script, read_only, NORN, "serve", *broker.flags()]
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    assert ended.returncode == 1 and "set log.dirs to a writable directory" in ended.stderr and "ReadWritePaths=" in ended.stderr
+    broker.settings["log.dirs"] = str(broker.data)
+    with broker:
+        assert broker.answers()
