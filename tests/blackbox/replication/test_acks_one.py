@@ -2,13 +2,14 @@
 
 import contextlib
 import pathlib
-from collections.abc import Iterator
+import time
+from collections.abc import Callable, Iterator
 
 import confluent_kafka
 import pytest
 from broker import Broker, Cluster, admin_of, partitions_of, start, wait_until_healthy
 from commands import Commands
-from confluent_kafka import ElectionType, Producer
+from confluent_kafka import ElectionType, KafkaError, Message, Producer
 from kafka import TopicPartition
 from kafka.admin import KafkaAdminClient
 from peer_links import create, in_sync, produce
@@ -105,6 +106,45 @@ def test_an_eligible_replica_waits_for_a_last_leader_that_cannot_read_its_log(tm
         cold.unlink()
         first.start()
         assert_kept(first, ["alone"])
+
+
+def test_a_follower_that_shuts_down_after_the_only_controller_lacks_no_record(tmp_path: pathlib.Path) -> None:
+    cluster = Cluster(3, tmp_path)
+    first, second, voter = cluster.nodes
+    for node in cluster.nodes:
+        node.settings["controller.quorum.voters"] = f"3@{cluster.peers[2]}"
+    for node in (first, second):
+        node.settings["process.roles"] = "broker"
+    with cluster:
+        wait_until_healthy(cluster.bootstrap)
+        create(first, "t", [1, 2], **{"min.insync.replicas": "2"})
+        producer = Producer({"bootstrap.servers": first.bootstrap, "acks": 1, "retries": 0, "linger.ms": 0, "log_level": 0})
+        acknowledged: list[str] = []
+
+        def note(error: KafkaError | None, message: Message) -> None:
+            if error is None:
+                acknowledged.append(message.value().decode())
+
+        def send_until(is_done: Callable[[], bool]) -> None:
+            def send() -> bool:
+                producer.produce("t", str(time.monotonic_ns()), partition=0, on_delivery=note)
+                producer.poll(0)
+                return is_done()
+
+            wait_for(send)
+
+        send_until(lambda: bool(acknowledged))
+        assert voter.stop() == 0
+        second.process.terminate()
+        send_until(lambda: not second.alive())
+        producer.poll(0.1)
+        # A clean shutdown would wait 12 s for the follower, and has the same result.
+        first.kill()
+
+        start(voter, second)
+        wait_for(lambda: leader(second) == 2)
+        first.start()
+        assert_kept(first, acknowledged)
 
 
 def test_an_unclean_election_ends_the_wait_and_keeps_the_committed_records(tmp_path: pathlib.Path) -> None:

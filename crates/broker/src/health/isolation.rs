@@ -10,17 +10,34 @@
 //!
 //! A firewall that resets connections makes running nodes look like ended processes. The isolated node then
 //! acknowledges nothing, but does not redirect its clients.
+//!
+//! Even before that, a leader without a controller acknowledges `acks=1` only for records that its ISR has. A follower may shut down
+//! meanwhile, and nobody could remove it from the ISR. It could then be elected when the cluster starts again.
 
 use std::{
     collections::BTreeSet,
     sync::{Arc, Weak},
 };
 
-use norn_core::{health::Partitions, metadata::Image, replica::Service};
-use norn_env::task;
-use norn_protocol::types::{NodeId, PartitionIndex};
+use norn_core::{
+    health::Partitions,
+    metadata::Image,
+    replica::{Handover, Service},
+};
+use norn_env::{clock::Instant, task};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
 use crate::partition::PartitionTable;
+
+/// Makes all leaders wait for their possible successors before they acknowledge `acks=1`, until this time.
+pub(super) fn hold_acks(table: &PartitionTable, until: Instant) {
+    task::compute(true, || {
+        for leader in table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE) {
+            // No election waits for this drain.
+            drop(leader.drain(Handover::WithoutController { until }, LeaderEpoch::NONE));
+        }
+    });
+}
 
 /// The isolation state that was last sent to the partitions.
 #[derive(Default)]

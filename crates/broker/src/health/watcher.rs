@@ -23,7 +23,11 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{
-    frozen::FrozenTopics, gauges::Gauges, isolation::Isolation, problems::awaited_broker, stopping, Questions,
+    frozen::FrozenTopics,
+    gauges::Gauges,
+    isolation::{self, Isolation},
+    problems::awaited_broker,
+    stopping, Questions,
 };
 use crate::{
     controller::Controller,
@@ -40,6 +44,12 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The minimum time without a quorum before the node counts as isolated. A shorter time could expire between two probes, or
 /// during an election.
 const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
+
+/// The time without a quorum after which leaders hold back `acks=1`. A follower that does not vote keeps replicating for longer than
+/// this when its shutdown gets no answer. A voter does so for a second after the quorum has lost its leader.
+const HOLDS_ACKS_AFTER: Duration = Duration::from_secs(2);
+/// How long one check holds back `acks=1`. The next check renews that in time.
+const HOLDS_ACKS_FOR: Duration = Duration::from_secs(1);
 
 /// The components that the task monitors.
 pub(crate) struct Watched {
@@ -215,6 +225,11 @@ impl Watched {
         // The controller has heard from this node since `quorum_at`, so it elects no other leaders until the silence timeout has
         // passed.
         let is_isolated = quorum_at + self.silence_timeout.max(ISOLATED_AFTER_MIN) <= now;
+        let lacks_controller =
+            quorum_at + HOLDS_ACKS_AFTER <= now || self.controller.quorum().leader.is_none();
+        if lacks_controller {
+            isolation::hold_acks(&table, now + HOLDS_ACKS_FOR);
+        }
         isolation.set(is_isolated.then(|| reachability.refusing()), &table);
 
         let (isolated, redirected) = isolation.effects(&table, &image);

@@ -44,6 +44,9 @@ pub enum Handover {
     Shutdown { waits_until: Instant },
     /// The shutdown waits no longer. All members of the ISR that lack acknowledged records leave it.
     ShutdownTimedOut,
+    /// The node has no controller, so a follower that shuts down stays in the ISR, and may be elected later. The leader assumes that
+    /// until this time.
+    WithoutController { until: Instant },
 }
 
 /// The handovers of a replica. They outlast leader epochs: a broker may be elected while it shuts down.
@@ -62,6 +65,7 @@ impl Handovers {
     pub fn begin(&mut self, handover: Handover) {
         match handover {
             Handover::Preferred { until } => self.preferred_until = self.preferred_until.max(Some(until)),
+            Handover::WithoutController { until } => self.admit_any(until),
             Handover::Shutdown { .. } if self.is_shutting_down => {}
             Handover::Shutdown { waits_until } => {
                 self.is_shutting_down = true;

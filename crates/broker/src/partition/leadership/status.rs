@@ -166,6 +166,7 @@ impl LeaderStatus {
         let is_epoch_over = replica.partition().is_some_and(|known| known.leader_epoch > drain.epoch);
         let is_drained = match drain.handover {
             Handover::Shutdown { .. } | Handover::ShutdownTimedOut => replica.can_shut_down(),
+            Handover::WithoutController { .. } => replica.is_drained(),
             Handover::Preferred { .. } if is_epoch_over => return,
             Handover::Preferred { .. } if drain.admits_any => {
                 leads_in == Some(drain.epoch) && replica.is_drained()
