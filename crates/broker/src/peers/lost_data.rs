@@ -15,7 +15,7 @@ use std::{collections::BTreeSet, io};
 
 use norn_core::{
     metadata::Endpoint,
-    startup::identity::{decide, ClusterIds, EntryId, Evidence, LogTerms, Peer, Refusal},
+    startup::identity::{decide, ClusterIds, EntryId, Evidence, LogTerms, Peer, Refusal, RECOVER},
 };
 use norn_env::{clock::Duration, sync::Mutex, task};
 use norn_protocol::types::NodeId;
@@ -221,8 +221,8 @@ pub(super) fn describe_split(former: &Hello, voter: Side<'_>) -> Option<String> 
     let peer = former.from.node;
     Some(format!(
         "node {node} has bootstrapped a second cluster on an empty disk, and node {peer} belongs to the first one. To keep the \
-         first cluster, stop node {node}, and restore its former data. If that data is lost, stop all nodes, run `norn metadata \
-         recover` with the settings of node {peer}, and start node {node} with empty log.dirs and node {peer} in \
+         first cluster, stop node {node}, and restore its former data. If that data is lost, {RECOVER}. Then start \
+         node {node} with empty log.dirs and node {peer} in \
          controller.quorum.bootstrap.servers instead of controller.quorum.voters. To keep the second cluster, empty the log.dirs \
          of node {peer}"
     ))

@@ -14,6 +14,11 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use crate::metadata::Endpoint;
 
+/// The advice after the loss of a voter's data. A recovery from one of several brokers would lose the others' records.
+pub const RECOVER: &str =
+    "stop all nodes, run `norn metadata recover` on the nodes that have their current data (with --report \
+     and --survivor if there are several), and start them";
+
 /// The facts that one stage of the startup has found.
 #[derive(Clone, Copy, Debug)]
 pub enum Evidence<'a> {
@@ -118,14 +123,14 @@ pub enum Refusal {
         "node {node} has no data, and would bootstrap a second cluster: node {peer} has the metadata of a cluster that node \
          {node} belongs to. Mount or restore the data of node {node}. If that data is lost, start node {node} with \
          controller.quorum.bootstrap.servers={address} instead of controller.quorum.voters. Before that, if no majority of the \
-         voters is left, stop all nodes, run `norn metadata recover` with the settings of node {peer}, and start that node"
+         voters is left, {RECOVER}"
     )]
     SecondCluster { node: NodeId, peer: NodeId, address: String },
     #[error(
         "node {node}, the only voter, has an old copy of the metadata log: it lacks entry {index}, which node {peer} has \
-         received, so producer ids could be assigned twice. Restore the current data of node {node}. If that data is lost, stop \
-         all nodes, run `norn metadata recover` with the settings of node {peer}, and start that node. Then run that command on \
-         node {node} too, with controller.quorum.bootstrap.servers={address} instead of controller.quorum.voters"
+         received, so producer ids could be assigned twice. Restore the current data of node {node}. If that data is lost, \
+         {RECOVER}. Then run that command on node {node} alone, and start it with \
+         controller.quorum.bootstrap.servers={address} instead of controller.quorum.voters"
     )]
     BehindPeer { node: NodeId, peer: NodeId, address: String, index: u64 },
     #[error(
