@@ -40,8 +40,8 @@ const RECOVERY_BYTES: u64 = 64 << 20;
 /// The memory of an idle replica, also while it is recovered.
 const REPLICA_BYTES: u64 = 20 << 10;
 
-/// The memory of an idle client connection, on average with and without TLS.
-const CONNECTION_BYTES: u64 = 48 << 10;
+/// The memory of an idle client connection with TLS. Without TLS it takes a quarter less.
+const CONNECTION_BYTES: u64 = 60 << 10;
 
 /// The connections of the smallest node. They are more than the silent ones of a port, which must not keep clients out.
 const CONNECTIONS_MIN: u64 = 640;
@@ -311,7 +311,7 @@ mod tests {
         assert_eq!(plan.coordinator_state(), Some(351 * MIB));
         assert_eq!(plan.producer_state(), Some(104 * MIB));
         assert_eq!(plan.replicas_max(), Some(26_369));
-        assert_eq!(plan.connections_max(), Some(2996));
+        assert_eq!(plan.connections_max(), Some(2397));
         assert_eq!(plan.share_partitions_max(), Some(4794));
     }
 
