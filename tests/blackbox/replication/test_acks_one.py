@@ -123,7 +123,7 @@ def test_a_follower_that_shuts_down_after_the_only_controller_lacks_no_record(tm
 
         def note(error: KafkaError | None, message: Message) -> None:
             if error is None:
-                acknowledged.append(message.value().decode())
+                acknowledged.append((message.value() or b"").decode())
 
         def send_until(is_done: Callable[[], bool]) -> None:
             def send() -> bool:
