@@ -171,7 +171,7 @@ impl Registration {
             } else {
                 None
             },
-            retention: self.retention.clone().filter(|_| level >= FeatureLevel::SAFE_DEFAULTS),
+            retention: if level >= FeatureLevel::SAFE_DEFAULTS { self.retention.clone() } else { None },
             ..self.clone()
         }
     }
