@@ -63,7 +63,10 @@ impl StateMemory {
 
     /// Returns the limit if `growth` exceeds it.
     fn exceeded_by(&self, growth: Growth) -> Option<u64> {
-        let limit = self.limit.filter(|_| growth.bytes > 0)?;
+        if growth.bytes == 0 {
+            return None;
+        }
+        let limit = self.limit?;
         let usage = Usage {
             limit: limit as usize,
             used: self.used.get() as usize,

@@ -33,8 +33,8 @@ pub(super) struct PendingOffset {
 }
 
 impl PendingOffset {
-    fn bytes(&self, (topic, _): &Partition) -> usize {
-        footprint::offset(topic, &self.value.metadata)
+    fn bytes(&self, partition: &Partition) -> usize {
+        footprint::offset(&partition.0, &self.value.metadata)
     }
 }
 

@@ -50,7 +50,7 @@ fn join(group: &str, instance: &str, metadata_bytes: usize) -> Event {
 }
 
 /// Commits the appends among `actions`, and all that follow from them. Returns the replies.
-fn settle(world: &mut World, mut actions: Vec<Action>) -> Vec<Response> {
+fn commit_appends(world: &mut World, mut actions: Vec<Action>) -> Vec<Response> {
     let mut replies = vec![];
     while let Some(action) = actions.pop() {
         match action {
@@ -66,7 +66,7 @@ fn settle(world: &mut World, mut actions: Vec<Action>) -> Vec<Response> {
 
 fn accept(world: &mut World, event: Event) {
     let actions = world.step(event);
-    settle(world, actions);
+    commit_appends(world, actions);
 }
 
 fn refuse(world: &mut World, event: Event) -> Vec<Response> {
@@ -74,7 +74,7 @@ fn refuse(world: &mut World, event: Event) -> Vec<Response> {
     let now = world.instant();
     let wall = world.wall();
     world.coordinator.refuse(event, now, wall, &world.topics, &mut actions);
-    settle(world, actions)
+    commit_appends(world, actions)
 }
 
 #[test]
