@@ -115,8 +115,8 @@ fn each_setting_of_kafka_is_in_one_table() {
     }
     assert!(count.values().all(|count| *count == 1), "{count:?}");
     // KafkaConfig.configDef of Kafka 4.3.0 has 360 settings. Two more belong to its authorizer, three are quotas that can
-    // only be set dynamically (QuotaConfig), and 40 exist only in Norn.
-    assert_eq!(count.len(), 360 + 2 + 3 + 40);
+    // only be set dynamically (QuotaConfig), and 42 exist only in Norn.
+    assert_eq!(count.len(), 360 + 2 + 3 + 42);
 }
 
 #[test]
@@ -434,8 +434,8 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let stated_both = "listeners=PLAINTEXT://0.0.0.0:1\nadvertised.listeners=PLAINTEXT://a.example:2";
     assert_eq!(found(stated_both, "advertised.listeners"), is("PLAINTEXT://a.example:2", stated));
     let all = describe(&Config::default(), &Overrides::default(), 3);
-    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 46 more, 40 of which exist only in Norn.
-    assert_eq!(all.len(), 340 + 46, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
+    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 48 more, 42 of which exist only in Norn.
+    assert_eq!(all.len(), 340 + 48, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
     assert!(all.windows(2).all(|pair| pair[0].name < pair[1].name));
 }
 
