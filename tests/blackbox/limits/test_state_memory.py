@@ -1,9 +1,10 @@
 """The state that a node keeps for its clients stays within its limits, and the clients that it already has keep working."""
 
+import re
 import struct
 
 import pytest
-from broker import Broker, admin_of
+from broker import Broker, admin_of, norn
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from raw_requests import text
@@ -166,6 +167,33 @@ def test_new_producers_wait_for_memory_and_known_ones_continue(tmp_path):
         assert delivered == [(None, b"b", 1), (None, b"c", 2), (None, b"d", 3)]
 
 
+def test_a_lower_expiration_makes_room_for_new_producers(tmp_path):
+    with Broker(tmp_path, **{"producer.state.max.bytes": 500, "log.retention.check.interval.ms": 100}) as node:
+        create_topic(node)
+        idle, new = (Producer({"bootstrap.servers": node.bootstrap, "enable.idempotence": True}) for _ in range(2))
+        idle.produce("t", b"a", partition=0)
+        assert idle.flush(TIMEOUT) == 0
+        wait_for(lambda: node.metric("norn_producer_state_bytes") == 448)
+        errors = []
+        new.produce("t", b"b", partition=1, on_delivery=lambda error, _: errors.append(error))
+        node.wait_for_log("lower producer.id.expiration.ms")
+
+        assert norn("cluster", "config", "producer.id.expiration.ms=1000", "-b", node.bootstrap).returncode == 0
+        assert (new.flush(TIMEOUT), errors) == (0, [None])
+
+
+def test_a_higher_limit_admits_new_groups(node):
+    fill(node)
+    node.wait_for_log("raise the setting")
+    node.stop()
+    node.settings["coordinator.state.max.bytes"] = 2 * LIMIT
+    node.start()
+    wait_for(lambda: commit(node, "new") == 0)
+
+
 def test_a_request_limit_beyond_the_memory_is_lowered(tmp_path):
     with Broker(tmp_path, **{"queued.max.request.bytes": 1 << 50}) as node:
         node.wait_for_log("queued.max.request.bytes does not fit into this node's memory")
+        (advised,) = re.findall(r"so queued\.max\.request\.bytes=(\d+) applies", node.log())
+    with Broker(tmp_path / "advised", **{"queued.max.request.bytes": advised}) as node:
+        assert "does not fit" not in node.log()

@@ -122,8 +122,8 @@ impl Acceptor {
             let permit = match open.admit(peer.ip(), limits) {
                 Ok(permit) => permit,
                 Err(setting) => {
-                    warn!(%peer, "connection rejected: the limit {setting} is reached");
-                    let text = format!("connections are rejected, since {setting} is reached");
+                    warn!(%peer, "connection rejected: the limit {setting} is reached: raise it, or close idle clients");
+                    let text = format!("connections are rejected, since {setting} is reached: raise it, or close idle clients");
                     ctx.board.rejections.note(Rejected::Connection, text);
                     ctx.logins.displace_stalled();
                     continue;
