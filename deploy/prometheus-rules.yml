@@ -149,6 +149,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} would bootstrap a second cluster after losing its disk."
           manual: docs/operating/scaling.md#growing-a-single-node
+      - alert: NornRetentionDiffers
+        expr: norn_retention_overruled_settings{job=~"norn.*"} > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps more records than its settings say, because another broker would keep them."
+          manual: docs/operating/configuration.md#brokers-whose-retention-differs
       - alert: NornConflictingPeers
         expr: norn_conflicting_peers{job=~"norn.*"} > 0
         labels: {severity: critical}

@@ -1,6 +1,6 @@
 //! The effective settings of this broker: the static configuration, and the dynamic changes in the metadata image.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc};
 
 use norn_core::metadata::{
     unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, RetentionDefaults, Topic, TopicConfig,
@@ -47,6 +47,63 @@ impl Problem {
     const KINDS: usize = 4;
 }
 
+/// The retention settings in a broker's file that do not apply, because the files of other brokers keep more.
+pub(crate) struct OverruledRetention {
+    /// The name of each setting, with the value that applies.
+    pub settings: Vec<(&'static str, String)>,
+    keeping_more: Vec<NodeId>,
+}
+
+impl OverruledRetention {
+    /// Returns `None` if the file of broker `node` applies wherever no dynamic setting replaces it.
+    pub fn of(image: &Image, node: NodeId) -> Option<OverruledRetention> {
+        let own = image.broker(node)?.retention?;
+        let agreed = RetentionDefaults::agreed(image).filter(|agreed| *agreed != own)?;
+        let is_dynamic = |name: &str| {
+            image.cluster_configs().contains_key(name)
+                || image.broker_configs(node).is_some_and(|configs| configs.contains_key(name))
+        };
+        let own_settings = retention_settings(own);
+        let mut settings = retention_settings(agreed);
+        settings.retain(|setting| !own_settings.contains(setting) && !is_dynamic(setting.0));
+        if settings.is_empty() {
+            return None;
+        }
+
+        let keeping_more =
+            image.brokers().filter(|broker| broker.retention.is_some_and(|other| own.longest(other) != own));
+        Some(OverruledRetention { settings, keeping_more: keeping_more.map(|broker| broker.node).collect() })
+    }
+}
+
+impl fmt::Display for OverruledRetention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes: Vec<_> = self.keeping_more.iter().map(NodeId::to_string).collect();
+        let settings: Vec<_> = self.settings.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        write!(
+            f,
+            "this broker keeps more records than its settings say, because broker(s) {} would keep them. It applies {}: give all \
+             brokers the same values, and remove any broker that will not return",
+            nodes.join(", "),
+            settings.join(" and ")
+        )
+    }
+}
+
+/// Returns the broker settings that state these defaults.
+fn retention_settings(defaults: RetentionDefaults) -> Vec<(&'static str, String)> {
+    let policies = [defaults.compact.then_some("compact"), defaults.delete.then_some("delete")];
+    let policies: Vec<_> = policies.into_iter().flatten().collect();
+    vec![
+        ("log.retention.ms", defaults.ms.unwrap_or(-1).to_string()),
+        ("log.retention.bytes", defaults.bytes.unwrap_or(-1).to_string()),
+        ("log.cleanup.policy", policies.join(",")),
+        ("log.cleaner.delete.retention.ms", defaults.tombstone_ms.to_string()),
+        ("log.cleaner.min.compaction.lag.ms", defaults.compaction_lag_ms.to_string()),
+        ("offsets.retention.minutes", (defaults.offsets_ms / 60_000).to_string()),
+    ]
+}
+
 impl EffectiveConfig {
     pub fn new(config: &Config) -> Self {
         EffectiveConfig {
@@ -67,6 +124,17 @@ impl EffectiveConfig {
             cluster: image.cluster_configs(),
             file: &self.static_values,
         }
+    }
+
+    /// Returns the static settings with the retention that applies. Clients get this layer in place of the file, because they must
+    /// learn how long a topic really keeps its records.
+    pub fn applied_file(&self, image: &Image) -> Cow<'_, ConfigMap> {
+        let mut file = Cow::Borrowed(&self.static_values);
+        if let Some(overruled) = OverruledRetention::of(image, self.node) {
+            let settings = overruled.settings.into_iter().map(|(name, value)| (name.to_owned(), value));
+            file.to_mut().extend(settings);
+        }
+        file
     }
 
     /// Returns how long a partition remembers an inactive idempotent producer (`producer.id.expiration.ms`).
@@ -180,32 +248,17 @@ impl EffectiveConfig {
             TopicConfig::frozen()
         });
         if let Some(agreed) = RetentionDefaults::agreed(image) {
-            let own = config.clone();
             agreed.extend(&mut config, &layers);
-            if config != own {
-                self.warn_of_overruled_retention(image);
+        }
+        if let Some(overruled) = OverruledRetention::of(image, self.node) {
+            if self.is_new_problem(TopicId::NONE, Problem::Overruled, overruled.to_string()) {
+                warn!("{overruled}. This is expected during a rolling restart that changes them");
             }
         }
         match topic.mirrored() {
             // A mirrored topic's log start follows that of its source.
             Some(_) => TopicConfig { retention_ms: None, retention_bytes: None, ..config },
             None => config,
-        }
-    }
-
-    /// Names the brokers whose files keep more records than this broker's file.
-    fn warn_of_overruled_retention(&self, image: &Image) {
-        let Some(own) = image.broker(self.node).and_then(|broker| broker.retention) else { return };
-        let keeping_more =
-            image.brokers().filter(|broker| broker.retention.is_some_and(|other| own.longest(other) != own));
-        let nodes: Vec<_> = keeping_more.map(|broker| broker.node.to_string()).collect();
-        let nodes = nodes.join(", ");
-        if self.is_new_problem(TopicId::NONE, Problem::Overruled, nodes.clone()) {
-            warn!(
-                "this broker keeps more records than its settings say, because broker(s) {nodes} would keep them: give all \
-                 brokers the same log.retention.*, log.cleaner.* and log.cleanup.policy, or set those with `norn cluster config`. This is \
-                 expected during a rolling restart that changes them"
-            );
         }
     }
 

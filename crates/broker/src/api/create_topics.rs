@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use norn_core::{
     acl::{Operation, Resource},
     controller::{self, CreatedTopic, Failure},
-    metadata::{ConfigMap, Image, TOPIC_CONFIGS},
+    metadata::{ConfigLayers, ConfigMap, Image, TOPIC_CONFIGS},
 };
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
@@ -186,7 +186,8 @@ fn created_response(
     topic: CreatedTopic,
 ) -> CreatableTopicResult {
     let own: ConfigMap = topic.configs.into_iter().collect();
-    let layers = effective_config.topic_layers(image, &own);
+    let file = effective_config.applied_file(image);
+    let layers = ConfigLayers { file: &file, ..effective_config.topic_layers(image, &own) };
     let configs = TOPIC_CONFIGS.defs.iter().filter(|def| !def.hidden).map(|def| {
         let set = layers.value(def);
         CreatableTopicConfigs::default()

@@ -118,7 +118,9 @@ fn settings_of(
             let topic = image.topic_by_name(name).ok_or_else(|| {
                 (ErrorCode::UnknownTopicOrPartition, format!("Topic {name} does not exist."))
             })?;
-            let layers = effective_config.topic_layers(&image, &topic.configs);
+            let file = effective_config.applied_file(&image);
+            let layers =
+                ConfigLayers { file: &file, ..effective_config.topic_layers(&image, &topic.configs) };
             Ok(inheriting(&TOPIC_CONFIGS, &layers, ConfigSource::Topic))
         }
         GROUP if name.is_empty() => {

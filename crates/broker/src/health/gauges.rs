@@ -8,7 +8,7 @@ use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
-use crate::{metrics::encode_gauges, status::Board};
+use crate::{effective_config::OverruledRetention, metrics::encode_gauges, status::Board};
 
 #[derive(Debug)]
 pub(super) struct Gauges {
@@ -16,6 +16,36 @@ pub(super) struct Gauges {
     pub board: Arc<Board>,
     pub images: watch::Receiver<Arc<Image>>,
     pub factors: InternalFactors,
+}
+
+impl Gauges {
+    /// Encodes the gauges that do not come from the watcher's report.
+    fn encode_current(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let image = self.images.borrow().clone();
+        let gauges = [
+            (
+                "norn_internal_partitions_short",
+                "Partitions of internal topics with fewer replicas than the cluster could give them",
+                self.factors.short_topics(&image).iter().map(|topic| topic.partitions).sum(),
+            ),
+            (
+                "norn_repair_blocked_partitions",
+                "Partitions led here that reject idempotent producers until a repair",
+                self.board.awaiting_repair().count,
+            ),
+            (
+                "norn_rejection_causes",
+                "Above 0 if a connection, a topic auto-creation or new client state was rejected in the last 10 s",
+                self.board.rejections.recent(&image).len(),
+            ),
+            (
+                "norn_retention_overruled_settings",
+                "Number of this broker's retention settings that do not apply because other brokers keep more",
+                OverruledRetention::of(&image, self.node).map_or(0, |overruled| overruled.settings.len()),
+            ),
+        ];
+        encode_gauges(encoder, gauges.map(|(name, help, value)| (name, help, value as i64)))
+    }
 }
 
 impl Collector for Gauges {
@@ -49,23 +79,8 @@ impl Collector for Gauges {
             }
         }
 
-        let image = self.images.borrow().clone();
+        self.encode_current(&mut encoder)?;
         let gauges = [
-            (
-                "norn_internal_partitions_short",
-                "Partitions of internal topics with fewer replicas than the cluster could give them",
-                self.factors.short_topics(&image).iter().map(|topic| topic.partitions).sum(),
-            ),
-            (
-                "norn_repair_blocked_partitions",
-                "Partitions led here that reject idempotent producers until a repair",
-                self.board.awaiting_repair().count,
-            ),
-            (
-                "norn_rejection_causes",
-                "Above 0 if a connection, a topic auto-creation or new client state was rejected in the last 10 s",
-                self.board.rejections.recent(&image).len(),
-            ),
             ("norn_quorum_unreachable", "1 while this node reaches no metadata quorum", no_quorum),
             (
                 "norn_unreachable_peers",

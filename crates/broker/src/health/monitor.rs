@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use super::{Load, Problems, Questions};
 use crate::{
+    effective_config::OverruledRetention,
     metrics::Metrics,
     security::tls::{NodeTls, ReloadingTls},
     status::Board,
@@ -86,7 +87,12 @@ impl Monitor {
 
     /// Returns all problems that need an operator's attention, one line each.
     pub fn problems(&self) -> Vec<String> {
-        [self.failures(), self.problems.for_clients(), self.problems.for_cluster()].concat()
+        let mut problems =
+            [self.failures(), self.problems.for_clients(), self.problems.for_cluster()].concat();
+        // `norn cluster health` omits this issue, since it would block the rolling restart that changes the retention.
+        let overruled = OverruledRetention::of(&self.images.borrow(), self.node);
+        problems.extend(overruled.map(|overruled| overruled.to_string()));
+        problems
     }
 
     /// Returns the [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits,
