@@ -1,11 +1,10 @@
 """A cluster that continues after the uploads of its clone keeps its own records, whatever the clone deletes afterwards."""
 
 import contextlib
-import shutil
 
 import pytest
 from acl_server import Connection
-from tiered import KEPT_LOCALLY, SWITCH_OFF, TASK_INTERVAL, TieredCluster
+from tiered import KEPT_LOCALLY, SWITCH_OFF, TASK_INTERVAL, TieredCluster, as_clone, owning
 from transactional import begin, producer_of
 from waiting import wait_for
 
@@ -16,29 +15,6 @@ DELETIONS = {
     "topic": ("topic", "delete", "t"),
     "tiering": ("topic", "config", "t", *SWITCH_OFF),
 }
-
-
-@contextlib.contextmanager
-def owning(cluster):
-    with cluster.unchecked():
-        wait_for(cluster.is_owner)
-        yield
-        cluster.stop()
-
-
-@contextlib.contextmanager
-def as_clone(cluster):
-    """Runs a copy of the stopped cluster's disks at the same addresses. The first use makes that copy."""
-    for node in cluster.nodes:
-        if not node.data.with_name("clone").exists():
-            shutil.copytree(node.data, node.data.with_name("clone"))
-        node.data.rename(node.data.with_name("original"))
-        node.data.with_name("clone").rename(node.data)
-    with owning(cluster):
-        yield
-    for node in cluster.nodes:
-        node.data.rename(node.data.with_name("clone"))
-        node.data.with_name("original").rename(node.data)
 
 
 def upload_on_both(cluster):

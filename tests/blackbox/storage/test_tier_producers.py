@@ -8,7 +8,7 @@ from broker import start
 from commands import Commands
 from confluent_kafka.admin import NewTopic
 from kafka.record.default_records import DefaultRecordBatchBuilder
-from tiered import KEPT_LOCALLY, LATEST, LATEST_TIERED, NOT_LEADER_OR_FOLLOWER, TIERED, TieredCluster
+from tiered import KEPT_LOCALLY, LATEST, LATEST_TIERED, NOT_LEADER_OR_FOLLOWER, TASK_INTERVAL, TIERED, TieredCluster, as_clone, owning
 from transactional import begin, producer_of
 from waiting import wait_for
 
@@ -194,3 +194,19 @@ def test_a_backup_drops_no_batch_of_an_id_that_its_original_has_given_out_since(
         assert send(backup, unanswered) == (0, 1)
         assert send(backup, batch("backup", producer, 0)) == (0, 2)
         assert backup.cli.values("t") == ["before", "original", "backup"]
+
+
+def test_the_followers_of_a_padded_log_know_the_producers_of_the_adopted_records(tmp_path, store):
+    with TieredCluster(3, tmp_path, store, **{TASK_INTERVAL: 100}) as cluster:
+        cluster.create("t", **KEPT_LOCALLY)
+        cluster.upload("t", "kept")
+        producer = new_id(cluster.nodes[0])
+        cluster.stop()
+    unanswered = batch("adopted", producer, 0)
+    with as_clone(cluster):
+        assert send(cluster, unanswered) == (0, 1)
+        cluster.wait_until_copied("t")
+    with owning(cluster):
+        cluster.upload("t", "later")
+        assert cluster.leader("t").stop() == 0
+        assert send(cluster, unanswered) == (0, 1)

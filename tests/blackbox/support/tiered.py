@@ -156,6 +156,29 @@ class TieredCluster(Cluster):
         wait_for(lambda: self.offset(topic, EARLIEST_LOCAL, partition) >= end)
 
 
+@contextlib.contextmanager
+def owning(cluster):
+    with cluster.unchecked():
+        wait_for(cluster.is_owner)
+        yield
+        cluster.stop()
+
+
+@contextlib.contextmanager
+def as_clone(cluster):
+    """Runs a copy of the stopped cluster's disks at the same addresses. The first use makes that copy."""
+    for node in cluster.nodes:
+        if not node.data.with_name("clone").exists():
+            shutil.copytree(node.data, node.data.with_name("clone"))
+        node.data.rename(node.data.with_name("original"))
+        node.data.with_name("clone").rename(node.data)
+    with owning(cluster):
+        yield
+    for node in cluster.nodes:
+        node.data.rename(node.data.with_name("clone"))
+        node.data.with_name("original").rename(node.data)
+
+
 def list_offset(port, topic, timestamp, partition=0):
     """Asks one broker with ListOffsets 11, the first version with all timestamps above. `None` after an error."""
     name = bytes([len(topic) + 1]) + topic.encode()

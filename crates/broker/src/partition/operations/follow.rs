@@ -17,7 +17,7 @@ use norn_protocol::{
 };
 use tracing::{trace, warn};
 
-use super::compact::unsaved_notes;
+use super::{compact::unsaved_notes, tier::note_empty_batch};
 use crate::partition::{actor::log_state::LogOrder, mailbox::message::ReceivedAppend, state::PartitionState};
 
 /// A write of the leader's batches.
@@ -106,6 +106,9 @@ impl FollowerWrite {
             match EndMarker::of_batch(&batch.header, &batch.bytes) {
                 Some(marker) => state.producers.record_marker(&batch.header, &marker, now),
                 None => state.producers.visit(&batch.header, now),
+            }
+            if batch.header.is_empty() {
+                note_empty_batch(state, batch.header.next_offset());
             }
         }
         if batches.iter().any(|(batch, _)| may_have_expired(state, &batch.header, now, producer_ttl)) {

@@ -59,13 +59,25 @@ pub(super) async fn pad(
         "continuing after the records that another copy of this cluster has uploaded; the earlier records stay on the disks"
     );
 
-    // The adopted records may include later batches of this log's producers.
-    state.producers.accept_gaps();
-    state.producers.set_unknown_below(Some(end));
+    await_adopted_producers(state, end);
     state.appender.continue_at(end);
     state.log_changed(log);
     state.step(Event::Appended { end });
     Ok(())
+}
+
+/// Must be called after a follower has appended an empty batch that ends at `end`, since that batch may be padding.
+pub(super) fn note_empty_batch(state: &mut PartitionState, end: Offset) {
+    if state.tiering.tier().is_some_and(|tier| end <= tier.adopted_end) {
+        await_adopted_producers(state, end);
+    }
+}
+
+/// Makes [`complete_producers`] load the producer state of the adopted records before `end`. They may include later batches of
+/// this log's producers.
+fn await_adopted_producers(state: &mut PartitionState, end: Offset) {
+    state.producers.accept_gaps();
+    state.producers.set_unknown_below(Some(end));
 }
 
 /// Deletes the local records before `start`, after saving their producer state in a snapshot.
