@@ -137,6 +137,11 @@ impl EffectiveConfig {
         file
     }
 
+    /// Returns what [`EffectiveConfig::applied_file`] changes in the static settings.
+    pub fn overruled_settings(&self, image: &Image) -> Option<Vec<(&'static str, String)>> {
+        OverruledRetention::of(image, self.node).map(|overruled| overruled.settings)
+    }
+
     /// Returns how long a partition remembers an inactive idempotent producer (`producer.id.expiration.ms`).
     pub fn producer_id_expiration(&self, image: &Image) -> Duration {
         let broker = image.broker_configs(self.node).unwrap_or(&self.none);

@@ -1,7 +1,7 @@
 //! Puts and commits a partition's next manifest.
 
 use norn_core::{
-    metadata::{ConfigMap, Tier},
+    metadata::{ConfigLayers, ConfigMap, Tier},
     tier::{Description, Ledger, Revision, TierChange},
 };
 use norn_env::{clock, rand, task};
@@ -21,11 +21,13 @@ pub(super) struct Publisher {
     last_commit: invariants::LastCommit,
 }
 
-/// The cached defaults that result from these dynamic settings. Resolving them costs more than the rest of a check of an idle
+/// The cached defaults that result from these settings. Resolving them costs more than the rest of a check of an idle
 /// partition.
 struct Inherited {
     broker: ConfigMap,
     cluster: ConfigMap,
+    /// The settings of the file that other brokers overrule.
+    overruled: Option<Vec<(&'static str, String)>>,
     defaults: ConfigMap,
 }
 
@@ -117,12 +119,20 @@ impl Publisher {
             return description;
         }
 
-        let layers = led.context.effective_config.broker_layers(&snapshot.image);
-        self.inherited.take_if(|known| known.broker != *layers.broker || known.cluster != *layers.cluster);
+        let config = &led.context.effective_config;
+        let layers = config.broker_layers(&snapshot.image);
+        let overruled = config.overruled_settings(&snapshot.image);
+        self.inherited.take_if(|known| {
+            known.broker != *layers.broker || known.cluster != *layers.cluster || known.overruled != overruled
+        });
         let inherited = self.inherited.get_or_insert_with(|| Inherited {
             broker: layers.broker.clone(),
             cluster: layers.cluster.clone(),
-            defaults: Description::defaults(&layers),
+            overruled,
+            defaults: Description::defaults(&ConfigLayers {
+                file: &config.applied_file(&snapshot.image),
+                ..layers
+            }),
         });
         description.with_annex(store.id, inherited.defaults.clone())
     }
