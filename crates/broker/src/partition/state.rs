@@ -449,7 +449,7 @@ impl PartitionState {
     /// Updates the components from the replica's state. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
         self.decline_election_if_stalled();
-        self.appender.count_producers(&self.producers);
+        self.appender.count_producers(&self.context, &self.producers);
 
         let context = &self.context;
         let replica = &self.replica;

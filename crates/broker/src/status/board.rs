@@ -15,7 +15,7 @@ use norn_log::LogId;
 use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
 
-use super::{MirrorHealth, Rejections, StateMemory, TierFailures, TierWork};
+use super::{EarlyExpiry, MirrorHealth, Rejections, StateMemory, TierFailures, TierWork};
 use crate::budgets::MemoryPlan;
 
 /// The watcher's latest findings.
@@ -44,6 +44,7 @@ pub(crate) struct Board {
     /// Each coordinator and each partition counts its own state.
     pub coordinator_state: StateMemory,
     pub producer_state: StateMemory,
+    pub early_expiry: EarlyExpiry,
     /// Each task of tiered storage writes its own entry.
     pub tier: TierFailures,
     /// Set when shutdown begins, so that partitions that become leader later also hand over.

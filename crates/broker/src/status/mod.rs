@@ -3,6 +3,7 @@
 mod board;
 mod conflicts;
 mod mirrors;
+mod producer_memory;
 mod reachability;
 mod rejections;
 mod state_memory;
@@ -10,6 +11,7 @@ mod tier;
 
 pub(crate) use board::{Board, Report};
 pub(crate) use mirrors::MirrorHealth;
+pub(crate) use producer_memory::{EarlyExpiry, ProducerShare};
 pub(crate) use reachability::Reachability;
 pub(crate) use rejections::{Rejected, Rejections};
 pub(crate) use state_memory::{StateMemory, StateMetrics};

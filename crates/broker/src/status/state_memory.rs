@@ -23,13 +23,13 @@ use crate::{
 };
 
 /// The least time between two warnings, since clients repeat their requests.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The memory of one kind of state. Each owner of such state, a coordinator or a partition, has a [share](Self::share) of it.
 #[derive(Debug)]
 pub(crate) struct StateMemory {
-    limit: Option<u64>,
-    used: Gauge,
+    pub(super) limit: Option<u64>,
+    pub(super) used: Gauge,
     /// See [`Usage::loaded`].
     loaded: Gauge,
     rejected: Counter,
@@ -75,7 +75,7 @@ impl StateMemory {
         (!usage.admits(growth)).then_some(limit)
     }
 
-    fn report(&self, rejections: &Rejections, kind: Rejected, text: String) {
+    pub(super) fn report(&self, rejections: &Rejections, kind: Rejected, text: String) {
         self.rejected.inc();
         if self.warnings.lock().admit(clock::now()) {
             warn!("{text}");
@@ -144,12 +144,21 @@ impl Collector for StateMetrics {
             (
                 "norn_coordinator_state_rejections",
                 "Requests rejected by coordinator.state.max.bytes",
-                coordinators,
+                &coordinators.rejected,
             ),
-            ("norn_producer_state_rejections", "Batches rejected by producer.state.max.bytes", producers),
+            (
+                "norn_producer_state_rejections",
+                "Batches rejected by producer.state.max.bytes",
+                &producers.rejected,
+            ),
+            (
+                "norn_producer_state_early_expirations",
+                "Producers that a replica has expired early because of producer.state.max.bytes",
+                &self.0.early_expiry.expired,
+            ),
         ];
-        for (name, help, memory) in counters {
-            memory.rejected.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+        for (name, help, counter) in counters {
+            counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
         }
         Ok(())
     }

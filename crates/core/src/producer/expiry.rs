@@ -10,7 +10,22 @@ use super::entry::ProducerEntry;
 use super::table::ProducerTable;
 use crate::Millis;
 
+/// The expiration on a node without memory for more producers. By default, clients retry a batch for at most five minutes.
+pub(super) const SHORT_EXPIRATION_MS: i64 = 15 * 60_000;
+
 impl ProducerTable {
+    /// Removes the producers that a node without memory can do without, unless they have an open transaction. Returns their number.
+    ///
+    /// Beside idle producers, these are all that have no batch in their epoch. They have no duplicate to detect, and the
+    /// coordinator fences their earlier epochs when it verifies a batch. Their marker must lie below `high_watermark`, since a
+    /// truncation has to find the producers that it affects.
+    pub fn expire_early(&mut self, high_watermark: Offset, now: Millis) -> usize {
+        self.remove_expired(|entry| {
+            let has_only_marker = entry.batches.is_empty() && entry.last_offset() < high_watermark;
+            has_only_marker || now.since(entry.appended_at) >= SHORT_EXPIRATION_MS
+        })
+    }
+
     /// Removes producers that appended nothing for `ttl_ms`, unless they have an open transaction. Returns their number.
     pub fn expire(&mut self, now: Millis, ttl_ms: i64) -> usize {
         self.expire_below(Offset::ZERO, now, ttl_ms)
@@ -21,11 +36,16 @@ impl ProducerTable {
     /// records that it has never seen.
     pub fn expire_below(&mut self, active_from: Offset, now: Millis, ttl_ms: i64) -> usize {
         self.foreign.retain(|_, batch| now.since(batch.appended_at) < ttl_ms);
+        self.remove_expired(|entry| {
+            let is_forgotten = entry.last_offset() < active_from && seems_idle(entry, now, ttl_ms);
+            is_forgotten || now.since(entry.appended_at) >= ttl_ms
+        })
+    }
+
+    fn remove_expired(&mut self, has_expired: impl Fn(&ProducerEntry) -> bool) -> usize {
         let before = self.producers.len();
         self.producers.retain(|id, entry| {
-            let is_forgotten = entry.last_offset() < active_from && seems_idle(entry, now, ttl_ms);
-            let is_active = now.since(entry.appended_at) < ttl_ms && !is_forgotten;
-            let stays = is_active || self.transactions.open_of(*id).is_some();
+            let stays = !has_expired(entry) || self.transactions.open_of(*id).is_some();
             if !stays {
                 self.expired_marker = self.expired_marker.max(entry.last_marker.map(|marker| marker.offset));
             }

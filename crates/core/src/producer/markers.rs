@@ -22,11 +22,15 @@ use norn_protocol::batch::EndMarker;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
 use norn_protocol::ErrorCode;
 
+use super::expiry::SHORT_EXPIRATION_MS;
 use super::table::ProducerTable;
 use crate::{txn, Millis};
 
 /// How long a marker is remembered: far longer than any call between nodes lasts.
 const REMEMBERED_MS: i64 = 3_600_000;
+
+/// The estimated memory of a remembered marker.
+const MARKER_BYTES: usize = 96;
 
 /// A request to end a transaction in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,5 +142,15 @@ impl Markers {
     /// Drops markers that are too old for a retry to still be in flight.
     pub fn expire(&mut self, now: Millis) {
         self.0.retain(|_, appended| now.since(appended.at) < REMEMBERED_MS);
+    }
+
+    /// As [`Markers::expire`], on a node without memory for more producers.
+    pub fn expire_early(&mut self, now: Millis) {
+        self.0.retain(|_, appended| now.since(appended.at) < SHORT_EXPIRATION_MS);
+    }
+
+    /// The estimated memory of the markers. They may outlast the entries of their producers in the table.
+    pub fn memory_bytes(&self) -> usize {
+        self.0.len() * MARKER_BYTES
     }
 }

@@ -9,6 +9,8 @@ mod aborted;
 mod earlier;
 mod entry;
 mod expiry;
+#[cfg(test)]
+mod expiry_tests;
 mod foreign;
 mod gaps;
 mod markers;
@@ -42,6 +44,6 @@ pub use rewind::Rewind;
 pub use snapshot::SnapshotError;
 pub use stored::{StoredProducers, Trust};
 pub use suspects::{Fate, Suspect, Suspects, Suspicion};
-pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT};
+pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT, PRODUCER_BYTES};
 pub use transactions::{OpenTransaction, Transactions, Unread};
 pub use verification::{Unverified, Verified};

@@ -18,7 +18,7 @@ use crate::Millis;
 pub const BATCHES_KEPT: usize = 5;
 
 /// The estimated memory of a producer with [`BATCHES_KEPT`] batches.
-const PRODUCER_BYTES: usize = 448;
+pub const PRODUCER_BYTES: usize = 448;
 
 /// The broker's decision about a client's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,8 +61,8 @@ pub struct ProducerState {
 /// The producers of one partition, with what is needed to check their sequences.
 ///
 /// It has an entry for each producer id that was active within `producer.id.expiration.ms`, or has an open
-/// transaction. No entry is evicted, since a retry would then be appended twice. Instead, a leader without memory rejects the
-/// batches that would [add one](ProducerTable::growth).
+/// transaction. A node without memory [expires some entries early](ProducerTable::expire_early). It keeps those of active
+/// producers, since a retry would otherwise be appended twice, and rejects the batches that would [add one](ProducerTable::growth).
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ProducerTable {
     pub(crate) producers: BTreeMap<ProducerId, ProducerEntry>,
@@ -106,7 +106,9 @@ impl ProducerTable {
         if !batch.producer_id.is_some() || self.producers.contains_key(&batch.producer_id) {
             return Growth::NONE;
         }
-        Growth::new(PRODUCER_BYTES, Priority::New)
+        // A running producer may have expired early between two transactions, so it gets a part of the reserve.
+        let priority = if batch.is_transactional() { Priority::Addition } else { Priority::New };
+        Growth::new(PRODUCER_BYTES, priority)
     }
 
     pub fn transactions(&self) -> &Transactions {

@@ -20,8 +20,8 @@ pub(super) const STATE: [ConfigDef; 2] = [
         Long,
         "-1",
         Allowed::AtLeast(-1),
-        "Maximum memory for the state of idempotent producers in all replicas of this broker. Then its partitions reject \
-         producers that they do not know yet. -1 means about 5% of the node's memory. At most 15% of the memory is used, \
-         whatever the value. Not a setting of Kafka.",
+        "Maximum memory for the state of idempotent producers in all replicas of this broker. Then producers expire after 15 \
+         idle minutes. If that is not enough, its partitions reject producers that they do not know yet. -1 means about 5% of the \
+         node's memory. At most 15% of the memory is used, whatever the value. Not a setting of Kafka.",
     ),
 ];

@@ -73,7 +73,7 @@ use crate::{
     effective_config::EffectiveConfig,
     metrics::Metrics,
     replication::Links,
-    status::Board,
+    status::{Board, EarlyExpiry},
 };
 
 /// The arguments with which the manager starts.
@@ -250,6 +250,8 @@ impl PartitionManager {
         };
         let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
         let mut hanging = hanging_reads::watch_reads(&self.setup);
+        let board = self.setup.board.clone();
+        let mut next_early_round = None;
         let duty = Duty::new("retention rounds");
         loop {
             duty.due_at(Some(retention));
@@ -280,6 +282,10 @@ impl PartitionManager {
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.trigger_retention(),
+                () = board.early_expiry.wanted(next_early_round) => {
+                    next_early_round = Some(EarlyExpiry::next_round(self.open.len()));
+                    self.trigger_retention();
+                }
                 Some(reads) = hanging.next() => self.report_hanging_reads(&reads),
                 _ = clock::idle_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
@@ -345,6 +351,7 @@ impl PartitionManager {
         let compacted = self.open.values().filter(|open| open.config.cleanup_policy.compact);
         let compacted_bytes = compacted.map(|open| open.partition.view().log.size()).sum();
         self.setup.metrics.compacted_bytes(compacted_bytes);
+        self.setup.board.begin_retention_round();
         // A watch channel, because the queue of a busy partition may always be full.
         self.retention
             .send_replace(self.setup.effective_config.producer_id_expiration(&self.setup.controller.image()));

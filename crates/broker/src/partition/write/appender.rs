@@ -18,11 +18,11 @@ use norn_protocol::{
 
 use super::pending_acks::{reject, PendingResponse, WritingRequest};
 use crate::{
-    metrics::GaugeShare,
     partition::{
         context::PartitionContext,
         mailbox::message::{CoordinatorIncarnation, Origin, Produce},
     },
+    status::ProducerShare,
     ReplicaObservation,
 };
 
@@ -69,7 +69,7 @@ pub(in crate::partition) struct Appender {
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
     /// The partition's part of the node's memory for producer state.
-    producer_memory: GaugeShare,
+    producer_memory: ProducerShare,
 }
 
 impl Appender {
@@ -82,13 +82,13 @@ impl Appender {
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
             coordinator: None,
-            producer_memory: context.board.producer_state.share(0),
+            producer_memory: ProducerShare::new(&context.board),
         }
     }
 
     /// Updates the partition's part of the node's memory. A follower counts too, although only a leader rejects producers.
-    pub fn count_producers(&mut self, producers: &ProducerTable) {
-        self.producer_memory.set(producers.memory_bytes());
+    pub fn count_producers(&mut self, context: &PartitionContext, producers: &ProducerTable) {
+        self.producer_memory.set(&context.board, producers, &self.markers);
     }
 
     pub fn next_offset(&self) -> Offset {
@@ -125,6 +125,10 @@ impl Appender {
 
     pub fn expire_markers(&mut self, now: Millis) {
         self.markers.expire(now);
+    }
+
+    pub fn expire_markers_early(&mut self, now: Millis) {
+        self.markers.expire_early(now);
     }
 
     /// Sets the next offset after the log was truncated, or has received records from the leader.
@@ -185,7 +189,12 @@ impl Appender {
         let admission = self.admission(conditions, &request);
         if let Origin::Marker(ending) | Origin::CoordinatorMarker { ending, .. } = request.origin {
             let epoch = conditions.replica.leads_in().unwrap_or(LeaderEpoch::NONE);
-            let verdict = admission.marker_verdict(&ending, epoch, producers, &self.markers);
+            let mut verdict = admission.marker_verdict(&ending, epoch, producers, &self.markers);
+            let is_new = matches!(verdict, MarkerVerdict::New(_));
+            if is_new && !has_memory_for_marker(conditions.context, producers, &request.batch.header) {
+                // The producer has no open transaction here, so no consumer waits while the coordinator retries.
+                verdict = MarkerVerdict::Rejected(ErrorCode::ConcurrentTransactions);
+            }
             return self.assign_marker(producers, request, ending, verdict, write);
         }
 
@@ -218,7 +227,7 @@ impl Appender {
             }
             Verdict::New
                 if admission.sender == Sender::Client
-                    && !conditions.context.board.admits_producer_state(producers.growth(&batch.header)) =>
+                    && !has_memory_for_batch(conditions.context, producers, &batch.header) =>
             {
                 // As on a full disk, the producer retries in order until its delivery timeout.
                 self.rejections.add(producers, &batch.header, ErrorCode::KafkaStorageError);
@@ -342,4 +351,16 @@ impl Appender {
             next_offset: self.next_offset,
         }
     }
+}
+
+fn has_memory_for_batch(context: &PartitionContext, producers: &ProducerTable, batch: &BatchHeader) -> bool {
+    if batch.is_transactional() && !has_memory_for_marker(context, producers, batch) {
+        return false;
+    }
+    context.board.admits_producer_state(producers.growth(batch))
+}
+
+/// Returns whether the node can remember a marker of this batch's producer. That of a known producer always fits.
+fn has_memory_for_marker(context: &PartitionContext, producers: &ProducerTable, batch: &BatchHeader) -> bool {
+    producers.growth(batch).bytes == 0 || context.board.admits_transactional_producer()
 }
