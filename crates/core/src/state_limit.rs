@@ -59,14 +59,19 @@ pub struct Usage {
 
 impl Usage {
     pub fn admits(&self, growth: Growth) -> bool {
+        growth.bytes <= self.room(growth.priority)
+    }
+
+    /// Returns the most memory that may be added with this priority.
+    pub fn room(&self, priority: Priority) -> usize {
         let reserve = self.limit / RESERVE_DIVISOR;
         let base = self.limit.max(self.loaded);
-        let ceiling = match growth.priority {
+        let ceiling = match priority {
             Priority::New => self.limit,
             Priority::Addition => base.saturating_add(reserve / 2),
             Priority::Change => base.saturating_add(reserve),
         };
-        growth.bytes == 0 || self.used.saturating_add(growth.bytes) <= ceiling
+        ceiling.saturating_sub(self.used)
     }
 }
 

@@ -163,6 +163,14 @@ impl Machine for Coordinator {
         self.refuse(event, clock::now(), Millis(clock::wall_ms()), image, actions);
     }
 
+    fn set_room(&mut self, bytes: Option<usize>) {
+        self.limit_room(bytes);
+    }
+
+    fn has_lacked_room(&self) -> bool {
+        self.is_room_exceeded()
+    }
+
     fn deadline(&self) -> Option<Instant> {
         self.next_deadline()
     }

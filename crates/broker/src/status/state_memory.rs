@@ -3,7 +3,7 @@
 
 use std::{fmt, sync::Arc};
 
-use norn_core::state_limit::{Growth, Usage};
+use norn_core::state_limit::{Growth, Priority, Usage};
 use norn_env::{
     clock::{self, Duration},
     log_limit::LogLimit,
@@ -66,13 +66,18 @@ impl StateMemory {
         if growth.bytes == 0 {
             return None;
         }
-        let limit = self.limit?;
-        let usage = Usage {
-            limit: limit as usize,
-            used: self.used.get() as usize,
-            loaded: self.loaded.get() as usize,
-        };
-        (!usage.admits(growth)).then_some(limit)
+        let usage = self.usage()?;
+        (!usage.admits(growth)).then_some(usage.limit as u64)
+    }
+
+    /// Returns the memory that is left for additions to state in use. `None` if there is no limit.
+    pub fn room(&self) -> Option<usize> {
+        Some(self.usage()?.room(Priority::Addition))
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        let limit = self.limit? as usize;
+        Some(Usage { limit, used: self.used.get() as usize, loaded: self.loaded.get() as usize })
     }
 
     pub(super) fn report(&self, rejections: &Rejections, kind: Rejected, text: String) {
@@ -87,13 +92,22 @@ impl StateMemory {
 impl Board {
     /// Returns whether a coordinator may add this much state. Otherwise the caller must reject the request.
     pub fn admits_coordinator_state(&self, growth: Growth) -> bool {
-        let Some(limit) = self.coordinator_state.exceeded_by(growth) else { return true };
+        let fits = self.coordinator_state.exceeded_by(growth).is_none();
+        if !fits {
+            self.report_full_coordinator_state();
+        }
+        fits
+    }
+
+    /// Reports that a coordinator has rejected a request, or withheld partitions from a group, for lack of memory.
+    pub fn report_full_coordinator_state(&self) {
+        let Some(limit) = self.coordinator_state.limit else { return };
         let text = format!(
             "groups, committed offsets and transactional ids have reached {COORDINATOR_STATE_SETTING}={limit}, so requests \
-             that add to them are rejected: delete unused groups, raise the setting, or add memory or brokers"
+             that add to them are rejected, and groups get no further partitions: delete unused groups, raise the setting, or add \
+             memory or brokers"
         );
         self.coordinator_state.report(&self.rejections, Rejected::CoordinatorState, text);
-        false
     }
 
     /// Returns whether a partition may add this much producer state. Otherwise the caller must reject the batch.

@@ -18,6 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
+use super::growth::Room;
 use super::invariants::{self, Before};
 use super::offsets::Offsets;
 use super::records::Record;
@@ -43,6 +44,7 @@ pub struct Coordinator {
     pub(super) cleanup: Cleanup,
     pub(super) subscribers: Subscribers,
     pub(super) last_job: JobId,
+    pub(super) room: Room,
 }
 
 impl Coordinator {
@@ -114,7 +116,8 @@ impl Coordinator {
         topics: &'a dyn Topics,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut Groups, StepContext<'a>) {
-        let Coordinator { config, groups, offsets, timers, appends, cleanup, subscribers, last_job } = self;
+        let Coordinator { config, groups, offsets, timers, appends, cleanup, subscribers, last_job, room } =
+            self;
         let ctx = StepContext {
             now,
             wall,
@@ -125,6 +128,7 @@ impl Coordinator {
             cleanup,
             subscribers,
             last_job,
+            room,
             topics,
             actions,
             appended: None,

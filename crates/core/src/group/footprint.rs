@@ -82,6 +82,11 @@ pub(super) fn assignment(assignment: &Assignment) -> usize {
         .sum()
 }
 
+/// The partitions of one topic in the assignments of a group with this number of members.
+pub(super) fn assigned_topic(partitions: usize, members: usize) -> usize {
+    partitions.min(members) * ASSIGNED_TOPIC_BYTES + partitions * ASSIGNED_PARTITION_BYTES
+}
+
 pub(super) fn offset_map(group: &str) -> usize {
     OFFSET_MAP_BYTES + group.len()
 }

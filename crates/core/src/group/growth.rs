@@ -1,9 +1,11 @@
 //! Estimates how much memory a request would add to a group coordinator, and refuses requests for which the node has none.
 //!
-//! The offsets of a mirror or a restore are never refused, since they are stored state. Neither is an assignment that the
-//! coordinator computes: it counts once it exists, and then keeps new groups out.
+//! The offsets of a mirror or a restore are never refused, since they are stored state.
+//!
+//! No request announces the topics of a pattern or the partitions of an assignment. A group takes their memory from the [`Room`]
+//! of its step. Without room it keeps what it has, and tries again later.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use norn_protocol::ErrorCode;
 
@@ -23,6 +25,30 @@ const ORDINARY_MEMBER_BYTES_MAX: usize = 64 << 10;
 const FULL: &str = "The coordinator has no memory for more group state. Delete unused groups, or raise \
                     coordinator.state.max.bytes.";
 
+/// The interval at which a group that lacks memory checks for it again.
+pub(super) const ROOM_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The memory that one step may add for the topics and partitions of groups.
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    /// `None` if there is no limit.
+    free: Option<usize>,
+    is_exceeded: bool,
+}
+
+impl Room {
+    /// Takes `bytes` of the room. Returns false, and takes nothing, if they do not fit.
+    pub(super) fn reserve(&mut self, bytes: usize) -> bool {
+        let Some(free) = self.free else { return true };
+        if bytes > free {
+            self.is_exceeded = true;
+            return false;
+        }
+        self.free = Some(free - bytes);
+        true
+    }
+}
+
 /// The growth by a new member of an existing group.
 pub(super) fn of_new_member(bytes: usize) -> Growth {
     let priority = if bytes <= ORDINARY_MEMBER_BYTES_MAX { Priority::Addition } else { Priority::New };
@@ -33,6 +59,16 @@ impl Coordinator {
     /// Returns the estimated memory of all groups and offsets.
     pub fn memory_bytes(&self) -> usize {
         self.groups.bytes() + self.offsets.bytes()
+    }
+
+    /// Sets the memory that the next step may add for the topics and partitions of groups. `None` is no limit.
+    pub fn limit_room(&mut self, free: Option<usize>) {
+        self.room = Room { free, is_exceeded: false };
+    }
+
+    /// Returns whether a group has lacked memory since [`Coordinator::limit_room`].
+    pub fn is_room_exceeded(&self) -> bool {
+        self.room.is_exceeded
     }
 
     /// Returns the memory that the event would add.

@@ -24,6 +24,7 @@ impl Reload for Coordinator {
             cleanup: _,
             subscribers: _,
             last_job: _,
+            room: _,
         } = self;
         let mut loader = Loader::new(config.clone());
         replay(log, |header, record| loader.replay(header, record))?;

@@ -59,6 +59,8 @@ pub(super) enum ConsumerTimer {
     Release,
     /// The group's patterns must be matched again, since they may match other topics.
     Patterns,
+    /// The group checks whether there is memory for the topics or partitions that it lacks.
+    Room,
 }
 
 /// All active timers.

@@ -53,7 +53,8 @@ impl ConsumerGroup {
             Origin::New(None) | Origin::Loaded | Origin::Stored => 0,
         };
         let state = self.state.head().bytes.max(self.state.committed().bytes);
-        footprint::staged_group(&self.id) + state + self.state.queue_bytes() + predecessor
+        let reserved = self.planner.allowance.reserved_bytes(self.state.head());
+        footprint::staged_group(&self.id) + state + reserved + self.state.queue_bytes() + predecessor
     }
 
     pub(in crate::group) fn assert_counted(&self) {

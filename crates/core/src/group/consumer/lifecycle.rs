@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
 
+use super::allowance::Allowance;
 use super::group::{ConsumerGroup, Origin};
 use super::heartbeat::{updated, validate_lengths};
 use super::migration;
@@ -74,6 +75,7 @@ fn ensure_group(
 
     let mut group = ConsumerGroup::new(id.clone(), State::default(), Origin::New(None));
     group.state.stage(None, records);
+    group.planner.allowance = Allowance::of(group.state.head());
     let replaced = group.admit(request, ctx)?;
     let metadata = updated(&MemberMetadata::default(), &mut request.clone());
     group.member_change(&request.member_id, metadata, replaced.as_ref(), ctx)?;

@@ -18,6 +18,7 @@
 //! - A conversion between a classic and a consumer group is one change, with the tombstones and the new
 //!   records. If that change does not fit into a batch, the group keeps its type.
 
+mod allowance;
 mod classic;
 mod classic_format;
 mod commit;

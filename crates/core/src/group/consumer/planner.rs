@@ -5,7 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
+use super::allowance::Allowance;
 use super::patterns::{self, Patterns};
 use super::request::Computed;
 use super::state::State;
@@ -13,16 +15,20 @@ use super::target;
 use crate::group::action::{Action, Note};
 use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
+use crate::group::footprint;
+use crate::group::growth::ROOM_CHECK_INTERVAL;
 use crate::group::job::Job;
 use crate::group::records::{ConsumerRecord, GroupEpoch, Record, ResolvedPattern, TargetEpoch};
 use crate::group::size::batch_bytes;
 use crate::group::staged::Staged;
+use crate::group::timers::{ConsumerTimer, Timer};
 use crate::group::topics::Topics;
 
 #[derive(Debug)]
 pub(super) struct Planner {
     group: Arc<str>,
     pub(super) patterns: Patterns,
+    pub(super) allowance: Allowance,
     job: Option<JobId>,
     /// The two kinds of job alternate while both are needed.
     last_matched_patterns: bool,
@@ -37,6 +43,7 @@ impl Planner {
         Planner {
             group,
             patterns: Patterns::default(),
+            allowance: Allowance::default(),
             job: None,
             last_matched_patterns: false,
             is_paused: false,
@@ -60,6 +67,7 @@ impl Planner {
     pub(super) fn pause(&mut self, state: &State) {
         self.job = None;
         self.is_paused = true;
+        self.allowance = Allowance::of(state);
         self.is_target_incomplete = state.needs_target();
     }
 
@@ -80,6 +88,24 @@ impl Planner {
         }
     }
 
+    /// Matches the patterns or assigns again, if there is now room for what the group lacks.
+    pub(super) fn check_room(&mut self, ctx: &mut StepContext) {
+        if self.allowance.target_lacks.is_some_and(|bytes| ctx.room.reserve(bytes)) {
+            ctx.set(Timer::Topics { group: self.group.clone() }, Duration::ZERO);
+        }
+        if self.allowance.patterns_lack.values().min().is_some_and(|bytes| ctx.room.reserve(*bytes)) {
+            self.patterns.invalidate();
+        }
+        self.schedule_room_check(ctx);
+    }
+
+    fn schedule_room_check(&self, ctx: &mut StepContext) {
+        let timer = Timer::Consumer { group: self.group.clone(), timer: ConsumerTimer::Room };
+        if self.allowance.is_lacking() && !ctx.timers.is_set(&timer) {
+            ctx.set(timer, ROOM_CHECK_INTERVAL);
+        }
+    }
+
     /// Takes the next step towards a current target for the staged state.
     pub(super) fn plan(&mut self, state: &mut Staged<State>, ctx: &mut StepContext) {
         if self.is_paused {
@@ -88,12 +114,14 @@ impl Planner {
 
         let head = state.head();
         self.patterns.retain(&head.patterns);
+        self.allowance.patterns_lack.retain(|pattern, _| head.patterns.contains(pattern));
         let unused = head.resolved.keys().filter(|pattern| !head.patterns.contains(pattern));
         let unused: Vec<_> = unused.map(|pattern| ConsumerRecord::Pattern(pattern.clone(), None)).collect();
         self.stage(state, unused);
         let head = state.head();
         if head.members.is_empty() && head.needs_target() {
             let epoch = head.group.epoch;
+            self.allowance = Allowance::default();
             self.complete_target(state, epoch, 0, ctx);
         } else if self.job.is_none() {
             self.start_job(head, ctx);
@@ -115,7 +143,8 @@ impl Planner {
         if assigns {
             let state = head.clone();
             let assignors = ctx.config.consumer.assignors.clone();
-            ctx.run(move |topics| done(target::compute(&state, &assignors, topics)));
+            let cap = self.allowance.cap();
+            ctx.run(move |topics| done(target::compute(&state, &assignors, cap.as_deref(), topics)));
         } else {
             let (kind, due) = self.patterns.take_due();
             let slice =
@@ -133,7 +162,10 @@ impl Planner {
         match result {
             // The group became empty while the job ran, and already has a newer target.
             Computed::Target { epoch, .. } if epoch <= state.head().target.epoch => {}
-            Computed::Target { epoch, metadata_hash, changed } => {
+            Computed::Target { epoch, metadata_hash, changed, partitions } => {
+                if !self.allowance.admit(partitions, state.head().members.len(), ctx.room) {
+                    return self.schedule_room_check(ctx);
+                }
                 for (member, target) in changed {
                     if state.head().members.contains_key(&member) {
                         self.stage(state, [ConsumerRecord::Target(member, Some(target))]);
@@ -168,7 +200,7 @@ impl Planner {
     }
 
     fn resolve(
-        &self,
+        &mut self,
         pattern: Arc<str>,
         mut topics: BTreeSet<Arc<str>>,
         state: &mut Staged<State>,
@@ -191,6 +223,14 @@ impl Planner {
         let left_out = shorten(&mut topics, known, free);
         if left_out > 0 {
             ctx.note(&self.group, Note::PatternOverflows { left_out });
+        }
+        let growth = footprint::subscription(&topics).saturating_sub(footprint::subscription(known));
+        if ctx.room.reserve(growth) {
+            self.allowance.patterns_lack.remove(&pattern);
+        } else {
+            topics.retain(|topic| known.contains(topic));
+            self.allowance.patterns_lack.insert(pattern.clone(), growth);
+            self.schedule_room_check(ctx);
         }
         if topics != *known {
             let records = change(topics);

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::allowance::PartitionCounts;
 use crate::assignor::{Assignment, Assignor};
 
 /// The member epoch with which a member joins.
@@ -87,8 +88,14 @@ impl PartialEq for Describer {
 /// The result of a consumer group's job.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Computed {
-    /// The target assignment of a group epoch: the members whose target changes.
-    Target { epoch: i32, metadata_hash: i64, changed: Vec<(Arc<str>, Arc<Assignment>)> },
+    /// The target assignment of a group epoch: the members whose target changes, and the number of assigned partitions of
+    /// each topic.
+    Target {
+        epoch: i32,
+        metadata_hash: i64,
+        changed: Vec<(Arc<str>, Arc<Assignment>)>,
+        partitions: PartitionCounts,
+    },
     /// The progress of matching each pattern.
     Patterns(Vec<Slice>),
 }

@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) members: OrdMap<Arc<str>, Member>,
     pub(super) resolved: OrdMap<Arc<str>, Arc<ResolvedPattern>>,
     owners: Owners,
+    /// The number of partitions that the members own.
+    pub(super) owned_partitions: usize,
     /// Member ids by instance id.
     instances: OrdMap<Arc<str>, Arc<str>>,
     /// The topics that members name, and those of resolved patterns.
@@ -243,6 +245,8 @@ impl State {
         self.owners.release(&old.revoking);
         self.owners.acquire(&new.assigned);
         self.owners.acquire(&new.revoking);
+        self.owned_partitions -= old.assigned.len() + old.revoking.len();
+        self.owned_partitions += new.assigned.len() + new.revoking.len();
     }
 }
 

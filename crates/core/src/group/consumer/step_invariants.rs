@@ -101,7 +101,8 @@ impl Change<'_> {
                 "a change of topic metadata must trigger a new target assignment",
             );
         }
-        if let Event::Computed { result: Computed::Target { epoch, metadata_hash, changed }, .. } = event {
+        if let Event::Computed { result: Computed::Target { epoch, metadata_hash, changed, .. }, .. } = event
+        {
             if new.target.epoch != old.target.epoch && !new.members.is_empty() {
                 let has_targets = changed
                     .iter()

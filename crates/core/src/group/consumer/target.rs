@@ -5,13 +5,20 @@ use std::sync::Arc;
 
 use norn_protocol::TopicId;
 
+use super::allowance::PartitionCounts;
 use super::request::Computed;
 use super::state::State;
 use crate::assignor::{self, Assignor};
 use crate::group::records::MemberMetadata;
 use crate::group::topics::Topics;
 
-pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics) -> Computed {
+/// With a `cap`, only that number of partitions of each topic is assigned.
+pub(super) fn compute(
+    state: &State,
+    assignors: &[Assignor],
+    cap: Option<&PartitionCounts>,
+    topics: &dyn Topics,
+) -> Computed {
     // Members with equal subscriptions share one set of topics.
     let mut numbers = BTreeMap::new();
     let mut subscriptions = Vec::new();
@@ -36,12 +43,23 @@ pub(super) fn compute(state: &State, assignors: &[Assignor], topics: &dyn Topics
         });
     }
 
-    let partitions = state.subscribed.names().filter_map(|name| topics.partitions_of(name)).collect();
+    let mut partitions: PartitionCounts =
+        state.subscribed.names().filter_map(|name| topics.partitions_of(name)).collect();
+    let mut metadata_hash = state.subscribed.hash(topics);
+    if let Some(cap) = cap {
+        partitions.retain(|topic, _| cap.contains_key(topic));
+        for (topic, count) in &mut partitions {
+            *count = cap[topic].min(*count);
+        }
+        // A hash that does not match makes the next coordinator of the group assign again.
+        metadata_hash = !metadata_hash;
+    }
     let targets = preferred_assignor(state, assignors).assign(&members, &partitions);
     let changed = state.members.iter().zip(targets).filter(|((_, member), target)| *member.target != *target);
     Computed::Target {
         epoch: state.group.epoch,
-        metadata_hash: state.subscribed.hash(topics),
+        metadata_hash,
+        partitions,
         changed: changed.map(|((id, _), target)| (id.clone(), Arc::new(target))).collect(),
     }
 }

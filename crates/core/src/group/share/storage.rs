@@ -22,6 +22,8 @@ use super::state::{records_of, ShareState};
 use super::stored::{StoredPartitions, STORED_BYTES_MAX};
 use crate::assignor::Assignment;
 use crate::group::context::StepContext;
+use crate::group::footprint;
+use crate::group::growth::ROOM_CHECK_INTERVAL;
 use crate::group::staged::{Staged, RETRY};
 use crate::group::timers::{Timer, Timers};
 use crate::group::topics::Topics;
@@ -222,10 +224,18 @@ impl Storage {
         let mut intent = without_deleted_topics(&state.stored, ctx.topics);
         let mut space = STORED_BYTES_MAX.saturating_sub(intent.bytes());
         let mut fits = true;
+        let retry = Timer::Share { group: self.group.clone(), timer: ShareTimer::Retry };
         for name in state.subscribed.names() {
             let Some((topic_id, count)) = ctx.topics.partitions_of(name) else { continue };
-            if !intent.deleting.contains(&topic_id) {
+            if intent.deleting.contains(&topic_id) {
+                continue;
+            }
+            // A partition is in the stored list, in the target assignment, and in a member's assignment.
+            let missing = (count as usize).saturating_sub(intent.partitions(topic_id).count());
+            if ctx.room.reserve(3 * footprint::assigned_topic(missing, 1)) {
                 fits &= partitions(topic_id, count).all(|key| intent.add(name, count, key, &mut space));
+            } else if !ctx.timers.is_set(&retry) {
+                ctx.set(retry.clone(), ROOM_CHECK_INTERVAL);
             }
         }
         if !fits {

@@ -1,6 +1,7 @@
 //! The memory of a coordinator, the growth that requests announce, and their refusal.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -133,4 +134,70 @@ fn ten_thousand_groups_with_a_member_and_a_hundred_offsets_fit_a_node_with_2_gib
     accept(&mut world, commit(group, "a-topic-with-a-name-of-usual-length", 100, ""));
     accept(&mut world, join(group, "a", 100));
     assert!(10_000 * world.coordinator.memory_bytes() < 351 << 20);
+}
+
+fn heartbeat(world: &mut World, member: &str, member_epoch: i32, pattern: &str) {
+    let request = ConsumerHeartbeat {
+        group_id: "g".into(),
+        member_id: member.into(),
+        member_epoch,
+        rebalance_timeout_ms: 20_000,
+        pattern: Some(pattern.into()),
+        ..ConsumerHeartbeat::default()
+    };
+    world.step(Event::ConsumerHeartbeat { slot: Slot(0), request: Box::new(request) });
+    world.drain();
+}
+
+fn set_partitions(world: &mut World, topic: &str, id: u128, partitions: u32) {
+    let event = world.set_topic(topic, Some((id, partitions)));
+    world.step(event);
+    world.drain();
+}
+
+/// The number of partitions in each member's target.
+fn targets(world: &World) -> Vec<usize> {
+    let group = world.coordinator.consumer_group("g").expect("the group");
+    group.members().iter().map(|member| member.target.values().flatten().count()).collect()
+}
+
+/// A group with four partitions, which has had no room for six more of the same topic, nor for another topic.
+fn group_without_room() -> World {
+    let mut world = World::new(GroupConfig::default());
+    set_partitions(&mut world, "t1", 1, 4);
+    heartbeat(&mut world, "a", 0, "t.*");
+    let before = world.coordinator.memory_bytes();
+
+    world.coordinator.limit_room(Some(0));
+    set_partitions(&mut world, "t1", 1, 10);
+    set_partitions(&mut world, "t2", 2, 100);
+    assert!(world.coordinator.is_room_exceeded());
+    assert_eq!(targets(&world), [4]);
+    assert_eq!(world.coordinator.memory_bytes(), before);
+    world
+}
+
+#[test]
+fn a_group_without_room_rebalances_its_partitions_and_gets_the_others_later() {
+    let mut world = group_without_room();
+    heartbeat(&mut world, "b", 0, "t.*");
+    assert_eq!(targets(&world), [2, 2]);
+    heartbeat(&mut world, "a", -1, "t.*");
+    assert_eq!(targets(&world), [4]);
+
+    world.advance(Duration::from_secs(10));
+    assert!(world.jobs.is_empty() && world.pending.is_empty(), "a group that waits for room does no work");
+
+    world.coordinator.limit_room(None);
+    world.advance(Duration::from_secs(2));
+    world.drain();
+    assert_eq!(targets(&world), [110]);
+}
+
+#[test]
+fn the_next_coordinator_assigns_the_partitions_that_had_no_room() {
+    let mut world = group_without_room();
+    world.reload();
+    world.drain();
+    assert_eq!(targets(&world), [10]);
 }
