@@ -11,7 +11,7 @@ from waiting import wait_for
 
 INIT_PRODUCER_ID, ADD_PARTITIONS_TO_TXN, END_TXN = 22, 24, 26
 PARTITIONS, TRANSACTIONS, PRODUCER_BYTES = 5, 8, 448
-ROOM = 10
+CAPACITY = 10
 
 
 def init_producer(client, name):
@@ -29,7 +29,7 @@ def abort_without_records(client, name):
 
 
 def test_markers_stay_within_the_limit_and_block_no_producer(tmp_path):
-    settings = {"producer.state.max.bytes": ROOM * PRODUCER_BYTES, "transaction.state.log.num.partitions": 1}
+    settings = {"producer.state.max.bytes": CAPACITY * PRODUCER_BYTES, "transaction.state.log.num.partitions": 1}
     with Broker(tmp_path, **settings) as node:
         admin = admin_of(node.bootstrap)
         admin.create_topics([NewTopic("t", PARTITIONS)])["t"].result(TIMEOUT)
@@ -43,8 +43,8 @@ def test_markers_stay_within_the_limit_and_block_no_producer(tmp_path):
         with Bare(node.port) as client:
             for index in range(TRANSACTIONS):
                 abort_without_records(client, f"empty-{index}")
-        wait_for(lambda: node.metric("norn_producer_state_early_expirations_total") > TRANSACTIONS * PARTITIONS - ROOM)
-        wait_for(lambda: node.metric("norn_producer_state_bytes") < ROOM * PRODUCER_BYTES)
+        wait_for(lambda: node.metric("norn_producer_state_early_expirations_total") > TRANSACTIONS * PARTITIONS - CAPACITY)
+        wait_for(lambda: node.metric("norn_producer_state_bytes") < CAPACITY * PRODUCER_BYTES)
         node.wait_for_log("producers expire early")
 
         running.produce("t", b"b", partition=0, on_delivery=lambda error, _: errors.append(error))
