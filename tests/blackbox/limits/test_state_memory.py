@@ -6,7 +6,7 @@ import struct
 import pytest
 from broker import Broker, admin_of, norn
 from confluent_kafka import Consumer, Producer, TopicPartition
-from confluent_kafka.admin import NewTopic
+from confluent_kafka.admin import NewPartitions, NewTopic
 from raw_requests import text
 from sasl_clients import TIMEOUT, Bare
 from waiting import wait_for
@@ -123,6 +123,34 @@ def test_a_group_in_use_rebalances_and_commits_on_a_full_coordinator(node, proto
             assert consumer.commit(offsets=[offset], asynchronous=False)[0].error is None
     finally:
         for consumer in consumers:
+            consumer.close()
+
+
+def test_a_group_gets_new_topics_and_partitions_once_there_is_memory(tmp_path):
+    heartbeats = {"group.consumer.min.heartbeat.interval.ms": 100, "group.consumer.heartbeat.interval.ms": 100}
+    with Broker(tmp_path, **ONE_PARTITION, **heartbeats, **{"coordinator.state.max.bytes": 80_000}) as node:
+        create_topic(node)
+        admin = admin_of(node.bootstrap)
+        consumer = Consumer({"bootstrap.servers": node.bootstrap, "group.id": "app", "group.protocol": "consumer", "enable.auto.commit": False})
+
+        def assigned():
+            consumer.poll(0.05)
+            return len(consumer.assignment())
+
+        try:
+            consumer.subscribe(["^t.*"])
+            wait_for(lambda: assigned() == 2)
+            groups = fill(node)
+            rejections = node.metric("norn_coordinator_state_rejections_total")
+            admin.create_partitions([NewPartitions("t", 50)])["t"].result(TIMEOUT)
+            admin.create_topics([NewTopic("t2", 1)])["t2"].result(TIMEOUT)
+            wait_for(lambda: node.metric("norn_coordinator_state_rejections_total") > rejections + 1)
+            assert assigned() == 2
+            assert node.metric("norn_coordinator_state_bytes") <= 85_000
+
+            ask(node, DELETE_GROUPS, 0, array([text(group) for group in groups]))
+            wait_for(lambda: assigned() == 51)
+        finally:
             consumer.close()
 
 
