@@ -59,11 +59,11 @@ pub struct Usage {
 
 impl Usage {
     pub fn admits(&self, growth: Growth) -> bool {
-        growth.bytes <= self.room(growth.priority)
+        growth.bytes <= self.capacity(growth.priority)
     }
 
     /// Returns the most memory that may be added with this priority.
-    pub fn room(&self, priority: Priority) -> usize {
+    pub fn capacity(&self, priority: Priority) -> usize {
         let reserve = self.limit / RESERVE_DIVISOR;
         let base = self.limit.max(self.loaded);
         let ceiling = match priority {

@@ -279,13 +279,13 @@ impl<M: Machine> Actor<M> {
         let (Some(state), Some(memory)) = (&mut self.state, &mut self.memory) else { return };
         let image = self.setup.controller.image();
         state.set_batch_limit(self.setup.partition.view().record_rules.batch_bytes_max);
-        state.set_room(self.setup.board.coordinator_state.room());
+        state.set_capacity(self.setup.board.coordinator_state.capacity());
         if self.setup.board.admits_coordinator_state(state.state_growth(&event)) {
             state.handle(event, &self.seat, &image, &mut self.actions);
         } else {
             state.handle_without_memory(event, &image, &mut self.actions);
         }
-        if state.has_lacked_room() {
+        if state.has_lacked_capacity() {
             self.setup.board.report_full_coordinator_state();
         }
         memory.set(state.state_bytes());

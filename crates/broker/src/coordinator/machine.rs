@@ -57,9 +57,9 @@ pub(crate) trait Machine: Sized + Send + 'static {
     /// Handles a request in place of [`Machine::handle`], since the node has no memory for its growth.
     fn handle_without_memory(&mut self, event: Self::Event, image: &Image, actions: &mut Vec<Self::Action>);
     /// Sets the memory that the next event may add beyond its [growth](Machine::state_growth). `None` is no limit.
-    fn set_room(&mut self, _bytes: Option<usize>) {}
-    /// Whether the last event needed more than that room.
-    fn has_lacked_room(&self) -> bool {
+    fn set_capacity(&mut self, _bytes: Option<usize>) {}
+    /// Whether the last event needed more than that capacity.
+    fn has_lacked_capacity(&self) -> bool {
         false
     }
     /// The time of the next [`Machine::deadline_reached`].

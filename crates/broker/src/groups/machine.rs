@@ -163,12 +163,12 @@ impl Machine for Coordinator {
         self.refuse(event, clock::now(), Millis(clock::wall_ms()), image, actions);
     }
 
-    fn set_room(&mut self, bytes: Option<usize>) {
-        self.limit_room(bytes);
+    fn set_capacity(&mut self, bytes: Option<usize>) {
+        self.limit_capacity(bytes);
     }
 
-    fn has_lacked_room(&self) -> bool {
-        self.is_room_exceeded()
+    fn has_lacked_capacity(&self) -> bool {
+        self.is_capacity_exceeded()
     }
 
     fn deadline(&self) -> Option<Instant> {

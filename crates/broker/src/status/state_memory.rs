@@ -71,8 +71,8 @@ impl StateMemory {
     }
 
     /// Returns the memory that is left for additions to state in use. `None` if there is no limit.
-    pub fn room(&self) -> Option<usize> {
-        Some(self.usage()?.room(Priority::Addition))
+    pub fn capacity(&self) -> Option<usize> {
+        Some(self.usage()?.capacity(Priority::Addition))
     }
 
     fn usage(&self) -> Option<Usage> {

@@ -10,7 +10,7 @@ use super::append::{Appends, FollowUp};
 use super::cleanup_state::Cleanup;
 use super::config::GroupConfig;
 use super::event::{AppendToken, Event, JobId, Slot};
-use super::growth::Room;
+use super::growth::Capacity;
 use super::job::{Job, JobKind};
 use super::offsets::Offsets;
 use super::records::Record;
@@ -31,7 +31,7 @@ pub(super) struct StepContext<'a> {
     pub(super) cleanup: &'a mut Cleanup,
     pub(super) subscribers: &'a mut Subscribers,
     pub(super) last_job: &'a mut JobId,
-    pub(super) room: &'a mut Room,
+    pub(super) capacity: &'a mut Capacity,
     pub(super) topics: &'a dyn Topics,
     pub(super) actions: &'a mut Vec<Action>,
     /// The last append of this step.

@@ -18,7 +18,7 @@ use super::event::{
     AppendToken, Event, HeartbeatRequest, JobId, JoinRequest, LeaveRequest, LeavingMember, Slot, SyncRequest,
 };
 use super::groups::{Group, Groups};
-use super::growth::Room;
+use super::growth::Capacity;
 use super::invariants::{self, Before};
 use super::offsets::Offsets;
 use super::records::Record;
@@ -44,7 +44,7 @@ pub struct Coordinator {
     pub(super) cleanup: Cleanup,
     pub(super) subscribers: Subscribers,
     pub(super) last_job: JobId,
-    pub(super) room: Room,
+    pub(super) capacity: Capacity,
 }
 
 impl Coordinator {
@@ -116,8 +116,17 @@ impl Coordinator {
         topics: &'a dyn Topics,
         actions: &'a mut Vec<Action>,
     ) -> (&'a mut Groups, StepContext<'a>) {
-        let Coordinator { config, groups, offsets, timers, appends, cleanup, subscribers, last_job, room } =
-            self;
+        let Coordinator {
+            config,
+            groups,
+            offsets,
+            timers,
+            appends,
+            cleanup,
+            subscribers,
+            last_job,
+            capacity,
+        } = self;
         let ctx = StepContext {
             now,
             wall,
@@ -128,7 +137,7 @@ impl Coordinator {
             cleanup,
             subscribers,
             last_job,
-            room,
+            capacity,
             topics,
             actions,
             appended: None,

@@ -2,8 +2,8 @@
 //!
 //! The offsets of a mirror or a restore are never refused, since they are stored state.
 //!
-//! No request announces the topics of a pattern or the partitions of an assignment. A group takes their memory from the [`Room`]
-//! of its step. Without room it keeps what it has, and tries again later.
+//! No request announces the topics of a pattern or the partitions of an assignment. A group takes their memory from the [`Capacity`]
+//! of its step. Without capacity it keeps what it has, and tries again later.
 
 use std::time::{Duration, Instant};
 
@@ -26,18 +26,18 @@ const FULL: &str = "The coordinator has no memory for more group state. Delete u
                     coordinator.state.max.bytes.";
 
 /// The interval at which a group that lacks memory checks for it again.
-pub(super) const ROOM_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const CAPACITY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The memory that one step may add for the topics and partitions of groups.
 #[derive(Debug, Default)]
-pub(super) struct Room {
+pub(super) struct Capacity {
     /// `None` if there is no limit.
     free: Option<usize>,
     is_exceeded: bool,
 }
 
-impl Room {
-    /// Takes `bytes` of the room. Returns false, and takes nothing, if they do not fit.
+impl Capacity {
+    /// Takes `bytes` of the capacity. Returns false, and takes nothing, if they do not fit.
     pub(super) fn reserve(&mut self, bytes: usize) -> bool {
         let Some(free) = self.free else { return true };
         if bytes > free {
@@ -62,13 +62,13 @@ impl Coordinator {
     }
 
     /// Sets the memory that the next step may add for the topics and partitions of groups. `None` is no limit.
-    pub fn limit_room(&mut self, free: Option<usize>) {
-        self.room = Room { free, is_exceeded: false };
+    pub fn limit_capacity(&mut self, free: Option<usize>) {
+        self.capacity = Capacity { free, is_exceeded: false };
     }
 
-    /// Returns whether a group has lacked memory since [`Coordinator::limit_room`].
-    pub fn is_room_exceeded(&self) -> bool {
-        self.room.is_exceeded
+    /// Returns whether a group has lacked memory since [`Coordinator::limit_capacity`].
+    pub fn is_capacity_exceeded(&self) -> bool {
+        self.capacity.is_exceeded
     }
 
     /// Returns the memory that the event would add.

@@ -24,7 +24,7 @@ impl Reload for Coordinator {
             cleanup: _,
             subscribers: _,
             last_job: _,
-            room: _,
+            capacity: _,
         } = self;
         let mut loader = Loader::new(config.clone());
         replay(log, |header, record| loader.replay(header, record))?;

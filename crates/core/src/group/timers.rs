@@ -60,7 +60,7 @@ pub(super) enum ConsumerTimer {
     /// The group's patterns must be matched again, since they may match other topics.
     Patterns,
     /// The group checks whether there is memory for the topics or partitions that it lacks.
-    Room,
+    Capacity,
 }
 
 /// All active timers.

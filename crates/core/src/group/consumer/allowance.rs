@@ -1,6 +1,6 @@
 //! The partitions for which a consumer group has memory, and the memory that it lacks for more topics and partitions.
 //!
-//! The allowance belongs to the group, not to its members. So a rebalance of the same partitions never needs room.
+//! The allowance belongs to the group, not to its members. So a rebalance of the same partitions never needs capacity.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use norn_protocol::TopicId;
 
 use super::state::State;
 use crate::group::footprint;
-use crate::group::growth::Room;
+use crate::group::growth::Capacity;
 
 /// A number of partitions for each topic.
 pub(super) type PartitionCounts = BTreeMap<TopicId, u32>;
@@ -54,10 +54,10 @@ impl Allowance {
         self.target_lacks.is_some() || !self.patterns_lack.is_empty()
     }
 
-    /// Accepts the partitions of a new target assignment, if there is room for them. Otherwise the next one is capped.
-    pub(super) fn admit(&mut self, counts: PartitionCounts, members: usize, room: &mut Room) -> bool {
+    /// Accepts the partitions of a new target assignment, if there is capacity for them. Otherwise the next one is capped.
+    pub(super) fn admit(&mut self, counts: PartitionCounts, members: usize, capacity: &mut Capacity) -> bool {
         let growth = bytes(&counts, members).saturating_sub(bytes(&self.counts, members));
-        if !room.reserve(growth) {
+        if !capacity.reserve(growth) {
             self.target_lacks = Some(growth);
             self.is_capped = true;
             return false;

@@ -180,7 +180,7 @@ impl ConsumerGroup {
                 self.schedule_release(ctx);
             }
             ConsumerTimer::Patterns => self.planner.patterns.invalidate(),
-            ConsumerTimer::Room => self.planner.check_room(ctx),
+            ConsumerTimer::Capacity => self.planner.check_capacity(ctx),
             ConsumerTimer::Rebalance(id) => {
                 let is_late =
                     |member: &Member| member.is_classic() || member.current.state == MemberState::Unrevoked;

@@ -16,7 +16,7 @@ use crate::group::action::{Action, Note};
 use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
 use crate::group::footprint;
-use crate::group::growth::ROOM_CHECK_INTERVAL;
+use crate::group::growth::CAPACITY_CHECK_INTERVAL;
 use crate::group::job::Job;
 use crate::group::records::{ConsumerRecord, GroupEpoch, Record, ResolvedPattern, TargetEpoch};
 use crate::group::size::batch_bytes;
@@ -88,21 +88,21 @@ impl Planner {
         }
     }
 
-    /// Matches the patterns or assigns again, if there is now room for what the group lacks.
-    pub(super) fn check_room(&mut self, ctx: &mut StepContext) {
-        if self.allowance.target_lacks.is_some_and(|bytes| ctx.room.reserve(bytes)) {
+    /// Matches the patterns or assigns again, if there is now capacity for what the group lacks.
+    pub(super) fn check_capacity(&mut self, ctx: &mut StepContext) {
+        if self.allowance.target_lacks.is_some_and(|bytes| ctx.capacity.reserve(bytes)) {
             ctx.set(Timer::Topics { group: self.group.clone() }, Duration::ZERO);
         }
-        if self.allowance.patterns_lack.values().min().is_some_and(|bytes| ctx.room.reserve(*bytes)) {
+        if self.allowance.patterns_lack.values().min().is_some_and(|bytes| ctx.capacity.reserve(*bytes)) {
             self.patterns.invalidate();
         }
-        self.schedule_room_check(ctx);
+        self.schedule_capacity_check(ctx);
     }
 
-    fn schedule_room_check(&self, ctx: &mut StepContext) {
-        let timer = Timer::Consumer { group: self.group.clone(), timer: ConsumerTimer::Room };
+    fn schedule_capacity_check(&self, ctx: &mut StepContext) {
+        let timer = Timer::Consumer { group: self.group.clone(), timer: ConsumerTimer::Capacity };
         if self.allowance.is_lacking() && !ctx.timers.is_set(&timer) {
-            ctx.set(timer, ROOM_CHECK_INTERVAL);
+            ctx.set(timer, CAPACITY_CHECK_INTERVAL);
         }
     }
 
@@ -163,8 +163,8 @@ impl Planner {
             // The group became empty while the job ran, and already has a newer target.
             Computed::Target { epoch, .. } if epoch <= state.head().target.epoch => {}
             Computed::Target { epoch, metadata_hash, changed, partitions } => {
-                if !self.allowance.admit(partitions, state.head().members.len(), ctx.room) {
-                    return self.schedule_room_check(ctx);
+                if !self.allowance.admit(partitions, state.head().members.len(), ctx.capacity) {
+                    return self.schedule_capacity_check(ctx);
                 }
                 for (member, target) in changed {
                     if state.head().members.contains_key(&member) {
@@ -225,12 +225,12 @@ impl Planner {
             ctx.note(&self.group, Note::PatternOverflows { left_out });
         }
         let growth = footprint::subscription(&topics).saturating_sub(footprint::subscription(known));
-        if ctx.room.reserve(growth) {
+        if ctx.capacity.reserve(growth) {
             self.allowance.patterns_lack.remove(&pattern);
         } else {
             topics.retain(|topic| known.contains(topic));
             self.allowance.patterns_lack.insert(pattern.clone(), growth);
-            self.schedule_room_check(ctx);
+            self.schedule_capacity_check(ctx);
         }
         if topics != *known {
             let records = change(topics);

@@ -200,7 +200,7 @@ impl Change<'_> {
 
         let has_planned =
             (step.reads_topics(&group.id) || self.has_new_subscription()) && !group.storage.is_due();
-        if has_planned && !step.coordinator.is_room_exceeded() && stored.bytes() < STORED_BYTES_MAX / 2 {
+        if has_planned && !step.coordinator.is_capacity_exceeded() && stored.bytes() < STORED_BYTES_MAX / 2 {
             for (topic, count) in
                 new.subscribed.names().take(ENTRIES_MAX).filter_map(|name| step.topics.partitions_of(name))
             {

@@ -23,7 +23,7 @@ use super::stored::{StoredPartitions, STORED_BYTES_MAX};
 use crate::assignor::Assignment;
 use crate::group::context::StepContext;
 use crate::group::footprint;
-use crate::group::growth::ROOM_CHECK_INTERVAL;
+use crate::group::growth::CAPACITY_CHECK_INTERVAL;
 use crate::group::staged::{Staged, RETRY};
 use crate::group::timers::{Timer, Timers};
 use crate::group::topics::Topics;
@@ -232,10 +232,10 @@ impl Storage {
             }
             // A partition is in the stored list, in the target assignment, and in a member's assignment.
             let missing = (count as usize).saturating_sub(intent.partitions(topic_id).count());
-            if ctx.room.reserve(3 * footprint::assigned_topic(missing, 1)) {
+            if ctx.capacity.reserve(3 * footprint::assigned_topic(missing, 1)) {
                 fits &= partitions(topic_id, count).all(|key| intent.add(name, count, key, &mut space));
             } else if !ctx.timers.is_set(&retry) {
-                ctx.set(retry.clone(), ROOM_CHECK_INTERVAL);
+                ctx.set(retry.clone(), CAPACITY_CHECK_INTERVAL);
             }
         }
         if !fits {

@@ -161,42 +161,45 @@ fn targets(world: &World) -> Vec<usize> {
     group.members().iter().map(|member| member.target.values().flatten().count()).collect()
 }
 
-/// A group with four partitions, which has had no room for six more of the same topic, nor for another topic.
-fn group_without_room() -> World {
+/// A group with four partitions, which has had no capacity for six more of the same topic, nor for another topic.
+fn group_without_capacity() -> World {
     let mut world = World::new(GroupConfig::default());
     set_partitions(&mut world, "t1", 1, 4);
     heartbeat(&mut world, "a", 0, "t.*");
     let before = world.coordinator.memory_bytes();
 
-    world.coordinator.limit_room(Some(0));
+    world.coordinator.limit_capacity(Some(0));
     set_partitions(&mut world, "t1", 1, 10);
     set_partitions(&mut world, "t2", 2, 100);
-    assert!(world.coordinator.is_room_exceeded());
+    assert!(world.coordinator.is_capacity_exceeded());
     assert_eq!(targets(&world), [4]);
     assert_eq!(world.coordinator.memory_bytes(), before);
     world
 }
 
 #[test]
-fn a_group_without_room_rebalances_its_partitions_and_gets_the_others_later() {
-    let mut world = group_without_room();
+fn a_group_without_capacity_rebalances_its_partitions_and_gets_the_others_later() {
+    let mut world = group_without_capacity();
     heartbeat(&mut world, "b", 0, "t.*");
     assert_eq!(targets(&world), [2, 2]);
     heartbeat(&mut world, "a", -1, "t.*");
     assert_eq!(targets(&world), [4]);
 
     world.advance(Duration::from_secs(10));
-    assert!(world.jobs.is_empty() && world.pending.is_empty(), "a group that waits for room does no work");
+    assert!(
+        world.jobs.is_empty() && world.pending.is_empty(),
+        "a group that waits for capacity does no work"
+    );
 
-    world.coordinator.limit_room(None);
+    world.coordinator.limit_capacity(None);
     world.advance(Duration::from_secs(2));
     world.drain();
     assert_eq!(targets(&world), [110]);
 }
 
 #[test]
-fn the_next_coordinator_assigns_the_partitions_that_had_no_room() {
-    let mut world = group_without_room();
+fn the_next_coordinator_assigns_the_partitions_that_had_no_capacity() {
+    let mut world = group_without_capacity();
     world.reload();
     world.drain();
     assert_eq!(targets(&world), [10]);
