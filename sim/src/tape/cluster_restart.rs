@@ -16,6 +16,10 @@ const AT_ONCE_MS: Range<u64> = 0..100;
 const STOP_PAUSE_MS: Range<u64> = 600..1_500;
 /// These pauses let the running nodes elect a controller and leaders.
 const START_PAUSE_MS: Range<u64> = 1_000..3_000;
+/// The probability that the last node starts much later than the others.
+const IS_LATE: f64 = 0.6;
+/// This delay outlasts the election of a controller and most session timeouts, so the others must decide without the last node.
+const LATE_MS: Range<u64> = 4_000..7_000;
 /// The time from the last SIGTERM to the first startup. A shutdown without a quorum takes about this long.
 const ALL_DOWN_MS: u64 = 1_000;
 /// The probability that the first node has crashed before the others are stopped.
@@ -44,8 +48,12 @@ pub(super) fn add(rng: &Stream, tape: &mut Tape) -> u64 {
         stops.sort_by_cached_key(|_| rng.u64());
     }
     let start_pause_ms = if rng.chance(IN_TURN) { START_PAUSE_MS } else { AT_ONCE_MS };
+    let late = rng.chance(IS_LATE).then_some(stops[stops.len() - 1].0);
     at_ms += ALL_DOWN_MS;
     for (broker, stopped_ms) in stops {
+        if late == Some(broker) {
+            at_ms += rng.range(LATE_MS);
+        }
         let down_ms = at_ms - stopped_ms;
         let fault = if crashed == Some(broker) {
             Fault::Kill { broker, down_ms }

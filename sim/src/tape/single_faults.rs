@@ -51,7 +51,7 @@ fn odds(name: &str, tape: &Tape) -> f64 {
         "tls-expiry" | "tls-rotation" | "tls-stall" => 0.7,
         "tls-file-damage" | "tls-stranger" | "mirror append is late" | "mirror round is late" => 0.5,
         "verification is late" | "tier commit is late" => 0.33,
-        CLUSTER_RESTART => 0.35,
+        CLUSTER_RESTART => 0.5,
         "switch-tier" | "disk-restore" => 0.25,
         "recreate" if tape.world.store.is_some() => 0.25,
         "disk-slow" if compares_disks_soon(tape) => 0.25,
