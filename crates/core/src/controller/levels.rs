@@ -109,8 +109,8 @@ impl Request {
         if matches!(self, Request::RestoreTopic { .. }) {
             return FeatureLevel::TIERS_AND_MIRRORS;
         }
-        if let Request::ChangeMirrors(request) = self {
-            return request.level();
+        if matches!(self, Request::ChangeMirrors(_)) {
+            return FeatureLevel::CHECKED_MIRRORS;
         }
         if matches!(self, Request::AlterPartitions { .. }) {
             return FeatureLevel::GROUPS;

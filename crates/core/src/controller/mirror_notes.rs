@@ -21,7 +21,7 @@ pub enum NoteChange {
     Accept(Vec<String>),
     /// The leaders of these topics have skipped offsets.
     Skipped(Vec<TopicId>),
-    /// These topics were promoted below feature level 7, and may have been deleted since.
+    /// These topics were promoted below feature level 7, and may have been deleted since. Only version 0.6 sends this.
     Promoted(Vec<String>),
     /// The operator wants these promoted and deleted topics copied again.
     Recopy(Vec<String>),
@@ -55,10 +55,6 @@ impl From<NoteError> for Failure {
 
 pub(super) fn decide(draft: &mut Draft<'_>, mirror: Uuid, change: NoteChange) -> Result<(), Failure> {
     let image = draft.image();
-    assert!(
-        image.has_level(FeatureLevel::CHECKED_MIRRORS),
-        "mirror notes require the feature level CHECKED_MIRRORS"
-    );
     let mirror = image.mirrors().find(|known| known.id == mirror).ok_or(NoteError::Deleted)?.name.clone();
     let is_own = |topic: &Topic| topic.origin().is_some_and(|origin| origin.mirror == mirror);
     let (kind, mut subjects) = match change {

@@ -15,8 +15,7 @@ use super::replication::{clear_eligible, MIN_INSYNC_REPLICAS};
 use super::topics::{self, CreatableTopic, PartitionsToCreate};
 use super::ControllerConfig;
 use crate::metadata::{
-    ConfigMap, ConfigResource, CopiedSettings, FeatureLevel, Image, MirrorRecord, MirrorStage, Mirrored,
-    Record, State,
+    ConfigMap, ConfigResource, CopiedSettings, Image, MirrorRecord, MirrorStage, Mirrored, Record, State,
 };
 use crate::mirror::defaults::Defaults;
 use crate::mirror::plan::TopicUpdate;
@@ -41,13 +40,9 @@ pub(super) fn update_topics(
     meter: &mut Meter<'_>,
     mirror: &str,
     updates: Vec<TopicUpdate>,
-) -> Result<Response, ControllerError> {
-    draft.image().require_level(
-        FeatureLevel::CHECKED_MIRRORS,
-        "Copying the replication factor and defaults of a mirror's source",
-    )?;
+) -> Response {
     let apply = |update| update_topic(config, draft, meter, mirror, update);
-    Ok(Response::Items(updates.into_iter().map(apply).collect()))
+    Response::Items(updates.into_iter().map(apply).collect())
 }
 
 /// Returns the results that the updates would have, as a dry run on a copy of the image. The mirror need not exist.
@@ -184,7 +179,6 @@ pub(super) fn inherit(
     defaults: &Defaults,
 ) -> Result<(), ControllerError> {
     let image = draft.image().clone();
-    image.require_level(FeatureLevel::CHECKED_MIRRORS, "Inheriting defaults after a promotion")?;
     if !defaults.is_complete(&image) {
         return Ok(());
     }

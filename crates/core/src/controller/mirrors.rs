@@ -72,27 +72,6 @@ pub enum MirrorRequest {
     },
 }
 
-impl MirrorRequest {
-    /// Returns the lowest feature level at which every controller supports this request.
-    pub(super) fn level(&self) -> FeatureLevel {
-        match self {
-            MirrorRequest::Create { .. }
-            | MirrorRequest::Delete { .. }
-            | MirrorRequest::Halt { .. }
-            | MirrorRequest::Force { .. }
-            | MirrorRequest::Supervised {
-                step:
-                    MirrorStep::Claim(_)
-                    | MirrorStep::Topics(_)
-                    | MirrorStep::Acls { .. }
-                    | MirrorStep::Promote(_),
-                ..
-            } => FeatureLevel::TIERS_AND_MIRRORS,
-            _ => FeatureLevel::CHECKED_MIRRORS,
-        }
-    }
-}
-
 /// A request from a mirror's supervisor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum MirrorStep {
@@ -106,9 +85,9 @@ pub enum MirrorStep {
     },
     /// Promotes all of the topics, or none if any has changed since its end offsets were read.
     Promote(Vec<Promotion>),
-    /// Raises leader epochs. Needs feature level 7. A partition that no longer needs a higher epoch is left unchanged.
+    /// Raises leader epochs. A partition that no longer needs a higher epoch is left unchanged.
     RaiseEpochs(Vec<EpochRaise>),
-    /// Like `Topics`, from feature level 7 on.
+    /// Like `Topics`, with the replication factors and the origins of the settings.
     Updates(Vec<TopicUpdate>),
 }
 
@@ -137,7 +116,7 @@ pub(super) fn decide(
     meter: &mut Meter<'_>,
     request: MirrorRequest,
 ) -> Result<Response, ControllerError> {
-    draft.image().require_level(request.level(), "Mirroring")?;
+    draft.image().require_level(FeatureLevel::CHECKED_MIRRORS, "Mirroring")?;
     match request {
         MirrorRequest::Create { mirror, replace } => {
             let exclusions = draft.image().mirror_exclusions(&mirror.name);
@@ -172,7 +151,7 @@ pub(super) fn decide(
                     return Ok(Response::Items(changes.into_iter().map(apply).collect()));
                 }
                 MirrorStep::Updates(updates) => {
-                    return mirror_topics::update_topics(config, draft, meter, &mirror.name, updates);
+                    return Ok(mirror_topics::update_topics(config, draft, meter, &mirror.name, updates));
                 }
                 // The mirror was promoted while the supervisor was reading the source.
                 MirrorStep::Acls { .. } if mirror.was_promoted => {}

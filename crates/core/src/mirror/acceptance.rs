@@ -11,7 +11,7 @@ use super::definition::one_line;
 use super::difference::{Difference, DifferenceKind, Differences};
 use crate::controller::Failure;
 use crate::health::Partitions;
-use crate::metadata::{FeatureLevel, Image, MirrorStage};
+use crate::metadata::{Image, MirrorStage};
 
 /// The reason why a command about incompatibilities is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
@@ -26,10 +26,8 @@ pub enum AcceptError {
     Promotion { open: Unaccepted },
     #[error("{open}. Remove each cause, accept it with `norn mirror accept`, or pass --force to delete the mirror anyway")]
     Deletion { open: Unaccepted },
-    #[error(
-        "the cluster needs feature level 7 to remember which differences from the source you accept: raise the level with \
-         `norn cluster upgrade`, or pass --accept to `norn mirror promote`"
-    )]
+    /// No broker sends this. It is part of the pinned encoding of version 0.6.
+    #[error("the feature level is too low: raise it with `norn cluster upgrade`")]
     Level,
     #[error("the supervisor of mirror {mirror} has not compared it with its source yet")]
     NotCompared { mirror: String },
@@ -121,15 +119,6 @@ pub fn resolve(
     Ok(names)
 }
 
-/// Checks that the feature level allows storing an acceptance.
-pub fn check_level(image: &Image) -> Result<(), AcceptError> {
-    if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-        Ok(())
-    } else {
-        Err(AcceptError::Level)
-    }
-}
-
 /// Returns the incompatibilities that are not accepted, except those whose topics are all promoted.
 pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'a Difference> {
     let is_open = |difference: &&Difference| {
@@ -169,9 +158,8 @@ pub fn is_abandoned(image: &Image, mirror: &str) -> bool {
 /// Returns a line for the health report and the log, if an incompatibility is not accepted.
 pub fn problem(image: &Image, mirror: &str, present: &Differences) -> Option<String> {
     let unaccepted = Unaccepted::of(&open(image, mirror, present))?;
-    let when = if check_level(image).is_ok() { "" } else { " after `norn cluster upgrade`" };
     Some(format!(
         "mirror {mirror} differs from its source, and {unaccepted}. See `norn mirror status {mirror}`, and remove each cause or \
-         run `norn mirror accept {mirror} NAME`{when}"
+         run `norn mirror accept {mirror} NAME`"
     ))
 }

@@ -1,6 +1,5 @@
 //! Validates mirror definitions, evaluates their patterns, and defines the errors of mirror commands.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
@@ -8,7 +7,7 @@ use norn_protocol::ErrorCode;
 use super::widening::{self, TopicPatterns};
 use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
-use crate::metadata::{is_internal, Exclusions, FeatureLevel, Image, LevelTooLow, Mirror, MirrorOptions};
+use crate::metadata::{is_internal, Exclusions, Image, Mirror, MirrorOptions};
 
 /// The maximum number of mirrors in a cluster. Each has its own tasks, connections and metric series.
 pub const MIRRORS_MAX: usize = 32;
@@ -91,8 +90,6 @@ pub struct Selection {
     excluded_groups: Option<Pattern>,
     has_default_exclusion: bool,
     named: NamedServiceTopics,
-    /// The promoted topics that the metadata would forget below feature level 7.
-    promoted: BTreeSet<String>,
 }
 
 impl Selection {
@@ -121,7 +118,6 @@ impl Selection {
             excluded_groups: None,
             has_default_exclusion: false,
             named: NamedServiceTopics::new(&options.topics),
-            promoted: BTreeSet::new(),
         })
     }
 
@@ -136,11 +132,6 @@ impl Selection {
         })
     }
 
-    /// The selection without these topics, which must not be copied a second time.
-    pub fn without_promoted(self, promoted: BTreeSet<String>) -> Selection {
-        Selection { promoted, ..self }
-    }
-
     /// Whether a topic of this name is to be created here. A topic that the mirror already has follows its source in any case.
     pub fn has_topic(&self, name: &str) -> bool {
         self.is_candidate(name) && !self.excludes_topic(name)
@@ -153,7 +144,7 @@ impl Selection {
 
     fn is_candidate(&self, name: &str) -> bool {
         // Kafka's tiered storage keeps its state in a topic that it does not flag as internal.
-        if is_internal(name) || name == "__remote_log_metadata" || self.promoted.contains(name) {
+        if is_internal(name) || name == "__remote_log_metadata" {
             return false;
         }
         self.topics.matches(name)
@@ -193,23 +184,13 @@ impl Selection {
 }
 
 /// The exclusions that a `create` with these flags asks for. Without a flag, an existing mirror keeps its pattern.
-pub fn exclusions(
-    image: &Image,
-    name: &str,
-    topics: Option<String>,
-    groups: Option<String>,
-) -> Result<Exclusions, LevelTooLow> {
+pub fn exclusions(image: &Image, name: &str, topics: Option<String>, groups: Option<String>) -> Exclusions {
     let mut implied = image.mirror_exclusions(name);
-    if image.mirror(name).is_none() && image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+    if image.mirror(name).is_none() {
         implied.topics = EXCLUDED_BY_DEFAULT.to_owned();
     }
 
-    let exclusions =
-        Exclusions { topics: topics.unwrap_or(implied.topics), groups: groups.unwrap_or(implied.groups) };
-    if !exclusions.is_empty() {
-        image.require_level(FeatureLevel::CHECKED_MIRRORS, "Excluding topics or groups")?;
-    }
-    Ok(exclusions)
+    Exclusions { topics: topics.unwrap_or(implied.topics), groups: groups.unwrap_or(implied.groups) }
 }
 
 /// The topics with two leading underscores that a pattern selects on purpose. It holds the plain text with which such alternatives

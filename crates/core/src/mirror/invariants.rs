@@ -35,13 +35,8 @@ pub(super) fn check_note(stored: &Mirrored, note: &TopicChange, step_ms_min: i64
     assert!(has_advanced || adds_risk, "a progress update must differ from what is stored: {note:?}");
 }
 
-/// Checks that the updates of one topic leave nothing to do about its settings. `has_level` says whether their origins are stored.
-pub(super) fn check_updates(
-    topic: Option<&Topic>,
-    source: Option<&SourceSettings>,
-    updates: &[TopicUpdate],
-    has_level: bool,
-) {
+/// Checks that the updates of one topic leave nothing to do about its settings.
+pub(super) fn check_updates(topic: Option<&Topic>, source: Option<&SourceSettings>, updates: &[TopicUpdate]) {
     let Some(source) = source else { return };
     let former = topic.map(Topic::copied_settings);
     let mut origins = former;
@@ -56,7 +51,7 @@ pub(super) fn check_updates(
             "a new mirrored topic must request the source's replication factor"
         );
     }
-    assert!(!has_level || origins.is_some(), "a new mirrored topic must record the origins of its settings");
+    let origins = origins.expect("a new mirrored topic must record the origins of its settings");
 
     for name in COPIED_SETTINGS.into_iter().chain(OPTIONAL_SETTINGS) {
         let before = topic.and_then(|topic| topic.configs.get(name));
@@ -72,7 +67,6 @@ pub(super) fn check_updates(
             wanted.is_none() || after == wanted,
             "a mirrored topic must get the source's value of {name}"
         );
-        let (true, Some(origins)) = (has_level, origins) else { continue };
         if OPTIONAL_SETTINGS.contains(&name) {
             assert_eq!(
                 origins.optional.get(name),

@@ -15,16 +15,16 @@ use super::difference::{Difference, DifferenceKind};
 use super::settings::Following;
 use super::topics::{changes, found, Comparison, Listing, TopicChange};
 use super::translation::SourceSettings;
-use crate::controller::{rehearse_updates, ControllerConfig, ControllerError, Failure, MirrorStep};
+use crate::controller::{rehearse_updates, ControllerConfig, ControllerError, Failure};
 use crate::health::Partitions;
-use crate::metadata::{ConfigMap, CopiedSettings, FeatureLevel, Image, Topic};
+use crate::metadata::{ConfigMap, CopiedSettings, Image, Topic};
 use crate::Millis;
 
 const UNGROWN: &str =
     "cannot get the source's new partitions. Accepting this does not allow a planned promotion of the \
      topic. Promote this topic alone with --force, which leaves their records behind, or remove the cause";
 
-/// A change of a topic, with the parts that need [`FeatureLevel::CHECKED_MIRRORS`].
+/// A change of a topic, with its replication factor and the origins of its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopicUpdate {
@@ -39,21 +39,6 @@ pub struct TopicUpdate {
 impl From<TopicChange> for TopicUpdate {
     fn from(change: TopicChange) -> TopicUpdate {
         TopicUpdate { change, unset: vec![], replicas: None, copied: None }
-    }
-}
-
-impl TopicUpdate {
-    /// The request for these updates. A controller of an earlier release can read it, unless one of them needs the level.
-    pub fn step(updates: Vec<TopicUpdate>) -> MirrorStep {
-        if updates.iter().any(TopicUpdate::needs_level) {
-            MirrorStep::Updates(updates)
-        } else {
-            MirrorStep::Topics(updates.into_iter().map(|update| update.change).collect())
-        }
-    }
-
-    fn needs_level(&self) -> bool {
-        !self.unset.is_empty() || self.replicas.is_some() || self.copied.is_some()
     }
 }
 
@@ -85,7 +70,6 @@ impl Plan {
         now: Millis,
         mut new_id: impl FnMut() -> TopicId,
     ) -> Plan {
-        let has_level = image.has_level(FeatureLevel::CHECKED_MIRRORS);
         let differences = compared.taken.iter().map(|name| taken(image, name)).collect();
         let mut plan = Plan { differences, new: compared.new.clone(), ..Plan::default() };
         for name in compared.new.iter().chain(&compared.continued) {
@@ -109,17 +93,14 @@ impl Plan {
 
             if let (Some(source), Some(following)) = (source, following) {
                 plan.note(name, &following);
-                if has_level {
-                    complete(&mut updates, topic, source.replicas, following);
-                }
+                complete(&mut updates, topic, source.replicas, following);
             }
             if cfg!(debug_assertions) {
-                super::invariants::check_updates(topic, source, &updates, has_level);
+                super::invariants::check_updates(topic, source, &updates);
             }
             plan.updates.extend(updates.into_iter().map(|update| (name.clone(), update)));
         }
         plan.note_spellings(image);
-        assert!(has_level || !plan.updates.iter().any(|(_, update)| update.needs_level()));
         plan
     }
 

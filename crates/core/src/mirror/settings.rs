@@ -10,8 +10,7 @@ use super::difference::{Difference, DifferenceKind};
 use super::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS};
 use super::translation::{SourceSettings, FLUSH_MODE, MIN_IN_SYNC, UNCLEAN_ELECTIONS};
 use crate::metadata::{
-    is_tiered, unkept_sync_interval, ConfigLayers, ConfigMap, CopiedSettings, FeatureLevel, Image, Topic,
-    TIERED_SETTING,
+    is_tiered, unkept_sync_interval, ConfigLayers, ConfigMap, CopiedSettings, Image, Topic, TIERED_SETTING,
 };
 
 /// A mirrored topic, as it will be once it has adopted its source's settings.
@@ -38,12 +37,12 @@ impl<'a> Following<'a> {
     ) -> Following<'a> {
         let present = topic
             .and_then(|topic| topic.partitions().map(|(_, partition)| partition.replication_factor()).min());
-        let asked = if image.has_level(FeatureLevel::CHECKED_MIRRORS) { source.replicas } else { 0 };
+        let asked = source.replicas.max(defaults.replicas);
         let mut following = Following {
             image,
             defaults,
             source,
-            replicas: present.unwrap_or_else(|| asked.max(defaults.replicas).min(staying_brokers(image))),
+            replicas: present.unwrap_or_else(|| asked.min(staying_brokers(image))),
             configs: topic.map(|topic| topic.configs.clone()).unwrap_or_default(),
             copied: topic.map(|topic| topic.copied_settings().clone()).unwrap_or_default(),
             is_disputed: false,

@@ -6,11 +6,7 @@ use futures::future::join_all;
 use norn_core::{
     group::CopyMark,
     metadata::{Exclusions, Image, MirrorOptions},
-    mirror::{
-        definition::{MirrorError, Selection},
-        progress::Copied,
-        status::Copies,
-    },
+    mirror::{definition::Selection, progress::Copied, status::Copies},
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::{NodeId, Offset, PartitionId};
@@ -52,13 +48,13 @@ pub(super) enum Call {
     Copied(Vec<PartitionId>),
     /// Sent to the coordinator of these groups, to store their offsets.
     Store { mark: CopyMark, is_last: bool, groups: Vec<GroupOffsets> },
-    /// Sent to the coordinator of these groups, to read their offsets. Requires feature level 7.
+    /// Sent to the coordinator of these groups, to read their offsets.
     LookUp(Vec<GroupOffsets>),
-    /// Sent to the coordinator of these share groups, to create their missing partition states. Requires feature level 7.
+    /// Sent to the coordinator of these share groups, to create their missing partition states.
     AddShares(Vec<GroupOffsets>),
-    /// Sent to the coordinator of these share groups, to find partitions that they do not list. Requires feature level 7.
+    /// Sent to the coordinator of these share groups, to find partitions that they do not list.
     UnlistedShares(Vec<GroupOffsets>),
-    /// Sent to each broker, to get its default settings. Requires feature level 7.
+    /// Sent to each broker, to get its default settings.
     Defaults,
 }
 
@@ -113,27 +109,13 @@ impl Mirrors {
         serde_json::from_slice(&answer.json).ok()
     }
 
-    /// Returns the selection of what a mirror with this definition copies.
-    pub(super) fn selection(
-        &self,
-        name: &str,
-        options: &MirrorOptions,
-        exclusions: &Exclusions,
-    ) -> Result<Selection, MirrorError> {
-        let promoted =
-            self.controller.image().mirror(name).map(|mirror| self.mailboxes.promoted.for_mirror(mirror.id));
-        Ok(Selection::of(name, options)?
-            .excluding(exclusions)?
-            .without_promoted(promoted.unwrap_or_default()))
-    }
-
     async fn probe_here(
         &self,
         name: &str,
         options: &MirrorOptions,
         exclusions: &Exclusions,
     ) -> Result<Probed, RoundError> {
-        let selection = self.selection(name, options, exclusions)?;
+        let selection = Selection::of(name, options)?.excluding(exclusions)?;
         probe::run(self, name, options, &selection).await
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::{join, join_all};
 use norn_core::{
     controller::{Failure, MirrorRequest, NoteChange, Promotion, Request},
-    metadata::{FeatureLevel, Image, Mirror, Topic},
+    metadata::{Image, Mirror, Topic},
     mirror::{
         acceptance,
         checked::{CheckedCommand, CheckedStatus},
@@ -54,9 +54,6 @@ impl Mirrors {
 
     async fn dispatch(&self, command: CheckedCommand, deadline: Instant) -> Result<Executed, Failure> {
         let image = self.controller.current_image(deadline).await?;
-        if command != (CheckedCommand::Status { name: None }) {
-            image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Mirroring")?;
-        }
         let mirrors = match command {
             CheckedCommand::Create {
                 name,
@@ -67,7 +64,7 @@ impl Mirrors {
                 exclude_groups,
                 accept,
             } => {
-                let exclusions = definition::exclusions(&image, &name, exclude_topics, exclude_groups)?;
+                let exclusions = definition::exclusions(&image, &name, exclude_topics, exclude_groups);
                 let asked = Creation { name, options, exclusions, accept, replace, dry_run };
                 vec![creation::create(self, &image, asked, deadline).await?]
             }
@@ -90,7 +87,6 @@ impl Mirrors {
                 vec![self.accept(&image, definition::find(&image, &name)?, &differences, deadline).await?]
             }
             CheckedCommand::Recopy { name, topics } => {
-                image.require_level(FeatureLevel::CHECKED_MIRRORS, "Copying a promoted topic again")?;
                 let mirror = definition::find(&image, &name)?.id;
                 self.record(MirrorRequest::Notes { mirror, change: NoteChange::Recopy(topics) }, deadline)
                     .await?;
@@ -165,7 +161,6 @@ impl Mirrors {
         words: &[String],
         deadline: Instant,
     ) -> Result<CheckedStatus, Failure> {
-        acceptance::check_level(image)?;
         let (reply, copies) = self.inquire(image, mirror, None).await;
         reply.coverage.check_reported(&mirror.name)?;
         let names = acceptance::resolve(image, &mirror.name, &reply.differences, words)?;

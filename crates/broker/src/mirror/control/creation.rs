@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use futures::future::join_all;
 use norn_core::{
     controller::{Failure, MirrorRequest, NoteChange},
-    metadata::{Exclusions, FeatureLevel, Image, Mirror, MirrorOptions},
+    metadata::{Exclusions, Image, Mirror, MirrorOptions},
     mirror::{
         acceptance,
         api::MirrorStatus,
@@ -22,7 +22,6 @@ use uuid::Uuid;
 
 use super::{
     calls::{Call, ProbeFailure},
-    mailbox::Coverage,
     probe::Probed,
     Mirrors,
 };
@@ -44,14 +43,8 @@ pub(super) async fn create(
     deadline: Instant,
 ) -> Result<CheckedStatus, Failure> {
     Selection::of(&creation.name, &creation.options)?.excluding(&creation.exclusions)?;
-    if !creation.accept.is_empty() {
-        acceptance::check_level(image)?;
-    }
 
-    let mut probed = probe_all(mirrors, image, &creation, deadline).await?;
-    if probed.differences.is_none() {
-        probed.report.warnings.extend(Coverage::Unsupported.warning().map(str::to_owned));
-    }
+    let probed = probe_all(mirrors, image, &creation, deadline).await?;
     let Creation { name, options, exclusions, accept, replace, dry_run } = creation;
     let mirror = Mirror {
         name: name.clone(),
@@ -75,12 +68,7 @@ pub(super) async fn create(
     }
 
     let mirror = Box::new(mirror);
-    let request = if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-        MirrorRequest::CreateExcluding { mirror, exclusions, replace }
-    } else {
-        MirrorRequest::Create { mirror, replace }
-    };
-    mirrors.record(request, deadline).await?;
+    mirrors.record(MirrorRequest::CreateExcluding { mirror, exclusions, replace }, deadline).await?;
     if !accepted.is_empty() {
         // An existing mirror has kept its id.
         let image = mirrors.controller.current_image(deadline).await?;

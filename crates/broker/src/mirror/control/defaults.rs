@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use norn_core::{
     controller::{MirrorRequest, Request},
-    metadata::{ConfigMap, FeatureLevel, Image},
+    metadata::{ConfigMap, Image},
     mirror::defaults::Defaults,
 };
 use norn_env::clock::{self, Instant};
@@ -22,27 +22,25 @@ use super::{
 pub(super) struct KnownDefaults(BTreeMap<(NodeId, BrokerEpoch), ConfigMap>);
 
 impl KnownDefaults {
-    /// Asks the active brokers that have not answered yet. Below the feature level that introduced this call, only this
-    /// broker's defaults count.
+    /// Asks the active brokers that have not answered yet.
     pub async fn refresh(&mut self, mirrors: &Mirrors, image: &Image) -> Defaults {
         let own = mirrors.controller.node();
         self.0.retain(|(node, epoch), _| image.broker(*node).is_some_and(|broker| broker.epoch == *epoch));
-        if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-            let unknown: Vec<_> = image
-                .brokers()
-                .filter(|broker| broker.is_active() && broker.node != own)
-                .map(|broker| (broker.node, broker.epoch))
-                .filter(|registration| !self.0.contains_key(registration))
-                .collect();
-            let deadline = clock::now() + REPORT_TIMEOUT;
-            let calls: Vec<_> = unknown
-                .iter()
-                .map(|(node, _)| mirrors.ask::<ConfigMap>(*node, Call::Defaults, deadline))
-                .collect();
-            let answers = join_all(calls).await;
-            for (registration, answer) in unknown.into_iter().zip(answers) {
-                self.0.extend(answer.map(|file| (registration, file)));
-            }
+
+        let unknown: Vec<_> = image
+            .brokers()
+            .filter(|broker| broker.is_active() && broker.node != own)
+            .map(|broker| (broker.node, broker.epoch))
+            .filter(|registration| !self.0.contains_key(registration))
+            .collect();
+        let deadline = clock::now() + REPORT_TIMEOUT;
+        let calls: Vec<_> = unknown
+            .iter()
+            .map(|(node, _)| mirrors.ask::<ConfigMap>(*node, Call::Defaults, deadline))
+            .collect();
+        let answers = join_all(calls).await;
+        for (registration, answer) in unknown.into_iter().zip(answers) {
+            self.0.extend(answer.map(|file| (registration, file)));
         }
 
         let mut files = vec![(own, for_this_broker(mirrors))];

@@ -2,7 +2,6 @@
 
 use norn_core::{
     controller::MirrorStep,
-    metadata::FeatureLevel,
     mirror::{epochs, topics::original},
 };
 use tracing::info;
@@ -34,13 +33,6 @@ pub(super) async fn follow_epochs(round: &mut Round<'_>) -> Result<(), RoundErro
         }
     }
 
-    if !raises.is_empty() && !image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-        round.findings.warning(
-            "the source was itself promoted, and its leader epochs need feature level 7 here: \
-             raise the level, or restart the consumers when they move here",
-        );
-        return Ok(());
-    }
     for chunk in raises.chunks(RAISES_AT_ONCE) {
         let step = MirrorStep::RaiseEpochs(chunk.to_vec());
         request(round.mirrors, round.mirror.id, round.mark.epoch, step).await?;

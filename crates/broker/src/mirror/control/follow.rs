@@ -142,7 +142,7 @@ async fn send(
 ) -> Result<Vec<Result<(), Failure>>, RoundError> {
     let mut all = vec![];
     for chunk in updates.chunks(CHANGES_AT_ONCE) {
-        let step = TopicUpdate::step(chunk.iter().map(|(_, update)| update.clone()).collect());
+        let step = MirrorStep::Updates(chunk.iter().map(|(_, update)| update.clone()).collect());
         let results = match request(round.mirrors, round.mirror.id, round.mark.epoch, step).await? {
             Response::Items(results) if results.len() == chunk.len() => results,
             _ => return Err(RoundError::ChangesUnanswered),

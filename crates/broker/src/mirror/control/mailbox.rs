@@ -16,10 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::{
-    promoted::PromotedNames,
-    verdict::{Verdict, COMPARING},
-};
+use super::verdict::{Verdict, COMPARING};
 
 /// An order expires unless it is repeated within this time, so that an interrupted command has no lasting effect.
 const ORDER_LASTS: Duration = Duration::from_secs(3);
@@ -41,10 +38,10 @@ pub(super) struct Order {
 /// How completely a supervisor has checked its mirror for incompatibilities (differences).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) enum Coverage {
-    /// The supervisor runs a version for feature level 6, which does not look for incompatibilities.
-    #[default]
+    /// No broker sends this. It is part of the pinned encoding of version 0.6.
     Unsupported,
     /// The supervisor's first round has not ended.
+    #[default]
     Pending,
     /// None of the supervisor's rounds could read the whole source.
     Partial,
@@ -54,10 +51,7 @@ pub(super) enum Coverage {
 impl Coverage {
     pub fn warning(self) -> Option<&'static str> {
         match self {
-            Coverage::Unsupported => Some(
-                "the broker that supervises the mirror runs an older version that cannot detect differences",
-            ),
-            Coverage::Pending | Coverage::Partial => Some(
+            Coverage::Unsupported | Coverage::Pending | Coverage::Partial => Some(
                 "the current supervisor has not read the whole source yet, so there may be unknown \
                      differences",
             ),
@@ -74,7 +68,7 @@ impl Coverage {
     }
 }
 
-/// The answer to a command. A build for feature level 6 sends and reads only `report`, `waits` and `is_new_order`.
+/// The answer to a command.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Reply {
     pub report: Report,
@@ -82,9 +76,7 @@ pub(super) struct Reply {
     #[serde(flatten)]
     pub verdict: Verdict,
     pub is_new_order: bool,
-    #[serde(default)]
     pub differences: Differences,
-    #[serde(default)]
     pub coverage: Coverage,
 }
 
@@ -146,16 +138,11 @@ pub(crate) struct Mailboxes {
     all: Mutex<BTreeMap<Uuid, Mailbox>>,
     /// Permits one probe at a time, which bounds the memory for the responses of sources.
     pub(super) probing: Budget,
-    pub(super) promoted: PromotedNames,
 }
 
 impl Default for Mailboxes {
     fn default() -> Mailboxes {
-        Mailboxes {
-            all: Mutex::default(),
-            probing: Budget::new("the probe of a mirror's source", 1),
-            promoted: PromotedNames::default(),
-        }
+        Mailboxes { all: Mutex::default(), probing: Budget::new("the probe of a mirror's source", 1) }
     }
 }
 
@@ -181,7 +168,7 @@ impl Mailboxes {
         let mailbox = all.get_mut(&mirror)?;
         let reply = match &mailbox.published {
             Some(published) => published.reply(now),
-            None => Reply { coverage: Coverage::Pending, ..Reply::default() },
+            None => Reply::default(),
         };
         let Some(order) = order else { return Some(reply) };
         // A late duplicate must neither resubmit a rejected order, nor consume the verdict that its command is waiting for. If
@@ -253,8 +240,6 @@ impl Mailboxes {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{from_value, json};
-
     use super::*;
 
     #[test]
@@ -308,15 +293,5 @@ mod tests {
             assert_eq!(mailboxes.begin_round(mirror), None);
         }
         assert!(ask(3).is_new_order);
-    }
-
-    #[test]
-    fn a_reply_keeps_the_fields_of_level_6() {
-        let old = json!({ "report": Report::default(), "waits": ["a wait"], "is_new_order": true });
-        let reply: Reply = from_value(old.clone()).unwrap();
-        assert!(reply.coverage == Coverage::Unsupported);
-        for (field, value) in old.as_object().unwrap() {
-            assert_eq!(&json!(reply)[field], value);
-        }
     }
 }

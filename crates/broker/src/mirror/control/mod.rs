@@ -36,7 +36,6 @@ mod members;
 mod offsets;
 mod positions;
 mod probe;
-mod promoted;
 mod reader;
 mod report;
 mod reserved;

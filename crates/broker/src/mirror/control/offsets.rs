@@ -12,7 +12,6 @@ use norn_core::{
         self, Coordinator, CopyMark, CopyRequest, Event, GroupType, LocalOffset, PartitionCommit, Response,
         TopicCommits,
     },
-    metadata::FeatureLevel,
     mirror::{
         progress::{Commit, Copied},
         starts,
@@ -125,7 +124,7 @@ pub(super) async fn store(
 
     let (starts, commits): (Vec<_>, Vec<_>) = all.into_iter().partition(|offsets| offsets.is_share);
     let call = move |groups| Call::Store { mark, is_last, groups };
-    let codes = ask_coordinators(mirrors, &commits, FeatureLevel::TIERS_AND_MIRRORS, call).await;
+    let codes = ask_coordinators(mirrors, &commits, call).await;
     let of_starts = shares::store(mirrors, mark, is_last, &starts).await;
 
     let outcomes = codes.into_iter().map(|code| code.and_then(outcome_of)).chain(of_starts);
@@ -139,7 +138,7 @@ pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<Foun
     }
 
     let answers: Vec<Result<(i16, Vec<LocalOffset>), ErrorCode>> =
-        ask_coordinators(mirrors, all, FeatureLevel::CHECKED_MIRRORS, Call::LookUp).await;
+        ask_coordinators(mirrors, all, Call::LookUp).await;
     let of_shares: Vec<_> = all.iter().filter(|offsets| offsets.is_share).cloned().collect();
     let mut states = shares::read(mirrors, &of_shares).await.into_iter();
 
@@ -161,11 +160,10 @@ pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<Foun
     found.collect()
 }
 
-/// Returns an answer for each of `all`. The call requires feature level `level`, below which the error is UNSUPPORTED_VERSION.
+/// Returns an answer for each of `all`.
 pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
     mirrors: &Mirrors,
     all: &[GroupOffsets],
-    level: FeatureLevel,
     call: impl Fn(Vec<GroupOffsets>) -> Call,
 ) -> Vec<Result<T, ErrorCode>> {
     let image = mirrors.controller.image();
@@ -175,11 +173,7 @@ pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
     for (place, offsets) in all.iter().enumerate() {
         let partition = topic.partition(group::partition_for(&offsets.group, topic.partition_count()));
         let Some(node) = partition.and_then(|partition| partition.leader) else { continue };
-        if node == mirrors.controller.node() || image.has_level(level) {
-            by_node.entry(node).or_default().push(place);
-        } else {
-            answers[place] = Err(ErrorCode::UnsupportedVersion);
-        }
+        by_node.entry(node).or_default().push(place);
     }
 
     for (node, places) in by_node {

@@ -9,7 +9,7 @@ use std::{
 use norn_core::{
     group::{CopyRequest, LocalOffset},
     health::Partitions,
-    metadata::{FeatureLevel, Image, Mirror},
+    metadata::{Image, Mirror},
     mirror::{
         difference::{Difference, DifferenceKind},
         drift::Uncopied,
@@ -317,14 +317,12 @@ fn provisional_starts(image: &Image, offsets: &GroupOffsets, here: &[LocalOffset
 /// incompatibility.
 pub(super) fn note_failure(offsets: &GroupOffsets, code: ErrorCode, findings: &mut Findings) {
     let text = match code {
-        ErrorCode::InvalidGroupId => "is not copied, because a group of another type has its id here: delete that group".to_owned(),
-        ErrorCode::OffsetMetadataTooLarge => "has offsets whose metadata is too long here: raise offset.metadata.max.bytes".to_owned(),
-        ErrorCode::UnsupportedVersion if offsets.is_share => format!(
-            "is a share group, whose start offsets need feature level {}: run `norn cluster upgrade`, or set them here with `norn group reset-offsets --share`",
-            FeatureLevel::CHECKED_MIRRORS.0
-        ),
-        // The offsets of other groups are stored at any level, and only the comparison is missing.
-        ErrorCode::UnsupportedVersion => return,
+        ErrorCode::InvalidGroupId => {
+            "is not copied, because a group of another type has its id here: delete that group".to_owned()
+        }
+        ErrorCode::OffsetMetadataTooLarge => {
+            "has offsets whose metadata is too long here: raise offset.metadata.max.bytes".to_owned()
+        }
         _ => {
             let text = format!("the offsets of group {} could not be stored here: {code:?}", offsets.group);
             return findings.error(Some(&offsets.topic), text);

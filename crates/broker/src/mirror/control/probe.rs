@@ -39,7 +39,7 @@ pub(super) struct Probed {
     pub cluster_id: String,
     pub report: Report,
     pub acls: usize,
-    /// The incompatibilities, or `None` from a version for feature level 6, which does not look for any.
+    /// The incompatibilities. The encoding of version 0.6 permits `None`, which no broker sends.
     pub differences: Option<Vec<Difference>>,
 }
 

@@ -8,7 +8,6 @@ use norn_core::{
         share::{ShareEvent, ShareResponse},
         Coordinator, CopyMark, CopyRequest, Event, LocalOffset, Response,
     },
-    metadata::FeatureLevel,
     mirror::starts,
     share_state::{Request, ShareKey, Snapshot, StateError},
 };
@@ -63,8 +62,7 @@ pub(super) async fn read(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States>
 async fn read_or_create(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States> {
     let mut states = read(mirrors, all).await;
     // A state can exist without the group's record of it if `__consumer_offsets` loses records.
-    let unlisted: Vec<Result<bool, ErrorCode>> =
-        ask_coordinators(mirrors, all, FeatureLevel::CHECKED_MIRRORS, Call::UnlistedShares).await;
+    let unlisted: Vec<Result<bool, ErrorCode>> = ask_coordinators(mirrors, all, Call::UnlistedShares).await;
     let mut places = vec![];
     let mut lacking = vec![];
     for (place, offsets) in all.iter().enumerate() {
@@ -82,7 +80,7 @@ async fn read_or_create(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<States> 
     }
 
     (mirrors.create_share_topic)(clock::now() + STORE_TIMEOUT).await;
-    let added = ask_coordinators(mirrors, &lacking, FeatureLevel::CHECKED_MIRRORS, Call::AddShares).await;
+    let added = ask_coordinators(mirrors, &lacking, Call::AddShares).await;
     let created = read(mirrors, &lacking).await;
     for ((place, added), created) in places.into_iter().zip(added).zip(created) {
         states[place] = added.and_then(outcome_of).and(created);

@@ -16,10 +16,11 @@ use std::{
 use norn_core::{
     controller::{Failure, MirrorStep, NoteChange},
     group::CopyMark,
-    metadata::{Exclusions, FeatureLevel, Image, Mirror, NoteKind},
+    metadata::{Exclusions, Image, Mirror, NoteKind},
     mirror::{
         acceptance,
         api::TopicState,
+        definition::Selection,
         difference::Differences,
         losses,
         progress::Tracker,
@@ -59,13 +60,9 @@ pub(crate) async fn supervise(mirrors: Arc<Mirrors>) {
     let mut images = mirrors.controller.images();
     let node = mirrors.controller.node();
     let mut running: BTreeMap<Uuid, Running> = BTreeMap::new();
-    let mut image = Arc::new(Image::default());
     loop {
-        let before = std::mem::replace(&mut image, images.borrow_and_update().clone());
+        let image = images.borrow_and_update().clone();
         let is_supervisor = image.mirror_supervisor() == Some(node);
-        mirrors.mailboxes.promoted.observe(&before, &image, is_supervisor);
-        drop(before);
-
         for (id, supervisor) in std::mem::take(&mut running) {
             if is_supervisor && current_epoch(&image, &supervisor.mirror, &supervisor.exclusions).is_some() {
                 running.insert(id, supervisor);
@@ -238,7 +235,7 @@ impl Supervisor {
         let mirrors = &*self.mirrors;
         let mirror = &*self.mirror;
         let mark = CopyMark { epoch, round: self.rounds };
-        let selection = &mirrors.selection(&mirror.name, &mirror.options, &self.exclusions)?;
+        let selection = &Selection::of(&mirror.name, &mirror.options)?.excluding(&self.exclusions)?;
         let mut cluster_id = mirror.source_cluster.clone();
         let mut reader = match self.reader.take() {
             Some(mut reader) => {
@@ -299,7 +296,7 @@ impl Supervisor {
         Ok(*self.memory.epoch.insert(epoch + 1))
     }
 
-    /// Writes the facts that only this broker remembers to the metadata, once the feature level allows it.
+    /// Records in the metadata which topics have skipped offsets, since only this broker remembers them.
     async fn store_notes(&mut self) -> Result<(), Failure> {
         let mirrors = &*self.mirrors;
         let mirror = &*self.mirror;
@@ -309,16 +306,9 @@ impl Supervisor {
                 .topic(*id)
                 .is_some_and(|topic| !image.mirror_has_note(&mirror.name, NoteKind::Skipped, &topic.name))
         });
-        if !image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-            return Ok(());
-        }
 
         let deadline = clock::now() + CONTROLLER_TIMEOUT;
-        mirrors.store_notes(mirror.id, &self.skipped, NoteChange::Skipped, deadline).await?;
-        let promoted = mirrors.mailboxes.promoted.for_mirror(mirror.id);
-        mirrors.store_notes(mirror.id, &promoted, NoteChange::Promoted, deadline).await?;
-        mirrors.mailboxes.promoted.forget(mirror.id);
-        Ok(())
+        mirrors.store_notes(mirror.id, &self.skipped, NoteChange::Skipped, deadline).await
     }
 
     /// Replaces the known differences, and logs if a new one is not accepted.

@@ -33,7 +33,7 @@ impl Verdict {
         Verdict { waits: vec![text.to_owned()], ..Verdict::default() }
     }
 
-    /// Builds a rejection. The error is also put in `waits`, the only field that a broker for feature level 6 understands.
+    /// Builds a rejection. The error is also put in `waits`, because an order without waits is complete.
     fn refused(error: AcceptError, accepted: Option<BTreeSet<String>>) -> Verdict {
         Verdict { waits: vec![error.to_string()], accepted, refusal: Some(error) }
     }
@@ -70,7 +70,7 @@ pub(super) async fn conclude(
     Verdict { waits, accepted: Some(accepted), refusal: None }
 }
 
-/// Finds the differences that the order accepts. They are stored, except in a dry run and below feature level 7.
+/// Finds the differences that the order accepts. They are stored, except in a dry run.
 async fn accept(
     mirrors: &Mirrors,
     mirror: &Mirror,
@@ -84,15 +84,14 @@ async fn accept(
         .cloned()
         .collect();
     let mut words = order.accept.clone();
-    // A command that is repeated after its promotion may name incompatibilities that no longer exist, and that level 6 has not
-    // stored.
+    // A command that is repeated after its promotion may name incompatibilities that no longer exist.
     if is_executed(&image, &mirror.name, order) {
         words.retain(|word| word.ends_with(":*") || present.contains(word));
     }
     let names = acceptance::resolve(&image, &mirror.name, &meant, &words)
         .map_err(|error| Verdict::refused(error, None))?;
 
-    if !order.dry_run && acceptance::check_level(&image).is_ok() {
+    if !order.dry_run {
         let deadline = clock::now() + CONTROLLER_TIMEOUT;
         let stored = mirrors.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await;
         stored.map_err(|failure| {

@@ -31,9 +31,12 @@ fn mirror() -> Box<Mirror> {
     })
 }
 
-fn mirroring(level: FeatureLevel) -> Cluster {
+fn mirroring() -> Cluster {
     let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
+    cluster.ask(Request::FormCluster {
+        cluster_id: "here".to_owned(),
+        feature_level: FeatureLevel::SAFEGUARDS.0,
+    });
     cluster.start(register(1, 1));
     let creation = MirrorRequest::Create { mirror: mirror(), replace: false };
     assert_eq!(cluster.ask(Request::ChangeMirrors(creation)), Response::Done);
@@ -66,28 +69,11 @@ fn force(cluster: &mut Cluster, number: u128) {
 }
 
 #[test]
-fn level_6_stores_no_note_and_no_exclusion() {
-    let mut cluster = mirroring(FeatureLevel::TIERS_AND_MIRRORS);
-    for request in [excluding("x", true), notes(NoteChange::Accept(vec!["taken:t".into()]))] {
-        assert_eq!(request.level(), FeatureLevel::CHECKED_MIRRORS);
-        assert_eq!(cluster.fail(request).code, ErrorCode::UnsupportedVersion);
-    }
-    copy(&mut cluster, 1);
-    force(&mut cluster, 1);
-    cluster.ask(delete(1));
-
-    let image = cluster.image();
-    assert!(!image.mirror_has_promoted("old", "t") && image.mirror_is_promoted("old"));
-    assert!(definition::exclusions(image, "new", None, None).unwrap().is_empty());
-    assert!(definition::exclusions(image, "new", None, Some("g".into())).is_err());
-}
-
-#[test]
 fn the_default_exclusion_spares_existing_mirrors_and_named_topics() {
-    let mut cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
+    let mut cluster = mirroring();
     let selects = |cluster: &Cluster, name: &str, pattern: &str| {
         let options = options(pattern);
-        let exclusions = definition::exclusions(cluster.image(), name, None, None).unwrap();
+        let exclusions = definition::exclusions(cluster.image(), name, None, None);
         Selection::of(name, &options).unwrap().excluding(&exclusions).unwrap().has_topic("__foo")
     };
     assert!(selects(&cluster, "old", ".*"));
@@ -119,7 +105,7 @@ fn no_acl_follows_for_a_promoted_topic_that_is_deleted() {
         operation: Operation::Write,
         permission: Permission::Deny,
     }]);
-    let mut cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
+    let mut cluster = mirroring();
     copy(&mut cluster, 1);
     assert_eq!(acls::changes(cluster.image(), "old", &source).0.len(), 1);
     force(&mut cluster, 1);
@@ -129,7 +115,7 @@ fn no_acl_follows_for_a_promoted_topic_that_is_deleted() {
 
 #[test]
 fn a_mistyped_word_accepts_nothing() {
-    let cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
+    let cluster = mirroring();
     let present: Differences = [numbered(0)].into_iter().collect();
     for word in ["taken:t1", "taken", "t0", "token:*", "*", "taken:t*", ""] {
         let words = ["taken:t0".to_owned(), word.to_owned()];
@@ -184,7 +170,7 @@ proptest! {
             1..10,
         ),
     ) {
-        let mut cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
+        let mut cluster = mirroring();
         let mut known = Differences::default();
         let mut seen = BTreeSet::new();
         let mut accepted = BTreeSet::new();
@@ -215,7 +201,7 @@ proptest! {
 
     #[test]
     fn a_promotion_outlasts_its_topic_and_a_loss_does_not(changes in prop::collection::vec(change(), 1..16)) {
-        let mut cluster = mirroring(FeatureLevel::CHECKED_MIRRORS);
+        let mut cluster = mirroring();
         let mut number = 0;
         let mut exists = false;
         let mut is_promoted = false;

@@ -13,9 +13,9 @@ use crate::mirror::acls;
 use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::Selection;
 use crate::mirror::difference::Difference;
-use crate::mirror::plan::{Plan, TopicUpdate};
+use crate::mirror::plan::Plan;
 use crate::mirror::status::{describe, Copies, Report};
-use crate::mirror::topics::{compare, Listed, Listing, SourceTopic};
+use crate::mirror::topics::{compare, Listed, Listing, SourceTopic, TopicChange};
 use crate::mirror::translation::SourceSettings;
 use crate::Millis;
 
@@ -53,9 +53,12 @@ fn names(differences: &[Difference]) -> Vec<&str> {
 }
 
 impl Move {
-    fn to(brokers: i32, level: FeatureLevel) -> Move {
+    fn to(brokers: i32) -> Move {
         let mut cluster = Cluster::with(settings());
-        cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
+        cluster.ask(Request::FormCluster {
+            cluster_id: "here".to_owned(),
+            feature_level: FeatureLevel::SAFEGUARDS.0,
+        });
         for node in 1..=brokers {
             cluster.start(register(node, node as u128));
         }
@@ -70,6 +73,17 @@ impl Move {
             SourceTopic { id: plain(name).id, leaders: vec![(NodeId(1), LeaderEpoch(0)); partitions] };
         self.listing.insert(name.to_owned(), Listed::Found(topic));
         self.settings.insert(name.to_owned(), settings);
+    }
+
+    /// Creates the copy as feature level 6 stored it: with the default replication factor, and no origins of its settings.
+    fn copy_without_origins(&mut self) {
+        let id = plain("t").id;
+        let configs = ConfigMap::new();
+        let create =
+            TopicChange::Create { name: "t".into(), id, source_id: id, partitions: 1, configs, at_ms: 0 };
+        let step = MirrorStep::Topics(vec![create]);
+        let request = MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step };
+        assert_eq!(self.cluster.item(Request::ChangeMirrors(request)), Ok(()));
     }
 
     fn start_with(&mut self, broker: usize, name: &str, value: &str) {
@@ -110,7 +124,7 @@ impl Move {
         let mut rehearsed = plan.clone();
         rehearsed.rehearse(&settings(), self.cluster.image(), "old");
 
-        let step = TopicUpdate::step(plan.updates.iter().map(|(_, update)| update.clone()).collect());
+        let step = MirrorStep::Updates(plan.updates.iter().map(|(_, update)| update.clone()).collect());
         let request = MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step };
         let response = self.cluster.ask(Request::ChangeMirrors(request));
         let Response::Items(results) = response else { panic!("{response:?}") };
@@ -155,7 +169,7 @@ impl Move {
 
 #[test]
 fn a_delayed_creation_brings_no_promoted_topic_back() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     moving.at_source("t", 1, described(1, &[]));
     let delayed = moving.plan();
     moving.round();
@@ -168,7 +182,7 @@ fn a_delayed_creation_brings_no_promoted_topic_back() {
 
 #[test]
 fn a_repeated_growth_is_no_difference_and_a_rejected_one_names_the_way_out() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     moving.at_source("t", 1, described(1, &[]));
     moving.round();
     moving.at_source("t", 2, described(1, &[]));
@@ -184,7 +198,7 @@ fn a_repeated_growth_is_no_difference_and_a_rejected_one_names_the_way_out() {
 
 #[test]
 fn a_topic_that_is_forced_alone_is_a_warning_about_groups() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     moving.at_source("t", 1, described(1, &[]));
     moving.at_source("jobs", 1, described(1, &[]));
     moving.round();
@@ -195,7 +209,7 @@ fn a_topic_that_is_forced_alone_is_a_warning_about_groups() {
 
 #[test]
 fn a_failover_after_an_unclean_election_warns_unless_all_is_copied_again() {
-    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(2);
     moving.at_source("t", 1, described(2, &[("min.insync.replicas", "1", true)]));
     moving.round();
     moving.set_here("unclean.leader.election.enable", "true");
@@ -219,7 +233,7 @@ fn a_failover_after_an_unclean_election_warns_unless_all_is_copied_again() {
 
 #[test]
 fn each_selected_topic_is_copied_or_named() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     for name in ["local", "a_b"] {
         moving.cluster.create(plain(name)).unwrap();
     }
@@ -242,7 +256,7 @@ fn each_selected_topic_is_copied_or_named() {
 
 #[test]
 fn a_promoted_topic_that_is_deleted_is_neither_copied_again_nor_taken() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     moving.at_source("t", 1, described(1, &[]));
     moving.round();
     moving.promote();
@@ -255,7 +269,7 @@ fn a_promoted_topic_that_is_deleted_is_neither_copied_again_nor_taken() {
 
 #[test]
 fn a_copy_gets_the_replicas_of_its_source_while_a_broker_is_down() {
-    let mut moving = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(3);
     moving.cluster.fence(3);
     moving.at_source("t", 1, described(3, &[("min.insync.replicas", "2", false)]));
     assert!(moving.round().differences.is_empty());
@@ -269,7 +283,7 @@ fn a_copy_gets_the_replicas_of_its_source_while_a_broker_is_down() {
 
 #[test]
 fn weaker_defaults_of_any_broker_differ_until_the_topic_overrides_them() {
-    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(2);
     moving.start_with(2, "unclean.leader.election.enable", "true");
     moving.start_with(2, "flush.mode", "async");
     moving.at_source("t", 1, described(1, &[("flush.messages", "1", true)]));
@@ -284,7 +298,7 @@ fn weaker_defaults_of_any_broker_differ_until_the_topic_overrides_them() {
 
 #[test]
 fn a_setting_changes_only_if_all_brokers_agree_and_one_of_the_operator_stays() {
-    let mut moving = Move::to(1, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(1);
     let former = described(1, &[("segment.ms", "1000", true)]);
     moving.at_source("t", 1, former.clone());
     moving.round();
@@ -307,7 +321,7 @@ fn a_setting_changes_only_if_all_brokers_agree_and_one_of_the_operator_stays() {
 
 #[test]
 fn only_a_promoted_topic_inherits_and_only_if_all_defaults_are_known() {
-    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(2);
     moving.at_source("t", 1, described(1, &[("retention.ms", WEEK, false), ("retention.bytes", "-1", true)]));
     moving.round();
     moving.inherit(moving.defaults());
@@ -321,7 +335,7 @@ fn only_a_promoted_topic_inherits_and_only_if_all_defaults_are_known() {
 
 #[test]
 fn acls_differ_unless_each_broker_enforces_each_of_them() {
-    let mut moving = Move::to(2, FeatureLevel::CHECKED_MIRRORS);
+    let mut moving = Move::to(2);
     let differences = |moving: &Move, principal: &str, unknown: usize| {
         let acl = Acl {
             principal: principal.to_owned(),
@@ -369,12 +383,15 @@ proptest! {
 
     #[test]
     fn one_round_is_enough_and_its_differences_were_foreseen(
-        level in 6..8_u16,
+        has_old_copy in any::<bool>(),
         brokers in 1..4_i32,
         replicas in 1..4_usize,
         history in prop::collection::vec((1..4_usize, entries()), 1..5),
     ) {
-        let mut moving = Move::to(brokers, FeatureLevel(level));
+        let mut moving = Move::to(brokers);
+        if has_old_copy {
+            moving.copy_without_origins();
+        }
         for (partitions, entries) in history {
             moving.at_source("t", partitions, described(replicas, &entries));
             let foreseen = moving.round().differences;
@@ -396,10 +413,10 @@ proptest! {
         changed in prop::sample::select(vec![("log.retention.hours", "1"), ("log.cleanup.policy", "compact")]),
         changed_brokers in 0..4_usize,
     ) {
-        let mut fresh = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+        let mut fresh = Move::to(3);
         fresh.at_source("t", 1, described(3, &last));
         fresh.round();
-        let mut moving = Move::to(3, FeatureLevel::CHECKED_MIRRORS);
+        let mut moving = Move::to(3);
         for entries in history.iter().chain([&last]) {
             moving.at_source("t", 1, described(3, entries));
             moving.round();

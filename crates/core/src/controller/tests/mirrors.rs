@@ -52,7 +52,7 @@ fn compacted(tombstone_ms: u32) -> ConfigMap {
 
 /// The mirror has the topic `t`, whose id is 1 in both clusters.
 fn mirroring() -> Cluster {
-    let mut cluster = at_level(FeatureLevel::TIERS_AND_MIRRORS);
+    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
     assert_eq!(cluster.ask(creation(mirror())), Response::Done);
     add_topic(&mut cluster, "t", 1);
     cluster
