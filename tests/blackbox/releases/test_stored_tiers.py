@@ -67,6 +67,17 @@ def test_a_new_cluster_takes_over_the_store_as_the_release_has_left_it(tmp_path,
     take_over(stored, tiers, tmp_path / "new")
 
 
+def test_the_retention_of_a_later_leader_deletes_no_record_that_was_restored_from_the_release(tmp_path, stored):
+    with TieredCluster(1, tmp_path / "new", stored.store) as new:
+        restored = new.cli.run("tier", "restore", f"--from={stored.expected['cluster_id']}", "recent")
+        assert restored.returncode == 0 and "defaults are unknown" in restored.stderr, restored.stderr
+        new.stop()
+    new.nodes[0].settings["log.retention.bytes"] = "1"
+    with new:
+        new.upload("recent", "later")
+        assert new.cli.values("recent") == ["uploaded", "later"]
+
+
 def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_raised(tmp_path, stored):
     with stored.cluster() as nodes:
         tiers = Tiers(nodes)

@@ -173,23 +173,15 @@ def test_brokers_with_unshared_directories_are_named_at_each_attempt(tmp_path):
             pair.create("tiered")
 
 
-def test_tiering_waits_for_its_feature_level(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=5) as broker:
-        with pytest.raises(KafkaException, match="INVALID_CONFIG.*norn cluster upgrade"):
-            Commands(broker.bootstrap).create("early", **TIERED)
-        assert not (tmp_path / "data" / ".remote").exists()
-
-
 def recover(broker):
     recovered = norn("metadata", "recover", "--force", *(f"--set={name}={value}" for name, value in broker.settings.items()))
     assert recovered.returncode == 0, recovered.stderr
 
 
-@pytest.mark.parametrize("level", [6, 8])
 @pytest.mark.parametrize("is_recovered", [False, True], ids=["backup", "recovered"])
-def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered, level):
+def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_path, is_recovered):
     store = Directory(tmp_path / "store")
-    settings = {**QUICK, **HASTY, **store.settings, "internal.feature.level.max": level}
+    settings = {**QUICK, **HASTY, **store.settings}
     original, copy = (Broker(tmp_path / name, **settings) for name in ("original", "copy"))
 
     def write(broker, topic, start, end):
@@ -223,16 +215,12 @@ def test_a_copy_of_the_cluster_changes_no_object_until_its_original_is_gone(tmp_
 
     copy.settings["remote.log.manager.task.interval.ms"] = "100"
     with copy:
-        if level > 6:
-            Commands(copy.bootstrap).done("tier", "reclaim")
+        Commands(copy.bootstrap).done("tier", "reclaim")
         write(copy, "kept", 8, 9)
         assert Commands(copy.bootstrap).values("kept") == numbers(9)
-        if level == 6:
-            wait_for(lambda: kinds(store, "").count(".manifest") == 1)
-        else:
-            # The new owner forgets the drill's deletion, and keeps the original's last record as a fork.
-            wait_for(lambda: copy.metric("norn_tier_unknown_topics") >= 1)
-            assert all(path.exists() for path in records)
+        # The new owner forgets the drill's deletion, and keeps the original's last record as a fork.
+        wait_for(lambda: copy.metric("norn_tier_unknown_topics") >= 1)
+        assert all(path.exists() for path in records)
 
 
 def test_old_metadata_keeps_the_records_of_a_topic_that_was_switched_off_or_on_since(tmp_path):

@@ -5,7 +5,6 @@ import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import pytest
 from acl_server import Connection
 from broker import norn, wait_until_healthy
 from bucket import KEY
@@ -223,15 +222,14 @@ def test_no_default_of_the_new_cluster_stops_a_restore(tmp_path, store):
         assert new.cli.values("plain") == numbers(10)
 
 
-@pytest.mark.parametrize("level", [6, 8])
-def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store, level):
-    with TieredCluster(1, tmp_path / "old", store, internal__feature__level__max=level) as old:
+def test_the_retention_of_another_broker_deletes_no_restored_record(tmp_path, store):
+    with TieredCluster(1, tmp_path / "old", store) as old:
         old.create("t")
         append(old, "t", numbers(10))
     with TieredCluster(1, tmp_path / "new", store) as new:
         restored = new.cli.run("tier", "restore", "--from", old.id)
         assert restored.returncode == 0, restored.stderr
-        assert ("defaults are unknown" in restored.stderr) == (level == 6)
+        assert "defaults are unknown" not in restored.stderr
         new.stop()
     # The broker that restores cannot know the settings with which a later leader was started.
     new.nodes[0].settings["log.retention.bytes"] = "1"

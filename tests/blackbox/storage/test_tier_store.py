@@ -57,11 +57,10 @@ def test_an_empty_directory_does_not_replace_a_store_with_pending_deletions(tmp_
         cluster.wait_until_copied("new")
 
 
-@pytest.mark.parametrize("level", [6, 8])
 @pytest.mark.parametrize("earlier", [[], ["earlier"]], ids=["empty tier", "with records"])
-def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier, level):
-    # From level 7 on, checks are as frequent as manifests.
-    with TieredCluster(1, tmp_path, store, internal__feature__level__max=level, **{INTERVAL: 600_000}) as cluster:
+def test_nothing_is_copied_into_a_directory_that_is_unmounted_between_two_checks(tmp_path, store, earlier):
+    # Checks are as frequent as manifests.
+    with TieredCluster(1, tmp_path, store, **{INTERVAL: 600_000}) as cluster:
         cluster.create("t")
         cluster.cli.write("t", earlier)
         cluster.wait_until_only_tiered("t")
@@ -136,25 +135,6 @@ def test_local_retention_waits_for_a_repair_that_the_store_refuses(tmp_path, buc
         bucket.fault = lambda _: None
         cluster.wait_until_only_tiered("t")
         assert cluster.cli.values("t") == numbers(3)
-
-
-def test_local_retention_stops_at_a_missing_object_at_level_6_and_says_so(tmp_path, store):
-    with TieredCluster(1, tmp_path, store, internal__feature__level__max=6) as cluster:
-        cluster.create("t", **{"local.retention.ms": -2})
-        for value in numbers(3):
-            cluster.cli.write("t", [value])
-            cluster.wait_until_copied("t")
-        _, second, _ = (path for path in store.objects() if path.suffix == ".records")
-        away = second.rename(tmp_path / "away")
-        cluster.cli.done("topic", "config", "t", "local.retention.ms=1")
-        wait_for(lambda: cluster.offset("t", EARLIEST_LOCAL) > 0)
-        assert cluster.offset("t", EARLIEST_LOCAL) == 1
-        wait_for(lambda: f"{second.name} is missing" in cluster.cli.run("cluster", "health").stderr)
-        assert cluster.cli.values("t") == numbers(3)
-
-        away.rename(second)
-        cluster.wait_until_only_tiered("t")
-        wait_for(lambda: cluster.nodes[0].metric("norn_tier_failing") == 0)
 
 
 def test_a_backup_from_before_a_topic_was_tiered_cannot_delete_its_objects(tmp_path, store):

@@ -201,11 +201,10 @@ def test_a_topic_that_is_deleted_during_its_purge_keeps_its_delay(cluster, bucke
     assert "its purge has stopped" in errors
 
 
-@pytest.mark.parametrize(("level", "conditions", "cause"), [(6, "checked", "feature level"), (7, "ignored", "no conditional puts")])
-def test_a_purge_says_why_it_cannot_delete(tmp_path, bucket, level, conditions, cause):
-    bucket.conditions = conditions
-    with TieredCluster(1, tmp_path, bucket, internal__feature__level__max=level) as cluster:
+def test_a_purge_says_why_it_cannot_delete(tmp_path, bucket):
+    bucket.conditions = "ignored"
+    with TieredCluster(1, tmp_path, bucket) as cluster:
         cluster.create("t")
-        assert cause in cluster.cli.failed("tier", "purge", "t")
-        assert cause in cluster.cli.failed("tier", "purge", "t", "--dry-run")
+        assert "no conditional puts" in cluster.cli.failed("tier", "purge", "t")
+        assert "no conditional puts" in cluster.cli.failed("tier", "purge", "t", "--dry-run")
         assert "no topic other" in cluster.cli.failed("tier", "purge", "other")

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::{
     controller::{Request, TierRequest},
-    metadata::{FeatureLevel, Image, TierConfig, Topic},
+    metadata::{Image, TierConfig, Topic},
     throttle::Bucket,
     tier::Retention,
 };
@@ -51,7 +51,7 @@ pub(crate) struct TierContext {
     pub(super) effective_config: Arc<EffectiveConfig>,
     pub(super) board: Arc<Board>,
     pub(super) metrics: Arc<Metrics>,
-    /// The id of the store whose marker and claims agreed with the metadata at the last check.
+    /// The id of the store whose marker and leases agreed with the metadata at the last check.
     pub(super) verified: watch::Sender<Option<Uuid>>,
     pub(super) owner_status: OwnerStatus,
     pub(super) waiting: WaitingDeletions,
@@ -87,8 +87,7 @@ impl TierContext {
         let controller = partitions.controller.clone();
         let image = controller.image();
         let cluster = image.cluster_id().unwrap_or_default().into();
-        let is_guarded = config.is_broker() && image.has_level(FeatureLevel::GUARDED_STORE);
-        if is_guarded && image.topics().any(|topic| topic.is_tiered()) {
+        if config.is_broker() && image.topics().any(|topic| topic.is_tiered()) {
             board.tier.begin_wait();
         }
         TierContext {

@@ -153,7 +153,7 @@ impl Deletion {
             return Ok(());
         }
         // A restore creates the take-over marker before its commit, and the controller rejects that commit from now on.
-        if context.is_guarded() && taken_topics(context).await?.contains(&self.id) {
+        if taken_topics(context).await?.contains(&self.id) {
             return self.forget_taken(context).await;
         }
         self.purge(context).await
@@ -224,7 +224,7 @@ impl Deletion {
 /// Returns whether the topic is deleted and can no longer be restored.
 fn is_final(context: &TierContext, topic: TopicId) -> bool {
     let image = context.controller.image();
-    image.is_deleted_tier(topic) && (image.tier_purged_ms(topic).is_some() || !context.is_guarded())
+    image.is_deleted_tier(topic) && image.tier_purged_ms(topic).is_some()
 }
 
 fn tombstone_id(folder: &RetiredFolder) -> ObjectId {

@@ -72,11 +72,6 @@ pub(super) enum TierError {
     #[error("{0} is missing or corrupt immediately after its upload: check the remote storage")]
     NotKept(String),
     #[error(
-        "{0} is missing or corrupt, so its records are kept on the local disks: restore the object, or run \
-         `norn cluster upgrade`, after which they are uploaded again"
-    )]
-    Unrepaired(String),
-    #[error(
         "a restore has taken the topic's objects over, so this cluster neither uploads nor deletes its \
          records: copy out what you need with a consumer, then delete the topic here; the new owner keeps \
          the objects"
@@ -130,8 +125,7 @@ pub(super) enum TierError {
     Superseded(String),
     #[error(
         "another cluster has taken topics of this one over, so this cluster treats {0} as read-only. Stop \
-         this cluster, or let it continue with its other topics by running `norn tier reclaim`, which \
-         needs feature level 7"
+         this cluster, or let it continue with its other topics by running `norn tier reclaim`"
     )]
     Closed(String),
     #[error(

@@ -39,8 +39,8 @@ async fn run_total(led: &LedPartition) {
             lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
             bytes.set(now.tier.bytes as i64);
             // A clone must not hide records by settings that the owner may have changed since.
-            let may_expire = is_owned(led) || !led.context.is_guarded();
-            if now.has_deleted_tier(led.index) && is_owned(led) {
+            let may_expire = is_owned(led);
+            if now.has_deleted_tier(led.index) && may_expire {
                 Box::pin(complete_deletion(led, now)).await;
             } else if now.topic.is_tiered() && may_expire && expire_at <= clock::now() {
                 Box::pin(expire(led, now)).await;

@@ -189,7 +189,7 @@ async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> R
     let context = &led.context;
     let Some(id) = id else { return Ok(Newest::Absent) };
     // A read-only cluster commits the owner's manifests without their later records.
-    if Some(id) == tier.manifest && tier.is_outdated && context.is_guarded() {
+    if Some(id) == tier.manifest && tier.is_outdated {
         let known = while_mounted(context, context.store.newest_readable(&led.prefix, vec![id])).await?;
         return Ok(known.map_or(Newest::Absent, |known| Newest::Read(Box::new(known))));
     }
@@ -236,7 +236,7 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
     let context = &led.context;
     let tier = &snapshot.tier;
     let name = led.prefix.manifest(id);
-    if !context.is_guarded() || !tier.is_outdated || tier.is_switched_off() {
+    if !tier.is_outdated || tier.is_switched_off() {
         return Err(TierError::CorruptNewest(name));
     }
     let (older, found) = while_mounted(context, gather(led)).await?;
@@ -265,9 +265,6 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
 /// Returns the part of `newest` that an outdated tier adopts.
 async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Result<Tier, TierError> {
     let manifest = &newest.manifest;
-    if !led.context.is_guarded() {
-        return Ok(Tier::of(manifest));
-    }
     adopt_retention(led, newest).await?;
     if newest.annex.deleted_ms.is_some() {
         warn!(

@@ -11,7 +11,7 @@ use std::{
 use futures::future::join_all;
 use norn_core::{
     controller::{ReachRequest, Request, TierRequest},
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -95,7 +95,7 @@ pub(crate) async fn flush_tiers(
 fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<PartitionId> {
     let mut partitions = BTreeSet::new();
     let is_owner = image.tier_store().is_some_and(|store| !store.is_superseded);
-    if !is_owner || !image.has_level(FeatureLevel::GUARDED_STORE) {
+    if !is_owner {
         return partitions;
     }
     for topic in topics.iter().filter_map(|id| image.topic(*id)) {
@@ -106,14 +106,13 @@ fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<Partitio
     partitions
 }
 
-/// Groups the partitions by leader. Omits those without a leader, and those whose leader runs a version without the flush call.
+/// Groups the partitions by leader. Omits those without a leader.
 fn by_leader(image: &Image, partitions: &BTreeSet<PartitionId>) -> BTreeMap<NodeId, Vec<PartitionValue>> {
     let mut leaders: BTreeMap<NodeId, Vec<PartitionValue>> = BTreeMap::new();
     for &(topic, index) in partitions {
         let leader = image.topic(topic).and_then(|topic| topic.partition(index)?.leader);
-        let Some(broker) = leader.and_then(|leader| image.broker(leader)) else { continue };
-        if broker.features.max >= FeatureLevel::SAFEGUARDS.0 {
-            leaders.entry(broker.node).or_default().push(PartitionValue::new((topic, index), 0));
+        if let Some(leader) = leader {
+            leaders.entry(leader).or_default().push(PartitionValue::new((topic, index), 0));
         }
     }
     leaders
@@ -130,9 +129,6 @@ impl Unflushed {
             "the newest records could not be uploaded before their topic was deleted, so a restore may \
              lack them"
         );
-        if !controller.image().has_level(FeatureLevel::SAFEGUARDS) {
-            return;
-        }
 
         for some in partitions.chunks(RECORDED_AT_ONCE) {
             let request = ReachRequest::Unflushed { partitions: some.to_vec() };

@@ -11,11 +11,7 @@ use norn_core::{
     replica::AlterOutcome,
     tier::{Delay, Prefix, Proofs, Retention, Span, TierChange, TierCommit},
 };
-use norn_env::{
-    clock::{self, Duration},
-    rescue::Awaited,
-    sync::Mutex,
-};
+use norn_env::{clock, rescue::Awaited, sync::Mutex};
 use norn_log::{FilePosition, LogView, ReadError};
 use norn_protocol::{
     batch::BatchIter,
@@ -117,12 +113,12 @@ impl LedPartition {
         }
     }
 
-    /// Returns the partition's current deletion delay. There is no delay below feature level 7.
+    /// Returns the partition's current deletion delay.
     pub fn delay(&self, tier: &Tier) -> Delay {
         let context = &self.context;
         let topic = self.prefix.topic_id;
-        let wait = if context.is_guarded() { context.settings.delete_delay } else { Duration::ZERO };
-        let delay = Delay::new(wait, context.controller.image().tier_purged_ms(topic), clock::wall_ms());
+        let purged_ms = context.controller.image().tier_purged_ms(topic);
+        let delay = Delay::new(context.settings.delete_delay, purged_ms, clock::wall_ms());
         context
             .waiting
             .purged_tier(topic, self.index)

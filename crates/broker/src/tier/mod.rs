@@ -8,13 +8,12 @@
 //!
 //! | for | tasks |
 //! | --- | --- |
-//! | each broker | `owner` learns whether it may change the store (`claims` below feature level 7), and reports its `reach` |
+//! | each broker | `owner` learns whether it may change the store, and reports its `reach` |
 //! | each led partition | `copier` changes its folder, `expiry` applies retention, and `producers` loads its producer state |
 //! | group coordinators | `groups` stores their offsets |
 //! | the first broker | `deleted` removes deleted topics, and `survey` looks for unknown ones |
 
 mod admin;
-mod claims;
 mod context;
 mod copier;
 mod deleted;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures::future::{join3, join_all};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
-    metadata::{FeatureLevel, Image, TIERED_SETTING},
+    metadata::{Image, TIERED_SETTING},
     tier::{closed_name, generations::trial_name, store_folder, topic_folder, Claim, ObjectName},
 };
 use norn_env::{
@@ -110,8 +110,6 @@ fn refusal(context: &TierContext, cause: &dyn std::fmt::Display) -> Failure {
 async fn conduct(context: &TierContext, deadline: Instant) -> Result<(), Failure> {
     let controller = &context.controller;
     let image = controller.current_image(deadline).await?;
-    let level = image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "remote.storage.enable=true");
-    level.map_err(|too_low| Failure { code: ErrorCode::InvalidConfig, message: too_low.to_string() })?;
     match image.tier_store() {
         None => register(context, &image, deadline).await?,
         Some(store) => match read_marker(context, store.id, in_time_for(deadline)).await {
@@ -287,7 +285,7 @@ pub(super) async fn check_marker(context: &TierContext) -> Result<(), TierError>
     read_marker(context, id, context.store.deadline()).await
 }
 
-pub(super) fn marker_name(context: &TierContext, id: Uuid) -> String {
+fn marker_name(context: &TierContext, id: Uuid) -> String {
     norn_core::tier::marker_name(&store_folder(&context.cluster, id))
 }
 

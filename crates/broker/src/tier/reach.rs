@@ -1,4 +1,4 @@
-//! Tells the controller which brokers reach the store, from feature level 7 on.
+//! Tells the controller which brokers reach the store.
 //!
 //! A broker reports once per process that it can reach the store. It reports that it cannot only if it has a *witness*: another
 //! broker that reads the marker both before and after this broker's failure. An outage that affects all brokers therefore
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use norn_core::{
     controller::{ReachRequest, Request, TierRequest},
-    metadata::{FeatureLevel, Image, StoreReach},
+    metadata::{Image, StoreReach},
     nodes::listed,
 };
 use norn_env::{
@@ -57,7 +57,7 @@ impl Reach {
     pub async fn report(&mut self, context: &TierContext, is_reached: bool) {
         let controller = &context.controller;
         let image = controller.image();
-        let Some(store) = guarded_store(&image) else { return };
+        let Some(store) = store_id(&image) else { return };
         if !is_reached {
             if self.outage.is_none() {
                 let outage = follow_outage(context.partitions.clone(), store, context.settings.task_interval);
@@ -153,7 +153,7 @@ async fn witnesses(controller: &Controller, store: Uuid) -> Vec<NodeId> {
 /// a broker that has just started. This takes at most half of the time until the deadline.
 pub(crate) async fn confirm_reach(controller: &Controller, deadline: Instant) {
     let image = controller.image();
-    let Some(store) = guarded_store(&image) else { return };
+    let Some(store) = store_id(&image) else { return };
     let mut pending = active_brokers(&image);
     pending.retain(|node| image.store_reach(*node) != StoreReach::Found);
     if pending.is_empty() || !image.topics().any(|topic| topic.is_tiered()) {
@@ -185,7 +185,7 @@ async fn record_found(
     nodes: &[NodeId],
     deadline: Instant,
 ) -> Result<(), RequestError> {
-    let Some(store) = guarded_store(image) else { return Ok(()) };
+    let Some(store) = store_id(image) else { return Ok(()) };
     let mut brokers = vec![];
     for broker in image.brokers() {
         if nodes.contains(&broker.node) && image.store_reach(broker.node) != StoreReach::Found {
@@ -218,8 +218,6 @@ fn active_brokers(image: &Image) -> Vec<NodeId> {
     image.brokers().filter(|broker| broker.is_active()).map(|broker| broker.node).collect()
 }
 
-/// The id of the cluster's store, if the metadata may have reports about it.
-fn guarded_store(image: &Image) -> Option<Uuid> {
-    let store = image.tier_store()?;
-    image.has_level(FeatureLevel::GUARDED_STORE).then_some(store.id)
+fn store_id(image: &Image) -> Option<Uuid> {
+    image.tier_store().map(|store| store.id)
 }

@@ -32,12 +32,6 @@ impl RetiredFolder {
         while_mounted(context, read).await
     }
 
-    pub fn spare_above(&mut self, sequence: u64) {
-        self.listed.retain(|object| {
-            ObjectName::parse(&object.name).is_some_and(|name| name.id.sequence <= sequence)
-        });
-    }
-
     pub fn is_empty(&self) -> bool {
         self.listed.is_empty()
     }
@@ -87,21 +81,20 @@ impl RetiredFolder {
         let former = ledger.manifest.id;
         let is_emptied = ledger.manifest.objects.is_empty() && ledger.oldest_deletion_ms().is_none();
         let mut rest = ledger.purged(id);
+        let mut amendments = Amendments::default();
+        if former == ObjectId::default() {
+            let forked = forks::discover(context, &rest).await?;
+            amendments.preserve(forked, &mut rest);
+        }
+        forks::release_purged(context, &mut rest, &mut amendments).await?;
+
         let mut kept = vec![];
-        if context.is_guarded() {
-            let mut amendments = Amendments::default();
-            if former == ObjectId::default() {
-                let forked = forks::discover(context, &rest).await?;
-                amendments.preserve(forked, &mut rest);
-            }
-            forks::release_purged(context, &mut rest, &mut amendments).await?;
-            let has_forks = !rest.annex.dropped.is_empty();
-            if has_forks && is_emptied {
-                kept.push(former);
-            } else if has_forks {
-                rest.annex.deleted_ms = Some(rest.annex.deleted_ms.unwrap_or_else(clock::wall_ms));
-                put_ledger(context, &rest).await?;
-            }
+        let has_forks = !rest.annex.dropped.is_empty();
+        if has_forks && is_emptied {
+            kept.push(former);
+        } else if has_forks {
+            rest.annex.deleted_ms = Some(rest.annex.deleted_ms.unwrap_or_else(clock::wall_ms));
+            put_ledger(context, &rest).await?;
         }
 
         rest.manifest.id.sequence = u64::MAX;

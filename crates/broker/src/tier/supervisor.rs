@@ -79,7 +79,7 @@ impl Supervisor {
         let delta = ImageDelta::between(&self.image, &image);
         self.context.waiting.follow(&image, &delta);
         let is_new_owner = self.image.tier_owner() != image.tier_owner();
-        if self.owner.is_some() && (is_new_owner || self.image.feature_level() != image.feature_level()) {
+        if self.owner.is_some() && is_new_owner {
             self.context.owner_status.changed.notify_one();
         }
         self.image = image;
@@ -119,7 +119,7 @@ impl Supervisor {
         self.was_superseded |= self.image.tier_store().is_some_and(|store| store.is_superseded);
         if !is_used {
             self.purger = None;
-            if std::mem::take(&mut self.was_superseded) && self.context.is_guarded() {
+            if std::mem::take(&mut self.was_superseded) {
                 self.resumer = Some(task::spawn("tier survey", resume_deletions(self.context.clone())));
             }
         } else if self.purger.is_none() {

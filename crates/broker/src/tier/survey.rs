@@ -172,7 +172,7 @@ async fn origins_of(
 
 /// Whether the newest manifest of each partition is a tombstone with this cluster's store id.
 async fn is_deleted(context: &TierContext, image: &Image, topic: TopicId) -> Result<bool, TierError> {
-    if !context.is_guarded() || image.topic(topic).is_some() {
+    if image.topic(topic).is_some() {
         return Ok(false);
     }
     let store = image.tier_store().map(|store| store.id);

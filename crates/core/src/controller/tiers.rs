@@ -31,6 +31,7 @@ pub enum TierRequest {
     /// The sender is about to write the fencing token `next` to the object store.
     Claim { present: Claim, next: Claim, takes_over: bool },
     /// The object store has this fencing token. If it exceeds the cluster's own, this metadata is marked as superseded.
+    /// Only brokers below feature level 7 send it.
     Yield(Claim),
     /// The store has no object of this deleted topic any more.
     Purged(TopicId),

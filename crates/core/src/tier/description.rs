@@ -14,13 +14,12 @@ pub struct Description {
     partitions: i32,
     replication_factor: i16,
     configs: ConfigMap,
-    /// `None` below feature level 7.
+    /// `None` in a manifest of version 1.
     store: Option<Uuid>,
     defaults: ConfigMap,
 }
 
 impl Description {
-    /// The description in a manifest of version 1.
     pub fn of_topic(topic: &Topic) -> Description {
         Description {
             topic: topic.name.to_string(),
@@ -43,14 +42,10 @@ impl Description {
         defaults
     }
 
-    /// Adds the fields of the manifest extension (annex) of feature level 7.
-    pub fn with_annex(self, store: Uuid, mut defaults: ConfigMap) -> Description {
+    /// Adds the cluster's store id, and those of its `defaults` that the topic inherits.
+    pub fn with_cluster(self, store: Uuid, mut defaults: ConfigMap) -> Description {
         defaults.retain(|name, _| !self.configs.contains_key(name));
         Description { store: Some(store), defaults, ..self }
-    }
-
-    pub fn has_annex(&self) -> bool {
-        self.store.is_some()
     }
 }
 

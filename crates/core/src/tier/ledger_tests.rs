@@ -53,8 +53,8 @@ fn delay_at(now_ms: i64, purged_ms: Option<i64>) -> Delay {
     Delay::new(Duration::from_millis(DELAY_MS as u64), purged_ms, now_ms)
 }
 
-fn guarded() -> Description {
-    Description::default().with_annex(STORE, ConfigMap::new())
+fn description() -> Description {
+    Description::default().with_cluster(STORE, ConfigMap::new())
 }
 
 fn committed(tier: &Tier, change: TierChange) -> Option<Tier> {
@@ -174,7 +174,7 @@ impl World {
         let revision =
             Revision::begin(&base, &self.uploads, &self.amendments, &self.tier, Offset::ZERO).unwrap();
         let (next, names) =
-            revision.finish(self.uploads.next_id(0), guarded(), &delay_at(self.now_ms, self.purged_ms));
+            revision.finish(self.uploads.next_id(0), description(), &delay_at(self.now_ms, self.purged_ms));
         self.store.insert(prefix().manifest(next.manifest.id), Some(Ledger::decode(&next.encode()).unwrap()));
         if is_committed {
             let change = TierChange::Manifest { base: self.tier.manifest, written: Tier::of(&next.manifest) };
@@ -330,7 +330,7 @@ fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() 
     amendments.replace(&foreign.manifest.objects[..1], vec![entry(id(4), 0..3)], &tier);
     let purged = delay_at(10 * DELAY_MS, Some(10 * DELAY_MS));
     let revision = Revision::begin(&base, &uploads, &amendments, &tier, Offset::ZERO).unwrap();
-    let (mut own, _) = revision.finish(id(5), guarded(), &purged);
+    let (mut own, _) = revision.finish(id(5), description(), &purged);
 
     let names: Vec<_> = fork.objects.iter().map(|object| fork.name_of(object)).collect();
     assert_eq!(names.len(), 2);
@@ -357,7 +357,7 @@ fn a_purge_covers_the_deletions_before_it_that_no_manifest_has_yet() {
     let revision =
         Revision::begin(&base, &Uploads::new(LeaderEpoch(0)), &Amendments::default(), &tier, Offset::ZERO)
             .unwrap();
-    let (next, _) = revision.finish(id(4), guarded(), &delay.with_purged_tier(&at_purge, &tier));
+    let (next, _) = revision.finish(id(4), description(), &delay.with_purged_tier(&at_purge, &tier));
     assert_eq!(next.annex.dropped.len(), 2);
     assert_eq!(next.due_objects(&delay), [base.manifest.objects[0]]);
 
@@ -398,7 +398,7 @@ fn only_a_longer_retention_is_adopted_whether_own_or_inherited() {
     assert_eq!(defaults.keys().collect::<Vec<_>>(), ["retention.bytes", "retention.ms"]);
 
     let mut stored = ledger(1, &[]);
-    stored.describe(Description::default().with_annex(STORE, defaults));
+    stored.describe(Description::default().with_cluster(STORE, defaults));
     let own = Retention { ms: Some(40), bytes: Some(1) };
     assert_eq!(stored.longer_retention(own), [("retention.ms", 50), ("retention.bytes", -1)]);
     stored.manifest.configs.insert("retention.ms".to_owned(), "40".to_owned());

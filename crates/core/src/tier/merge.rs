@@ -23,7 +23,7 @@ use crate::producer::{Aborted, AbortedTransaction};
 
 /// Verifies whole adjacent objects, and makes one with exactly `offsets`. Their end must not lie within a batch.
 ///
-/// Chunks are joined up to `chunk_bytes`, and never split. The result may have a footer that needs feature level 7.
+/// Chunks are joined up to `chunk_bytes`, and never split.
 pub fn merge_objects(
     sources: &[(ObjectEntry, Bytes)],
     offsets: Range<Offset>,

@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! | --- | --- |
 //! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
-//! | which clone of a cluster may write | `ownership`, `candidacy`; `claim` below feature level 7 |
+//! | which clone of a cluster may write | `ownership`, `candidacy`, `claim` |
 //! | where a listing of leases begins | `generations` |
 //! | the manifests of other writers | `adoption`, `fork`, `divergence` |
 //! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
@@ -56,7 +56,7 @@ mod uploads;
 
 pub use adoption::{Adoption, Comparison};
 pub use attempts::Attempts;
-pub use claim::{store_folder, Claim, ClaimStep, ClaimWatch, SILENT_CHECKS};
+pub use claim::{store_folder, Claim};
 pub use commit::{TierChange, TierCommit};
 pub use deletion::{Delay, Retirement};
 pub use description::Description;
@@ -73,7 +73,7 @@ pub use merge::merge_objects;
 pub use merge_plan::MergeLimits;
 pub use name::{cluster_folder, cluster_of_folder, topic_folder, ObjectId, ObjectKind, ObjectName, Prefix};
 pub use object::{verify_object, BuiltObject, ObjectBuilder};
-pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch, CONFIRMED_INTERVALS};
+pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch, CONFIRMED_INTERVALS, SILENT_CHECKS};
 pub use proof::{verify_chunks, Proofs};
 pub use rebuild::EpochSearch;
 pub use restore::{newest_manifest, StoredTopic};

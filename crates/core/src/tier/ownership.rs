@@ -1,5 +1,4 @@
-//! Decides whether a broker acts for the owner of the store, from feature level 7 on. `lease` describes the
-//! objects.
+//! Decides whether a broker acts for the owner of the store. `lease` describes the objects.
 //!
 //! A clone or a restored backup of a cluster uses the same folder in the store. If both changed it, each
 //! would delete the other's objects as garbage. Invariant: while the store accepts puts, at most one cluster
@@ -26,6 +25,9 @@
 //! the other cluster may be running. If the store is too full for a new epoch, a provisional owner may delete
 //! but not upload (`tier/owner/keeper/provisional.rs` in the broker).
 //!
+//! A store of feature level 6 has claims, but neither epochs nor leases. After the upgrade, the cluster waits
+//! until those claims are silent, as it would for leases, and then creates the first epoch.
+//!
 //! Ownership has two known limits. While the store accepts no puts, no lease shows that the original runs, so
 //! a clone with the same addresses may delete objects. A new owner also forgets that tiering was disabled, if
 //! the store has not recorded that. The topic's deleted records can then return when it is tiered again, and
@@ -40,10 +42,12 @@ use std::{
 
 use super::{
     candidacy::{is_announcement, is_endpoints_name},
-    closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch, SILENT_CHECKS,
+    closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch,
 };
 use crate::metadata::TierStore;
 
+/// The number of intervals for which another cluster's leases must stay unchanged, before the store is taken over.
+pub const SILENT_CHECKS: u32 = 10;
 /// The number of lease intervals for which one listing of the leases allows a broker to change the store.
 pub const CONFIRMED_INTERVALS: u32 = 2;
 /// The number of listings with a renewal that proves that a lease holder is alive. The first may only show the last puts of a

@@ -188,13 +188,11 @@ impl<'a> Revision<'a> {
                 continue;
             }
             match delay.entry_for(dropped) {
-                Some(entry) if description.has_annex() => ledger.annex.dropped.push(entry),
-                _ => names.push(manifest.name_of(object)),
+                Some(entry) => ledger.annex.dropped.push(entry),
+                None => names.push(manifest.name_of(object)),
             }
         }
-        if description.has_annex() {
-            ledger.annex.divergences.clone_from(&base.annex.divergences);
-        }
+        ledger.annex.divergences.clone_from(&base.annex.divergences);
         ledger.describe(description);
         if cfg!(debug_assertions) {
             invariants::check_succession(base, &tier, &ledger, &names);

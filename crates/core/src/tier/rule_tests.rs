@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use super::*;
-use crate::metadata::{Tier, TierStore};
+use crate::metadata::Tier;
 
 fn prefix(cluster: &str) -> Prefix {
     Prefix { cluster: cluster.into(), topic_id: TopicId(Uuid::from_u128(7)), partition: 0 }
@@ -213,37 +213,4 @@ fn retention_keeps_at_least_its_size_and_stops_at_the_first_young_span() {
     );
     assert_eq!([900, 500, 99].map(|ms| expired(Some(ms), None, 30)), [None, Some(10), Some(30)]);
     assert_eq!(expired(Some(0), Some(0), 29), Some(20));
-}
-
-#[test]
-fn a_copy_takes_the_store_over_only_from_an_original_that_has_been_silent_all_along() {
-    let own = Claim(0).next(9);
-    let other = Claim(0).next(9).next(1);
-    let store = TierStore { id: Uuid::nil(), claim: own, is_superseded: false, is_inherited: false };
-    assert_eq!(ClaimWatch::default().step(&store, &[own.name("f", 1)]), ClaimStep::Renew);
-    assert_eq!(ClaimWatch::default().step(&store, &[other.name("f", 1)]), ClaimStep::Yield(other));
-
-    let store = TierStore { is_superseded: true, ..store };
-    let takes_over_at = |renewals: u64| {
-        let mut watch = ClaimWatch::default();
-        (0..100).find(|check| {
-            watch.step(&store, &[other.name("f", renewals.min(*check))]) == ClaimStep::TakeOver(other)
-        })
-    };
-    let silence = u64::from(SILENT_CHECKS);
-    assert_eq!([0, 1, 5].map(takes_over_at), [Some(silence), Some(silence + 1), None]);
-}
-
-#[test]
-fn a_broker_stands_in_as_long_as_no_other_renews_the_claim() {
-    let claim = Claim(0).next(9);
-    let mut watch = ClaimWatch::default();
-    let store = TierStore { id: Uuid::nil(), claim, is_superseded: false, is_inherited: false };
-    let stands_in = |watch: &mut ClaimWatch, nonce, trial| {
-        watch.step(&store, &[Claim::TRIAL.name("f", trial), claim.name("f", nonce)]);
-        watch.needs_stand_in()
-    };
-    assert_eq!([1, 2, 3].map(|trial| stands_in(&mut watch, 1, trial)), [false, false, true]);
-    watch.renewed(claim.name("f", 2));
-    assert_eq!([2, 3].map(|nonce| stands_in(&mut watch, nonce, 0)), [true, false]);
 }

@@ -8,7 +8,7 @@ use norn_core::{
     metadata::{ConfigMap, Tier},
     tier::{
         restoring::{receipts_folder, unfinished_name, Receipt},
-        topic_folder, Annex, ObjectName, Prefix,
+        topic_folder, ObjectName, Prefix,
     },
 };
 use norn_env::{clock, rand};
@@ -184,13 +184,9 @@ impl Creation<'_> {
             Box::pin(revival::revive(context, &mut new)).await?;
         }
 
-        if context.is_guarded() {
-            new.annex.store = Some(catalog::own_store(context));
-            new.annex.dropped.retain(|dropped| new.manifest.owns(&dropped.object));
-            prepare_restore(context, &mut new).await?;
-        } else {
-            new.annex = Annex::default();
-        }
+        new.annex.store = Some(catalog::own_store(context));
+        new.annex.dropped.retain(|dropped| new.manifest.owns(&dropped.object));
+        prepare_restore(context, &mut new).await?;
         context.confirm_owner().await?;
         let name = new.manifest.prefix.manifest(new.manifest.id);
         put_while_mounted(context, &name, vec![new.encode()]).await?;

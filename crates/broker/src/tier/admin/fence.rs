@@ -86,7 +86,7 @@ pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), Ti
         let folder = store_folder(cluster, id);
         let text = Bytes::from(format!("taken over by cluster {}\n", context.cluster));
         put_while_mounted(context, &closed_name(&folder), vec![text]).await?;
-        // Below feature level 7, the only way to fence a cluster is to delete its marker.
+        // Norn 0.4 does not know closed folders, and stops only if its marker is gone.
         while_mounted(context, store.delete(&[marker_name(&folder)])).await?;
         info!(
             topic_id = %found.source.topic_id,

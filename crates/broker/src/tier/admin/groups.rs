@@ -73,7 +73,7 @@ struct Outcome {
 
 pub(super) async fn restore(context: &TierContext, groups: &TierGroups) -> Result<RestoredGroups, Failure> {
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
-    if !context.is_guarded() || image.tier_store().is_none() {
+    if image.tier_store().is_none() {
         return Ok(RestoredGroups::default());
     }
     let retry_until = clock::now() + RETRY_TIME;

@@ -5,7 +5,7 @@
 use norn_core::{
     controller::Failure,
     metadata::{Tier, Topic},
-    tier::{api::Source, restoring::LateTakeOver, Annex, Ledger, TierChange, TierCommit, Uploads},
+    tier::{api::Source, restoring::LateTakeOver, Ledger, TierChange, TierCommit, Uploads},
 };
 use norn_env::{clock, rand};
 use norn_protocol::types::{PartitionIndex, TopicId};
@@ -154,9 +154,6 @@ async fn commit(context: &TierContext, mut next: Ledger) -> Result<bool, TierErr
     let id = uploads.next_id(rand::u64());
     next.manifest.id = id;
     next.manifest.written_ms = clock::wall_ms();
-    if !context.is_guarded() {
-        next.annex = Annex::default();
-    }
     context.confirm_owner().await?;
     put_while_mounted(context, &prefix.manifest(id), vec![next.encode()]).await?;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use norn_core::{
     controller::{Failure, TierRequest},
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     tier::{
         api::{Source, TopicState},
         restoring::unfinished_name,
@@ -42,7 +42,6 @@ pub(super) async fn purge(
     mode: Mode,
 ) -> Result<bool, Failure> {
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
-    image.require_level(FeatureLevel::GUARDED_STORE, "A purge")?;
     if image.tier_store().is_none() {
         return Err(foreign());
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use norn_core::{
     controller::{CreatableTopic, Failure, Request},
-    metadata::{FeatureLevel, Image, Topic, TIERED_SETTING},
+    metadata::{Image, Topic, TIERED_SETTING},
     tier::{
         api::{Restored, Source, TopicRestore, TopicState},
         is_fork,
@@ -66,14 +66,11 @@ pub(super) async fn restore(
     warnings.extend(records.check(asked.accepts_loss)?);
     let mut fitted = records.survey;
     warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own && has_manifests)?);
-    if copies {
-        image.require_level(FeatureLevel::GUARDED_STORE, "A restore beside its source")?;
-        if !fitted.is_copyable() {
-            return Err(too_large(context, &found));
-        }
+    if copies && !fitted.is_copyable() {
+        return Err(too_large(context, &found));
     }
     warnings.extend(source_warnings(asked, &found, owns, copies));
-    let obstacle = obstacle_to_groups(context, asked, &found);
+    let obstacle = obstacle_to_groups(asked, &found);
     if let Some(obstacle) = obstacle {
         warnings.push(format!("the offsets of its consumer groups are not restored, because {obstacle}"));
     }
@@ -169,10 +166,6 @@ async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Imag
     }
 
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
-    image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "A restore")?;
-    if asked.with_deleted {
-        image.require_level(FeatureLevel::GUARDED_STORE, "--with-deleted")?;
-    }
     if image.tier_store().is_some_and(|store| store.is_superseded) {
         return Err(TierError::Superseded(context.store.objects.location().to_owned()).into());
     }
@@ -245,9 +238,6 @@ async fn check_source(
              has passed"
                 .to_owned(),
         ));
-    }
-    if found.is_own {
-        image.require_level(FeatureLevel::GUARDED_STORE, "The restore of a deleted topic")?;
     }
 
     // The objects of a fork belong to its parent topic.
@@ -419,15 +409,13 @@ fn fit(
     Ok(warnings)
 }
 
-fn obstacle_to_groups(context: &TierContext, asked: &TopicRestore, found: &Found) -> Option<&'static str> {
+fn obstacle_to_groups(asked: &TopicRestore, found: &Found) -> Option<&'static str> {
     if is_fork(found.source.topic_id) {
         Some("it is a fork")
     } else if found.survey.topic.manifests == 0 {
         Some("it has no manifest")
     } else if found.survey.store.is_none() {
         Some("its cluster was below feature level 7")
-    } else if !context.is_guarded() {
-        Some("this cluster is below feature level 7")
     } else if !asked.with_groups {
         Some("this `norn` command is older than the broker")
     } else {

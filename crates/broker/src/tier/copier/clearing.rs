@@ -39,14 +39,11 @@ impl Clearing {
         }
 
         let _permit = context.permits.acquire(1).await;
-        let mut folder = RetiredFolder::read(context, led.prefix.clone()).await?;
+        let folder = RetiredFolder::read(context, led.prefix.clone()).await?;
         // This check ensures that all listed objects predate the switch-off, and that none is from a leader that tiered the
         // topic again.
         if !led.still_leads(tier).await? || led.snapshot().is_none_or(|snapshot| snapshot.topic.is_tiered()) {
             return Ok(());
-        }
-        if !context.is_guarded() {
-            folder.spare_above(draft.next_id().sequence);
         }
         self.is_listed = true;
         self.deleted_ms = folder.deleted_ms().or(self.deleted_ms);

@@ -146,7 +146,7 @@ impl<'a> Draft<'a> {
     pub fn merges<'l>(&self, snapshot: &Snapshot, ledger: &'l Ledger) -> Vec<&'l [ObjectEntry]> {
         let context = &self.led.context;
         // Without deletions, a merge would only take more space.
-        if !(context.is_guarded() && context.may_delete() && snapshot.config.copies) {
+        if !(context.may_delete() && snapshot.config.copies) {
             return vec![];
         }
         let proofs = self.led.proofs.lock();

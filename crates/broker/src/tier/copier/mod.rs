@@ -223,7 +223,6 @@ impl Copier<'_> {
 /// Returns whether the store may have a manifest that the metadata does not know yet.
 fn needs_look(led: &LedPartition, snapshot: &Snapshot, is_manifest_due: bool) -> bool {
     // The original of this cluster keeps replacing the manifest that readers need.
-    let follows = snapshot.is_superseded() && (snapshot.tier.has_records() || led.context.is_guarded());
-    let is_stale = snapshot.tier.is_outdated || (follows && is_manifest_due);
+    let is_stale = snapshot.tier.is_outdated || (snapshot.is_superseded() && is_manifest_due);
     snapshot.topic.is_tiered() && (is_stale || may_have_forgotten(led, snapshot))
 }

@@ -56,12 +56,9 @@ impl Publisher {
             Some(rival) => draft.uploads.id_above(rival, rand::u64()),
             None => draft.next_id(),
         };
-        let has_annex = description.has_annex();
         let (mut next, names) =
             task::compute(is_long(&base), || revision.finish(id, description, &led.delay(&tier)));
-        if has_annex {
-            next.annex.producers = states_at(led, &base, next.manifest.end).await?;
-        }
+        next.annex.producers = states_at(led, &base, next.manifest.end).await?;
 
         let put = put_ledger(&led.context, &next).await;
         draft.base.is_blocked = put.is_err();
@@ -101,7 +98,7 @@ impl Publisher {
         let summary = base.summary.as_ref()?;
         let description = self.describe(draft.led, &snapshot);
         let awaits_cut = summary.has_straddler && !base.amendments.has_replacements();
-        if awaits_cut || (description.has_annex() && !base.is_inspected) {
+        if awaits_cut || !base.is_inspected {
             return None;
         }
 
@@ -115,9 +112,6 @@ impl Publisher {
     pub fn describe(&mut self, led: &LedPartition, snapshot: &Snapshot) -> Description {
         let description = Description::of_topic(&snapshot.topic);
         let Some(store) = snapshot.image.tier_store() else { return description };
-        if !led.context.is_guarded() {
-            return description;
-        }
 
         let config = &led.context.effective_config;
         let layers = config.broker_layers(&snapshot.image);
@@ -134,7 +128,7 @@ impl Publisher {
                 ..layers
             }),
         });
-        description.with_annex(store.id, inherited.defaults.clone())
+        description.with_cluster(store.id, inherited.defaults.clone())
     }
 }
 

@@ -52,7 +52,7 @@ impl Recovery {
             begin_anew(led, snapshot).await?;
         } else {
             find_manifest(led, snapshot).await?;
-            let is_due = led.context.is_guarded() && self.rebuild_at.is_none_or(|at| at <= clock::now());
+            let is_due = self.rebuild_at.is_none_or(|at| at <= clock::now());
             if is_due && led.still_leads(tier).await? {
                 let began = clock::now();
                 rebuild(led, tier, uploads).await?;

@@ -114,7 +114,7 @@ impl Replacer {
                 led.proofs.lock().proven(object, clock::now());
                 return Ok(());
             }
-            Some(bytes) if context.is_guarded() => {
+            Some(bytes) => {
                 // If the tier ends in the middle of one of the object's batches, the records come from the local disks or from
                 // the object's valid batches.
                 if let Ok(cut) = build(draft, vec![(*object, bytes)], offsets.clone()) {
@@ -131,9 +131,7 @@ impl Replacer {
                 led.proofs.lock().mark_lost(object.id);
                 return Ok(());
             }
-            // A broker of an older release would keep asking for the replaced object.
-            None if !is_straddler && !context.is_guarded() => return Err(TierError::Unrepaired(name)),
-            _ => {}
+            None => {}
         }
 
         let copied = self.copy_again(draft, manifest, object, offsets.clone()).await;

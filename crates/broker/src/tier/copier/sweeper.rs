@@ -139,9 +139,7 @@ impl Sweeper {
         if foreign.is_some() && !led.still_leads(&snapshot.tier).await? {
             return Ok(());
         }
-        if context.is_guarded() {
-            inspect(draft, snapshot, ledger, manifests).await?;
-        }
+        inspect(draft, snapshot, ledger, manifests).await?;
         draft.base.is_inspected = true;
         draft.base.has_orphans = later.iter().any(|name| draft.uploads.passes_over(name.id));
 

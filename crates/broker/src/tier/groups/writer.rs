@@ -7,7 +7,7 @@ use std::{
 };
 
 use norn_core::{
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     tier::{
         api::Source,
         groups::{groups_folder, Ends, History, OffsetSnapshot, SnapshotName, SNAPSHOT_BYTES_MAX},
@@ -75,8 +75,7 @@ struct Writer<'a> {
 pub(super) async fn run(groups: &TierGroups) {
     let context = &groups.context;
     let mut images = context.controller.images();
-    let has_store =
-        images.wait_for(|image| image.tier_store().is_some() && image.has_level(FeatureLevel::GUARDED_STORE));
+    let has_store = images.wait_for(|image| image.tier_store().is_some());
     if task::idle(|| "a store for the offsets of groups".into(), has_store).await.is_err() {
         return;
     }

@@ -1,4 +1,4 @@
-//! One check of the store at feature level 7: renew the lease, list the cluster's folder, and execute the core's decision.
+//! One check of the store: renew the lease, list the cluster's folder, and execute the core's decision.
 //!
 //! The owner writes before it lists, and so does a cluster that creates the next epoch. At least one of them therefore sees the other.
 

@@ -19,7 +19,7 @@ use uuid::Uuid;
 
 use self::keeper::{Keeper, Next, REPORTED_AFTER};
 pub(super) use self::{keeper::holder, owner_status::OwnerStatus};
-use super::{claims::Checker, error::TierError, reporter::Reporter, TierContext};
+use super::{error::TierError, reporter::Reporter, TierContext};
 use crate::status::TierWork;
 
 /// The longest pause after a failed check, while tiered partitions reject records.
@@ -33,7 +33,6 @@ pub(super) async fn run(context: Arc<TierContext>, id: Uuid) {
 async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
     let owner_status = &context.owner_status;
     let mut reporter = Reporter::new(context, TierWork::Check, "this broker".to_owned());
-    let mut checker = Checker::new(context.clone(), id);
     let mut keeper = Keeper::new(context.clone(), id);
     let duty = Duty::new("store checks");
     loop {
@@ -48,22 +47,8 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
         }
 
         let began = clock::now();
-        let is_guarded = context.is_guarded();
-        let mut interval =
-            if is_guarded { context.manifest_interval() } else { context.settings.task_interval };
-        let outcome = if is_guarded {
-            Box::pin(keeper.check()).await
-        } else {
-            Box::pin(checker.check()).await.map(|()| Next::Later)
-        };
-        // Below level 7, the original's inactivity is measured by counting checks, so no check may run early.
-        if let (false, Err(error @ TierError::Superseded(_))) = (is_guarded, &outcome) {
-            reporter.report(error);
-            let pause = clock::idle_until(began + interval);
-            task::idle(|| "the next check of the remote storage".into(), pause).await;
-            continue;
-        }
-        match outcome {
+        let mut interval = context.manifest_interval();
+        match Box::pin(keeper.check()).await {
             Ok(Next::AtOnce) => continue,
             Ok(Next::Later) => reporter.succeeded(),
             Ok(Next::Soon) => {

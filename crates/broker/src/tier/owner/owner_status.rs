@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use norn_core::{
     controller::TierRequest,
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     tier::{
         closed_name, cluster_folder, marker_name, reopened_name, store_folder, Claim, Lease, LeaseState,
         OwnerEpoch, Prefix, CONFIRMED_INTERVALS,
@@ -97,10 +97,9 @@ impl OwnerStatus {
         self.is_vouched.load(SeqCst) || epoch_of(image) != self.at_start
     }
 
-    /// Records that a peer is a member of the owner epoch, or that the cluster owns the store under the rules of feature
-    /// level 6.
-    pub fn set_vouched(&self, is_vouched: bool) {
-        self.is_vouched.store(is_vouched, SeqCst);
+    /// Records that a peer is a member of the owner epoch.
+    pub(super) fn set_vouched(&self) {
+        self.is_vouched.store(true, SeqCst);
     }
 
     pub fn set_used(&self, is_used: bool) {
@@ -120,11 +119,6 @@ fn epoch_of(image: &Image) -> Option<(Uuid, OwnerEpoch)> {
 }
 
 impl TierContext {
-    /// Whether the rules of feature level 7 apply.
-    pub(in crate::tier) fn is_guarded(&self) -> bool {
-        self.controller.image().has_level(FeatureLevel::GUARDED_STORE)
-    }
-
     /// Returns whether this broker acts for the store's owner. The result does not change while the store is down.
     pub(in crate::tier) fn may_change(&self) -> bool {
         let image = self.controller.image();
@@ -132,14 +126,14 @@ impl TierContext {
             return false;
         }
         let confirmed = self.owner_status.confirmation.borrow().map(|confirmation| confirmation.epoch);
-        !image.has_level(FeatureLevel::GUARDED_STORE) || confirmed == Some(image.tier_owner().epoch)
+        confirmed == Some(image.tier_owner().epoch)
     }
 
     /// Returns whether this broker may also delete objects, which needs conditional puts or the operator's permission.
     pub(in crate::tier) fn may_delete(&self) -> bool {
         let is_permitted =
             self.owner_status.confirmation.borrow().is_some_and(|confirmation| confirmation.may_delete);
-        self.may_change() && (is_permitted || !self.is_guarded())
+        self.may_change() && is_permitted
     }
 
     /// Fails while this broker is only the provisional owner, which must write neither records nor manifests.
@@ -158,9 +152,6 @@ impl TierContext {
     /// Waits for a recent listing that shows this cluster as the owner. If the broker was paused, another cluster may have
     /// become the owner since.
     pub(in crate::tier) async fn confirm_owner(&self) -> Result<(), TierError> {
-        if !self.is_guarded() {
-            return Ok(());
-        }
         let asked_at = clock::now();
         let valid_for = CONFIRMED_INTERVALS * self.manifest_interval();
         let mut confirmations = self.owner_status.confirmation.subscribe();
@@ -178,9 +169,6 @@ impl TierContext {
     pub(in crate::tier) async fn await_owner(&self, deadline: Instant) -> Result<(), TierError> {
         if self.controller.image().tier_store().is_some_and(|store| store.is_superseded) {
             return Err(TierError::Superseded(self.store.objects.location().to_owned()));
-        }
-        if !self.is_guarded() {
-            return Ok(());
         }
 
         *self.owner_status.wanted_until.lock() = Some(clock::now() + WANTED_FOR);
@@ -207,7 +195,7 @@ impl TierContext {
     pub(in crate::tier) fn note_change(&self) {
         self.owner_status.has_changed_store.store(true, SeqCst);
         // Further changes wait for the next regular check.
-        if self.is_guarded() && self.owner_status.is_idle.swap(false, SeqCst) {
+        if self.owner_status.is_idle.swap(false, SeqCst) {
             self.owner_status.changed.notify_one();
         }
     }
@@ -226,18 +214,13 @@ impl TierContext {
         }
 
         let names = self.store.list(&folder).await?;
-        let closed = closed_name(&folder);
-        // Below level 7, the cluster would also modify the topics that were taken over.
-        if !self.is_guarded() && names.contains(&closed) {
-            return Err(TierError::Closed(location));
-        }
         let has_marker = names.contains(&marker);
         if !has_marker {
             self.check_directory(store.id).await?;
         }
         // Only a lease could prove that this metadata is not from an old backup, so the leaders must look for newer manifests.
         let has_expired = !names.iter().any(|name| *name == marker || Claim::of_name(name).is_some());
-        if self.is_guarded() && has_expired {
+        if has_expired {
             let epoch = self.controller.image().tier_owner().epoch;
             self.request(TierRequest::Resign(epoch)).await?;
         }
@@ -245,6 +228,7 @@ impl TierContext {
         if !has_marker {
             put_marker_back(self, store.id, self.check_directory(store.id)).await?;
         }
+        let closed = closed_name(&folder);
         if names.contains(&closed) {
             self.store.put(&reopened_name(&folder, rand::u64()), vec![self.lease_text()]).await?;
             objects.delete(&[closed], self.store.deadline()).await?;

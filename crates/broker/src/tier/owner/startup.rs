@@ -32,9 +32,7 @@ impl Handler<StoreStandingRequest> for TierContext {
 }
 
 pub(super) async fn run(context: &TierContext) {
-    if context.is_guarded() {
-        join(learn_from_peers(context), limit_wait(context)).await;
-    }
+    join(learn_from_peers(context), limit_wait(context)).await;
 }
 
 async fn learn_from_peers(context: &TierContext) {
@@ -80,7 +78,7 @@ async fn ask_peers(context: &TierContext) {
         context.board.tier.end_wait();
         if answer.is_member {
             context.board.tier.end_wait_for_owner();
-            context.owner_status.set_vouched(true);
+            context.owner_status.set_vouched();
             context.owner_status.changed.notify_one();
             return;
         }

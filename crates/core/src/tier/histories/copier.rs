@@ -57,7 +57,7 @@ impl Copier {
             Some(rival) => self.uploads.id_above(rival, nonce),
             None => self.uploads.next_id(nonce),
         };
-        let description = Description::default().with_annex(disk.metadata.store().id, ConfigMap::new());
+        let description = Description::default().with_cluster(disk.metadata.store().id, ConfigMap::new());
         let (next, _) = revision.finish(id, description, &Delay::new(Duration::ZERO, None, store.next_ms()));
         let written = Tier::of(&next.manifest);
         store.put_ledger(next);

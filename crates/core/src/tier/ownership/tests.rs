@@ -71,14 +71,26 @@ fn an_isolated_peer_is_neither_a_clone_nor_silent() {
 }
 
 #[test]
-fn the_owner_at_level_6_gets_the_first_epoch_without_a_wait() {
+fn a_store_of_level_6_gets_its_first_epoch_once_its_claim_is_silent() {
     let mut broker = Broker::new(0);
     let claim = || CLAIM.name(FOLDER, 1);
-    assert_eq!(broker.check(0, claim()), OwnerStep::Wait);
-    broker.facts.is_member = true;
+    for _ in 0..SILENT_CHECKS {
+        assert_eq!(broker.check(0, claim()), OwnerStep::Wait);
+    }
     assert_eq!(broker.check(0, claim()), OwnerStep::Acquire { number: 1, above: CLAIM });
+
+    broker.facts.is_member = true;
     broker.facts.epoch.number = 1;
     assert_eq!([0, 1].map(|epoch| broker.check(epoch, claim())), [OwnerStep::Create, OwnerStep::Own]);
+}
+
+#[test]
+fn a_backup_of_level_6_resigns_if_its_original_has_a_higher_claim_or_still_renews_it() {
+    assert_eq!(Broker::new(0).check(0, CLAIM.next(0).name(FOLDER, 1)), OwnerStep::Resign);
+
+    let mut broker = Broker::new(0);
+    let steps = [1, 2, 3, 4].map(|nonce| broker.check(0, CLAIM.name(FOLDER, nonce)));
+    assert_eq!(steps, [OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Resign]);
 }
 
 #[test]

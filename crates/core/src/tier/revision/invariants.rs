@@ -20,12 +20,10 @@ pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbag
         manifest.epochs.get(1).is_none_or(|second| second.start > start),
         "a manifest must not list a leader epoch that ends below its start offset"
     );
-    if next.annex.store.is_some() {
-        assert_eq!(
-            next.annex.divergences, base.annex.divergences,
-            "a revision must keep all recorded divergences"
-        );
-    }
+    assert_eq!(
+        next.annex.divergences, base.annex.divergences,
+        "a revision must keep all recorded divergences"
+    );
     if base.manifest.objects.len() + base.annex.dropped.len() > CHECKED_OBJECTS_MAX {
         return;
     }
