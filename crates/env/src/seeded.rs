@@ -1,13 +1,15 @@
 //! Deterministic random streams, derived from a seed and a name, in both builds. The simulator and its clients use them; the
 //! broker uses [`crate::rand`].
 //!
-//! The generator and the mapping of its output to ranges are written here, and not taken from `rand` and `rand_xoshiro`. A seed must
-//! draw the same values in every build, and `rand` may change its sampling in a new version. That would invalidate each recorded
-//! seed and regression tape.
+//! The mapping of the generator's output to ranges is written here, and not taken from `rand`. A seed must draw the same values in
+//! every build, and `rand` may change its sampling in a new version. That would invalidate each recorded seed and regression tape.
 
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::Xoshiro256PlusPlus;
 
 use crate::sync::Mutex;
 
@@ -26,36 +28,13 @@ pub(crate) fn derive(seed: u64, name: &str) -> u64 {
     name.bytes().fold(mix(seed ^ 0x6e6f_726e), |h, b| mix(h.rotate_left(8) ^ u64::from(b)))
 }
 
-/// xoshiro256++ (Blackman, Vigna), seeded through SplitMix64.
-struct Xoshiro([u64; 4]);
-
-impl Xoshiro {
-    fn new(seed: u64) -> Self {
-        let step = 0x9e37_79b9_7f4a_7c15_u64;
-        Self(std::array::from_fn(|i| mix(seed.wrapping_add(step.wrapping_mul(i as u64 + 1)))))
-    }
-
-    fn next(&mut self) -> u64 {
-        let s = &mut self.0;
-        let out = s[0].wrapping_add(s[3]).rotate_left(23).wrapping_add(s[0]);
-        let t = s[1] << 17;
-        s[2] ^= s[0];
-        s[3] ^= s[1];
-        s[1] ^= s[2];
-        s[0] ^= s[3];
-        s[2] ^= t;
-        s[3] = s[3].rotate_left(45);
-        out
-    }
-}
-
 /// One stream. Clones share its state; unless it is detached, every draw is folded into the trace hash.
 #[derive(Clone)]
 pub struct Stream(Arc<Inner>);
 
 struct Inner {
     id: u64,
-    state: Mutex<Xoshiro>,
+    state: Mutex<Xoshiro256PlusPlus>,
     #[cfg(madsim)]
     trace: Option<Arc<Trace>>,
 }
@@ -64,7 +43,7 @@ impl Inner {
     fn new(seed: u64, name: &str) -> Self {
         Self {
             id: derive(0, name),
-            state: Mutex::new(Xoshiro::new(derive(seed, name))),
+            state: Mutex::new(Xoshiro256PlusPlus::seed_from_u64(derive(seed, name))),
             #[cfg(madsim)]
             trace: None,
         }
@@ -97,7 +76,7 @@ impl Stream {
 
     /// 64 random bits.
     pub fn u64(&self) -> u64 {
-        let value = self.0.state.lock().next();
+        let value = self.0.state.lock().next_u64();
         #[cfg(madsim)]
         if let Some(trace) = &self.0.trace {
             trace.fold(Event::Draw { stream: self.0.id, value });
@@ -148,7 +127,7 @@ impl Stream {
 
     #[cfg(madsim)]
     pub(crate) fn reseed(&self, seed: u64) {
-        *self.0.state.lock() = Xoshiro::new(seed);
+        *self.0.state.lock() = Xoshiro256PlusPlus::seed_from_u64(seed);
     }
 }
 
@@ -165,6 +144,17 @@ mod tests {
         assert_eq!(draw(1, "disk"), draw(1, "disk"));
         assert_ne!(draw(1, "disk"), draw(1, "network"));
         assert_ne!(draw(1, "disk"), draw(2, "disk"));
+    }
+
+    /// Recorded seeds and regression tapes depend on this sequence.
+    #[test]
+    fn the_sequence_of_a_stream_never_changes() {
+        let stream = Stream::detached(1, "disk");
+        for expected in
+            [0xaf07_b0ba_f1e1_00de, 0xe881_5889_b5c6_f0d6, 0xdec8_85fd_919f_2919, 0x44fb_c9c2_7cd4_f041]
+        {
+            assert_eq!(stream.u64(), expected);
+        }
     }
 
     #[test]

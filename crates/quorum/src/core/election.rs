@@ -12,6 +12,8 @@ use crate::config::QuorumConfig;
 use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, INVALID_ID};
+use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::SplitMix64;
 
 /// The ticks between the campaigns of two followers after their leader's process has exited. Simultaneous campaigns could split
 /// the vote, which costs a whole election timeout.
@@ -22,21 +24,17 @@ const TICKS_PER_SYNC_TICK: usize = 2;
 /// A candidate waits for the voters' syncs for at most the write stall timeout divided by this number.
 const STALL_TO_SYNC_WAIT: usize = 4;
 
-/// A small random number generator (SplitMix64), which is not for secrets.
+/// A small random number generator, which is not for secrets.
 #[derive(Debug, Clone)]
-pub(crate) struct SeededRandom(u64);
+pub(crate) struct SeededRandom(SplitMix64);
 
 impl SeededRandom {
     pub fn new(seed: u64) -> SeededRandom {
-        SeededRandom(seed)
+        SeededRandom(SplitMix64::seed_from_u64(seed))
     }
 
     pub fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     /// A random number below `n`, which must not be 0.
