@@ -22,7 +22,6 @@ use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
 use crate::target::Bootstrap;
-use crate::terminal;
 
 const SALT_BYTES: usize = 32;
 /// The longest password. Longer input is probably the wrong file.
@@ -243,8 +242,10 @@ async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
 }
 
 fn ask(prompt: &str) -> Result<Vec<u8>, Failed> {
-    terminal::ask_secret(prompt).map_err(|error| match error.kind() {
-        io::ErrorKind::Interrupted => Failed::because("no password was entered"),
+    rpassword::prompt_password(prompt).map(String::into_bytes).map_err(|error| match error.kind() {
+        io::ErrorKind::Interrupted | io::ErrorKind::UnexpectedEof => {
+            Failed::because("no password was entered")
+        }
         _ => Failed::because(format!(
             "could not ask for the password on a terminal: {error}; use --password-stdin or --password-file"
         )),

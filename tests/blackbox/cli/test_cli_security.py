@@ -248,7 +248,7 @@ def test_a_user_is_created_changed_and_deleted(node, cli, tmp_path):
 
 
 @pytest.mark.parametrize(("typed", "outcome"),
-                         [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x03"], "entered")])
+                         [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x04"], "entered"), ([b"\x03"], "")])
 def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):
     ours, theirs = pty.openpty()
     command = ["setsid", "--wait", "--ctty", NORN, "user", "set", "typist", *cli.flags]
@@ -263,8 +263,10 @@ def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):
 
         for prompts, line in enumerate(typed, 1):
             wait_for(read_terminal, lambda text: text.count(b": ") >= prompts, ignoring=(BlockingIOError,))
+            wait_for(lambda: termios.tcgetattr(ours)[3], lambda modes: not modes & termios.ECHO)
             os.write(ours, line)
         assert outcome in process.communicate(timeout=60)[0]
+    assert outcome or process.returncode == -signal.SIGINT
     assert b"typed" not in shown and termios.tcgetattr(ours)[3] & termios.ECHO
     assert outcome != "created" or can_log_in(node, node.security.login("typist", "typed"))
     os.close(ours)
