@@ -1,4 +1,6 @@
 //! The memory that this process may use.
+//!
+//! `sysinfo` does not read `memory.high`, which is systemd's `MemoryHigh=`.
 
 /// The machine's memory in bytes, or the limit of the process's control group if that is lower. `None` if it is unknown, and in
 /// a simulation.

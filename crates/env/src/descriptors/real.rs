@@ -4,6 +4,7 @@ use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
+use nix::sys::resource::{getrlimit, setrlimit, Resource};
 use tokio::sync::Notify;
 
 use super::{Scarcity, Share, Shortage};
@@ -54,28 +55,16 @@ pub struct Raised {
 
 /// Raises the limit as far as this process is allowed to, as the JVM does. Meant for start-up.
 pub fn raise_limit() -> io::Result<Raised> {
-    let mut limits = limits()?;
-    let from = limits.rlim_cur;
-    limits.rlim_cur = os::open_files_max(&limits);
-    // SAFETY: a valid pointer to a local.
-    match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limits) } {
-        0 => Ok(Raised { from, to: limits.rlim_cur }),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let (from, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    let to = os::open_files_max(hard_limit);
+    setrlimit(Resource::RLIMIT_NOFILE, to, hard_limit)?;
+    Ok(Raised { from, to })
 }
 
 /// The number of descriptors that this process may have open.
 pub fn limit() -> io::Result<u64> {
-    Ok(limits()?.rlim_cur)
-}
-
-fn limits() -> io::Result<libc::rlimit> {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: a valid pointer to a local.
-    match unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limits) } {
-        0 => Ok(limits),
-        _ => Err(io::Error::last_os_error()),
-    }
+    let (soft_limit, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(soft_limit)
 }
 
 /// Returns whether an operation has failed for lack of descriptors.
@@ -153,7 +142,7 @@ mod tests {
         let raised = raise_limit().unwrap();
         assert!(raised.from <= raised.to);
         assert_eq!(limit().unwrap(), raised.to);
-        assert_eq!(limits().unwrap().rlim_max, raised.to);
+        assert_eq!(getrlimit(Resource::RLIMIT_NOFILE).unwrap(), (raised.to, raised.to));
     }
 
     #[test]

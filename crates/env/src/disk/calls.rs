@@ -1,14 +1,17 @@
-//! System calls that `std::fs` does not offer. They use libc's functions, as `std::fs` does, and never raw system
-//! calls, so that a preloaded library can observe them or make them fail.
+//! System calls that `std::fs` does not offer. They use libc's functions, through `nix` where it has them, and never
+//! raw system calls, so that a preloaded library can observe them or make them fail.
 
-use std::ffi::{CStr, CString};
+use std::ffi::CStr;
 use std::fs;
-use std::io;
+use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
+use nix::errno::Errno;
+use nix::sys::statvfs::statvfs;
+use nix::sys::uio::pwritev;
 
 use super::Space;
 
@@ -21,46 +24,29 @@ fn off_t(pos: u64) -> io::Result<libc::off_t> {
     libc::off_t::try_from(pos).map_err(|_| io::Error::from_raw_os_error(libc::EINVAL))
 }
 
-/// Repeats a call that a signal has interrupted, and turns negative results into errors.
-fn retry<N: TryInto<usize>>(mut call: impl FnMut() -> N) -> io::Result<usize> {
+/// Repeats a call that a signal has interrupted.
+fn retry<T>(mut call: impl FnMut() -> nix::Result<T>) -> nix::Result<T> {
     loop {
-        if let Ok(done) = call().try_into() {
-            return Ok(done);
-        }
-        let error = io::Error::last_os_error();
-        if error.kind() != io::ErrorKind::Interrupted {
-            return Err(error);
+        match call() {
+            Err(Errno::EINTR) => {}
+            result => return result,
         }
     }
 }
 
-pub(super) fn write_all(file: &fs::File, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
-    let mut pos = pos;
-    let mut bufs = std::collections::VecDeque::from(bufs);
-    bufs.retain(|buf| !buf.is_empty());
-    while !bufs.is_empty() {
-        let slices: Vec<libc::iovec> = bufs
-            .iter()
-            .take(BUFFERS_MAX)
-            .map(|buf| libc::iovec { iov_base: buf.as_ptr().cast_mut().cast(), iov_len: buf.len() })
-            .collect();
+pub(super) fn write_all(file: &fs::File, mut pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
+    let mut slices: Vec<IoSlice> =
+        bufs.iter().filter(|buf| !buf.is_empty()).map(|buf| IoSlice::new(buf)).collect();
+    let mut unwritten = slices.as_mut_slice();
+    while !unwritten.is_empty() {
         let at = off_t(pos)?;
-
-        // SAFETY: the slices point into `bufs`, which outlives the call; the kernel only reads them.
-        let mut done =
-            retry(|| unsafe { libc::pwritev(file.as_raw_fd(), slices.as_ptr(), slices.len() as i32, at) })?;
+        let count = unwritten.len().min(BUFFERS_MAX);
+        let done = retry(|| pwritev(file, &unwritten[..count], at))?;
         if done == 0 {
             return Err(io::ErrorKind::WriteZero.into());
         }
         pos += done as u64;
-        while done > 0 {
-            let step = done.min(bufs[0].len());
-            bufs[0].advance(step);
-            done -= step;
-            if bufs[0].is_empty() {
-                bufs.pop_front();
-            }
-        }
+        IoSlice::advance_slices(&mut unwritten, done);
     }
     Ok(())
 }
@@ -70,8 +56,9 @@ pub(super) fn pread(file: &fs::File, bytes: &mut Vec<u8>, want: usize, pos: u64)
     let at = off_t(pos.saturating_add(bytes.len() as u64))?;
     bytes.reserve(want);
     let spare = bytes.spare_capacity_mut().as_mut_ptr();
-    // SAFETY: `want` bytes are reserved behind the initialised ones.
-    let done = retry(|| unsafe { libc::pread(file.as_raw_fd(), spare.cast(), want, at) })?;
+    // SAFETY: `want` bytes are reserved behind the initialised ones. A safe call would need them zeroed first.
+    let read = || unsafe { libc::pread(file.as_raw_fd(), spare.cast(), want, at) };
+    let done = retry(|| Errno::result(read()))?.unsigned_abs();
     // SAFETY: the kernel has initialised that many of them.
     unsafe { bytes.set_len(bytes.len() + done) };
     Ok(done)
@@ -98,7 +85,8 @@ pub(super) fn pread_nowait(file: &fs::File, bytes: &mut Vec<u8>, want: usize, po
     bytes.reserve(want);
     let slice = libc::iovec { iov_base: bytes.spare_capacity_mut().as_mut_ptr().cast(), iov_len: want };
     // SAFETY: `want` bytes are reserved behind the initialised ones.
-    let done = retry(|| unsafe { libc::preadv2(file.as_raw_fd(), &slice, 1, at, libc::RWF_NOWAIT) })?;
+    let read = || unsafe { libc::preadv2(file.as_raw_fd(), &slice, 1, at, libc::RWF_NOWAIT) };
+    let done = retry(|| Errno::result(read()))?.unsigned_abs();
     // SAFETY: the kernel has initialised that many of them.
     unsafe { bytes.set_len(bytes.len() + done) };
     Ok(done)
@@ -114,9 +102,10 @@ pub(super) fn pread_nowait(_: &fs::File, _: &mut Vec<u8>, _: usize, _: u64) -> i
 #[cfg(target_os = "linux")]
 pub(super) fn start_write_back(file: &fs::File) -> io::Result<()> {
     // SAFETY: a call without pointers.
-    match retry(|| unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) }) {
-        Err(error) if error.raw_os_error() != Some(libc::ENOSYS) => Err(error),
-        _ => Ok(()),
+    let start = || unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
+    match retry(|| Errno::result(start())) {
+        Ok(_) | Err(Errno::ENOSYS) => Ok(()),
+        Err(errno) => Err(errno.into()),
     }
 }
 
@@ -132,7 +121,9 @@ fn statx(path: &CStr, mask: libc::c_uint) -> io::Result<libc::statx> {
     let mut stat = std::mem::MaybeUninit::<libc::statx>::zeroed();
     let flags = libc::AT_STATX_DONT_SYNC;
     // SAFETY: a terminated path and a place for the result.
-    retry(|| unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), flags, mask, stat.as_mut_ptr()) })?;
+    let mut look_up =
+        || unsafe { libc::statx(libc::AT_FDCWD, path.as_ptr(), flags, mask, stat.as_mut_ptr()) };
+    retry(|| Errno::result(look_up()))?;
     // SAFETY: statx succeeded; besides, zeros are a valid value.
     Ok(unsafe { stat.assume_init() })
 }
@@ -151,7 +142,7 @@ pub(super) fn inode(path: &CStr) -> io::Result<u64> {
 /// The id of the mount that contains `path`, which no other mount gets until a reboot. `None` before Linux 6.8.
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(super) fn unique_mount_id(path: &Path) -> Option<u64> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
+    let path = std::ffi::CString::new(path.as_os_str().as_bytes()).ok()?;
     let stat = statx(&path, libc::STATX_MNT_ID_UNIQUE).ok()?;
     (stat.stx_mask & libc::STATX_MNT_ID_UNIQUE != 0).then_some(stat.stx_mnt_id)
 }
@@ -163,12 +154,8 @@ pub(super) fn unique_mount_id(_: &Path) -> Option<u64> {
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(super) fn is_tmpfs(path: &Path) -> bool {
-    let Ok(path) = CString::new(path.as_os_str().as_bytes()) else { return false };
-    let mut stat = std::mem::MaybeUninit::<libc::statfs>::zeroed();
-    // SAFETY: a terminated path and a place for the result, of which zeros are a valid value.
-    unsafe {
-        libc::statfs(path.as_ptr(), stat.as_mut_ptr()) == 0 && stat.assume_init().f_type == libc::TMPFS_MAGIC
-    }
+    use nix::sys::statfs::{statfs, TMPFS_MAGIC};
+    statfs(path).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
 }
 
 #[cfg(not(all(target_os = "linux", target_env = "gnu")))]
@@ -182,13 +169,11 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     }
     #[cfg(target_os = "linux")]
     {
+        use nix::fcntl::{fallocate, FallocateFlags};
         let len = off_t(len)?;
-        // SAFETY: a call without pointers.
-        let allocated = retry(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, len) });
-        match allocated.map_err(|error| (error.raw_os_error(), error)) {
-            Err((Some(libc::EOPNOTSUPP | libc::ENOSYS), _)) => {}
-            Err((_, error)) => return Err(error),
-            Ok(_) => return Ok(()),
+        match retry(|| fallocate(file, FallocateFlags::empty(), 0, len)) {
+            Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {}
+            result => return result.map_err(io::Error::from),
         }
     }
     // The file system cannot reserve space: set at least the length.
@@ -200,13 +185,8 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
 }
 
 pub(crate) fn space(root: &Path) -> io::Result<Space> {
-    let path = CString::new(root.as_os_str().as_bytes())?;
-    let mut stat = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
-    // SAFETY: a terminated path and a place for the result.
-    retry(|| unsafe { libc::statvfs(path.as_ptr(), stat.as_mut_ptr()) })?;
-    // SAFETY: statvfs succeeded; besides, zeros are a valid value.
-    let stat = unsafe { stat.assume_init() };
+    let stat = retry(|| statvfs(root))?;
     #[allow(clippy::unnecessary_cast)] // The types differ between platforms.
-    let bytes = |blocks: libc::fsblkcnt_t| (blocks as u64).saturating_mul(stat.f_frsize as u64);
-    Ok(Space { total: bytes(stat.f_blocks), usable: bytes(stat.f_bavail) })
+    let bytes = |blocks: libc::fsblkcnt_t| (blocks as u64).saturating_mul(stat.fragment_size() as u64);
+    Ok(Space { total: bytes(stat.blocks()), usable: bytes(stat.blocks_available()) })
 }

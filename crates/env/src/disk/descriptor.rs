@@ -167,10 +167,10 @@ impl Descriptor {
         self.back
     }
 
-    /// The descriptor, for `sendfile`. Valid while this handle exists.
+    /// The descriptor, for `sendfile`.
     #[cfg(not(madsim))]
-    pub fn raw_fd(&self) -> std::os::fd::RawFd {
-        self.back.raw_fd()
+    pub fn fd(&self) -> std::os::fd::BorrowedFd<'_> {
+        self.back.fd()
     }
 
     /// Returns once the file is closed, unless an operation still has the descriptor.

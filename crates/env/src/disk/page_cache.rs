@@ -13,6 +13,7 @@ use std::os::fd::AsRawFd;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use bytes::Bytes;
+use nix::unistd::{sysconf, SysconfVar};
 
 use super::calls::{pread, pread_nowait, touch};
 use crate::os;
@@ -107,8 +108,8 @@ impl PageCache {
 }
 
 fn page_size() -> u64 {
-    // SAFETY: a call without pointers.
-    unsafe { libc::sysconf(libc::_SC_PAGESIZE) as u64 }
+    let bytes = sysconf(SysconfVar::PAGE_SIZE).ok().flatten();
+    bytes.expect("every POSIX system has a page size").unsigned_abs()
 }
 
 /// The position of the first page of the range that the cache lacks.

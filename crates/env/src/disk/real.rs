@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, TryLockError};
 use std::future::Future;
 use std::io;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -460,8 +460,8 @@ impl File {
         self.0.disk.0.root.join(&*self.0.path).display().to_string().into()
     }
 
-    pub(super) fn raw_fd(&self) -> RawFd {
-        self.0.file.as_raw_fd()
+    pub(super) fn fd(&self) -> BorrowedFd<'_> {
+        self.0.file.as_fd()
     }
 
     async fn run_read<T: Send + 'static>(

@@ -3,12 +3,14 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::net::{Ipv6Addr, SocketAddr};
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::pin::Pin;
 use std::sync::LazyLock;
 use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
+use nix::poll::{poll, PollFd, PollTimeout};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, Interest, ReadBuf};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
@@ -60,7 +62,8 @@ fn bind_everywhere(addr: SocketAddr) -> io::Result<TcpSocket> {
 fn bind_one(addr: SocketAddr) -> io::Result<TcpSocket> {
     let socket = if addr.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     if addr.is_ipv6() && addr.ip().is_unspecified() {
-        take_ipv4_too(&socket)?;
+        // Accept IPv4 connections too, whatever the system's default is (`net.ipv6.bindv6only`).
+        SockRef::from(&socket).set_only_v6(false)?;
     }
     // A restarted broker must not wait for its old connections to leave TIME_WAIT.
     socket.set_reuseaddr(true)?;
@@ -72,22 +75,6 @@ fn bind_one(addr: SocketAddr) -> io::Result<TcpSocket> {
 fn is_ipv6_missing(error: &io::Error) -> bool {
     let none = [libc::EAFNOSUPPORT, libc::EPFNOSUPPORT, libc::EPROTONOSUPPORT, libc::EADDRNOTAVAIL];
     error.raw_os_error().is_some_and(|code| none.contains(&code))
-}
-
-/// Lets an IPv6 socket accept IPv4 connections, whatever the system's default is (`net.ipv6.bindv6only`).
-fn take_ipv4_too(socket: &TcpSocket) -> io::Result<()> {
-    set_option(socket, libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, false)
-}
-
-fn set_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int, is_on: bool) -> io::Result<()> {
-    let value = libc::c_int::from(is_on);
-    let len = size_of_val(&value) as libc::socklen_t;
-    // SAFETY: the descriptor is borrowed from its owner; the option's value is a local of that length.
-    match unsafe { libc::setsockopt(socket.as_raw_fd(), level, name, std::ptr::from_ref(&value).cast(), len) }
-    {
-        0 => Ok(()),
-        _ => Err(io::Error::last_os_error()),
-    }
 }
 
 /// Turns an IPv4 address in IPv6 form (`::ffff:127.0.0.1`) into a plain one.
@@ -136,7 +123,7 @@ impl Stream {
     fn new(inner: TcpStream, peer: SocketAddr) -> io::Result<Self> {
         inner.set_nodelay(true)?;
         // Keepalive is on as in Kafka, with the system's timings.
-        set_option(&inner, libc::SOL_SOCKET, libc::SO_KEEPALIVE, true)?;
+        SockRef::from(&inner).set_keepalive(true)?;
         let local = canonical(inner.local_addr()?);
         Ok(Self { reporter: Reporter::new(inner.as_raw_fd()), inner, local, peer })
     }
@@ -186,9 +173,8 @@ impl ReadHalf {
 
     pub(super) fn has_ended(&self) -> bool {
         let socket: &TcpStream = self.inner.as_ref();
-        let mut asked = libc::pollfd { fd: socket.as_raw_fd(), events: os::POLL_PEER_CLOSED, revents: 0 };
-        // SAFETY: the descriptor is borrowed from its owner, and the one entry is a local. The call does not wait.
-        unsafe { libc::poll(&mut asked, 1, 0) > 0 }
+        let mut polled = [PollFd::new(socket.as_fd(), os::POLL_PEER_CLOSED)];
+        poll(&mut polled, PollTimeout::ZERO).is_ok_and(|ready| ready > 0)
     }
 }
 
@@ -269,7 +255,7 @@ impl WriteHalf {
                 }
             };
             open.check_trusted()?;
-            let send = || send_file_once(socket.as_raw_fd(), open.raw_fd(), at, until - at);
+            let send = || send_file_once(socket.as_fd(), open.fd(), at, until - at);
             match socket.try_io(Interest::WRITABLE, send) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(sent) => {
@@ -306,7 +292,7 @@ fn take(bufs: &mut VecDeque<Bytes>, mut n: usize) {
     }
 }
 
-fn send_file_once(to: RawFd, from: RawFd, at: u64, count: u64) -> io::Result<u64> {
+fn send_file_once(to: BorrowedFd, from: BorrowedFd, at: u64, count: u64) -> io::Result<u64> {
     let at = libc::off_t::try_from(at).map_err(|_| io::ErrorKind::InvalidInput)?;
     loop {
         match os::send_file(to, from, at, count) {

@@ -195,6 +195,8 @@ fn a_file_that_is_too_short_is_an_unexpected_end() {
 #[cfg(all(target_os = "linux", not(madsim)))]
 #[test]
 fn a_disk_thread_reads_uncached_bytes_before_they_are_sent() {
+    use nix::fcntl::{posix_fadvise, PosixFadviseAdvice::POSIX_FADV_DONTNEED};
+
     /// The threads that read for a disk.
     fn readers() -> std::collections::BTreeSet<std::path::PathBuf> {
         let threads = std::fs::read_dir("/proc/self/task").unwrap().map(|thread| thread.unwrap().path());
@@ -212,10 +214,7 @@ fn a_disk_thread_reads_uncached_bytes_before_they_are_sent() {
         // A look at what is not there makes the kernel begin to read it, and it may be there before the look is over.
         for attempt in 0.. {
             assert!(attempt < 100);
-            let descriptor = file.if_open().unwrap().unwrap().raw_fd();
-            // SAFETY: a call without pointers.
-            let dropped = unsafe { libc::posix_fadvise(descriptor, 0, 0, libc::POSIX_FADV_DONTNEED) };
-            assert_eq!(dropped, 0);
+            posix_fadvise(file.if_open().unwrap().unwrap().fd(), 0, 0, POSIX_FADV_DONTNEED).unwrap();
             let before = readers();
             let ((_cr, mut cw), (sr, _sw)) = pair().await;
             let reader = spawn("read", read_to_end(sr));

@@ -1,16 +1,19 @@
 //! The back end for Linux.
 
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::BorrowedFd;
+
+use nix::poll::PollFlags;
+use nix::sys::resource::{getrusage, UsageWho};
+use nix::sys::sendfile::sendfile;
 
 /// The event with which poll(2) reports that the peer has closed its half of a connection.
-pub(crate) const POLL_PEER_CLOSED: libc::c_short = libc::POLLRDHUP;
+pub(crate) const POLL_PEER_CLOSED: PollFlags = PollFlags::from_bits_retain(libc::POLLRDHUP);
 
 pub(crate) type ThreadId = libc::pid_t;
 
 pub(crate) fn current_thread() -> ThreadId {
-    // SAFETY: a call without arguments. glibc has a function for it only since 2.30.
-    unsafe { libc::syscall(libc::SYS_gettid) as ThreadId }
+    nix::unistd::gettid().as_raw()
 }
 
 /// Does nothing if the thread has ended.
@@ -30,23 +33,23 @@ pub(crate) fn lower_thread_priority(increment: i32) {
 
 /// The number of blocks that this thread has requested from storage devices, including read-ahead.
 pub(crate) fn device_reads_of_thread() -> u64 {
-    // SAFETY: zeros are a valid value.
-    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
-    // SAFETY: the only pointer is to a local.
-    unsafe { libc::getrusage(libc::RUSAGE_THREAD, &mut usage) };
-    usage.ru_inblock as u64
+    getrusage(UsageWho::RUSAGE_THREAD).map_or(0, |usage| usage.block_reads().unsigned_abs())
 }
 
 /// Sends up to `count` bytes of a file to a socket, and returns their number.
-pub(crate) fn send_file(socket: RawFd, file: RawFd, mut at: libc::off_t, count: u64) -> io::Result<u64> {
-    // SAFETY: the only pointer is to a local.
-    let sent = unsafe { libc::sendfile(socket, file, &mut at, count as usize) };
-    u64::try_from(sent).map_err(|_| io::Error::last_os_error())
+pub(crate) fn send_file(
+    socket: BorrowedFd,
+    file: BorrowedFd,
+    mut at: libc::off_t,
+    count: u64,
+) -> io::Result<u64> {
+    let sent = sendfile(socket, file, Some(&mut at), count as usize)?;
+    Ok(sent as u64)
 }
 
 /// The highest limit of open files that this process may set.
-pub(crate) fn open_files_max(limits: &libc::rlimit) -> u64 {
-    limits.rlim_max
+pub(crate) fn open_files_max(hard_limit: u64) -> u64 {
+    hard_limit
 }
 
 pub(crate) fn memory_bytes() -> Option<u64> {

@@ -2,14 +2,18 @@
 
 use std::ffi::CStr;
 use std::io;
-use std::os::fd::RawFd;
+use std::os::fd::BorrowedFd;
 use std::ptr::{from_mut, null_mut};
+
+use nix::errno::Errno;
+use nix::poll::PollFlags;
+use nix::sys::sendfile::sendfile;
 
 /// `OPEN_MAX` of the system's headers, a limit of open files that every version accepts.
 const OPEN_MAX: u64 = 10_240;
 
 /// The event with which poll(2) reports that the peer has closed its half of a connection.
-pub(crate) const POLL_PEER_CLOSED: libc::c_short = libc::POLLHUP;
+pub(crate) const POLL_PEER_CLOSED: PollFlags = PollFlags::POLLHUP;
 
 pub(crate) type ThreadId = libc::pthread_t;
 
@@ -33,25 +37,27 @@ pub(crate) fn device_reads_of_thread() -> u64 {
 }
 
 /// Sends up to `count` bytes of a file to a socket, and returns their number.
-pub(crate) fn send_file(socket: RawFd, file: RawFd, at: libc::off_t, count: u64) -> io::Result<u64> {
+pub(crate) fn send_file(
+    socket: BorrowedFd,
+    file: BorrowedFd,
+    at: libc::off_t,
+    count: u64,
+) -> io::Result<u64> {
     assert!(count > 0, "a count of 0 would send the whole file");
-    let mut len = libc::off_t::try_from(count).map_err(|_| io::ErrorKind::InvalidInput)?;
-    // SAFETY: `len` is a local, and the headers may be null.
-    if unsafe { libc::sendfile(file, socket, at, &mut len, null_mut(), 0) } != 0 {
-        // A partial transfer fails with one of these errors, and leaves its size in `len`.
-        let error = io::Error::last_os_error();
-        let is_partial = len > 0 && matches!(error.raw_os_error(), Some(libc::EAGAIN | libc::EINTR));
-        if !is_partial {
-            return Err(error);
-        }
+    let len = libc::off_t::try_from(count).map_err(|_| io::ErrorKind::InvalidInput)?;
+    let (result, sent) = sendfile(file, socket, at, Some(len), None, None);
+    match result {
+        Ok(()) => Ok(sent.unsigned_abs()),
+        // A partial transfer fails with one of these errors.
+        Err(Errno::EAGAIN | Errno::EINTR) if sent > 0 => Ok(sent.unsigned_abs()),
+        Err(errno) => Err(errno.into()),
     }
-    Ok(len.unsigned_abs())
 }
 
 /// The highest limit of open files that this process may set. The hard limit is usually infinite, but the kernel has its own.
-pub(crate) fn open_files_max(limits: &libc::rlimit) -> u64 {
+pub(crate) fn open_files_max(hard_limit: u64) -> u64 {
     let of_kernel = kernel_number(c"kern.maxfilesperproc").unwrap_or(OPEN_MAX);
-    limits.rlim_max.min(of_kernel)
+    hard_limit.min(of_kernel)
 }
 
 pub(crate) fn memory_bytes() -> Option<u64> {

@@ -1,39 +1,41 @@
 //! Explains why this process cannot write to a data directory. In a container, neither the directory's owner nor the node's user
 //! is obvious.
 
-use std::ffi::CString;
-use std::io;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, Path};
 
+use nix::errno::Errno;
+use nix::unistd::{self, AccessFlags};
+
 /// The entries of a data directory that every startup opens, each with the required access mode.
-const ENTRIES: [(&str, libc::c_int); 3] =
-    [(".lock", libc::W_OK), ("meta.properties", libc::R_OK), ("__cluster_metadata", libc::W_OK)];
+const ENTRIES: [(&str, AccessFlags); 3] = [
+    (".lock", AccessFlags::W_OK),
+    ("meta.properties", AccessFlags::R_OK),
+    ("__cluster_metadata", AccessFlags::W_OK),
+];
 
 /// Returns a message with the owner, this process's user and a fix, if file permissions prevent the node from using `dir`.
 pub(super) fn advice(dir: &Path) -> Option<String> {
     let dir = path::absolute(dir).ok()?;
     let nearest = dir.ancestors().find(|path| path.metadata().is_ok())?;
-    if failure(nearest, libc::W_OK) == Some(io::ErrorKind::ReadOnlyFilesystem) {
+    if unistd::access(nearest, AccessFlags::W_OK) == Err(Errno::EROFS) {
         return Some(format!(
             "{} is on a read-only file system: set log.dirs to a writable directory, such as /var/lib/norn. Under systemd, a \
              directory on another disk must be listed in ReadWritePaths= of norn.service",
             dir.display()
         ));
     }
-    let mut needs = vec![(nearest.to_owned(), libc::R_OK | libc::W_OK | libc::X_OK)];
+    let mut needs = vec![(nearest.to_owned(), AccessFlags::R_OK | AccessFlags::W_OK | AccessFlags::X_OK)];
     needs.extend(ENTRIES.map(|(name, access)| (dir.join(name), access)));
     let (denied, _) = needs.into_iter().find(|(path, access)| is_denied(path, *access))?;
     let found = denied.metadata().ok()?;
 
-    // SAFETY: a call without arguments.
-    let user = unsafe { libc::getuid() };
+    let user = unistd::getuid().as_raw();
     let remedy = if found.uid() == user {
         format!("chmod -R u+rwX {}", denied.display())
     } else if nearest == dir {
         format!("chown -R {user} {}", dir.display())
-    } else if is_denied(nearest, libc::X_OK) {
+    } else if is_denied(nearest, AccessFlags::X_OK) {
         format!("chmod o+x {}", nearest.display())
     } else {
         format!("install -d -o {user} {}", dir.display())
@@ -52,14 +54,6 @@ pub(super) fn advice(dir: &Path) -> Option<String> {
     ))
 }
 
-fn is_denied(path: &Path, access: libc::c_int) -> bool {
-    failure(path, access) == Some(io::ErrorKind::PermissionDenied)
-}
-
-/// Returns why this process lacks the `access` to `path`.
-fn failure(path: &Path, access: libc::c_int) -> Option<io::ErrorKind> {
-    let path = CString::new(path.as_os_str().as_bytes()).ok()?;
-    // SAFETY: the path ends with a zero, and outlives the call.
-    let has_failed = unsafe { libc::access(path.as_ptr(), access) } != 0;
-    has_failed.then(|| io::Error::last_os_error().kind())
+fn is_denied(path: &Path, access: AccessFlags) -> bool {
+    matches!(unistd::access(path, access), Err(Errno::EACCES | Errno::EPERM))
 }

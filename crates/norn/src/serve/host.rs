@@ -1,6 +1,5 @@
 //! Looks up this machine's host name, and resolves the host names in `listeners`.
 
-use std::ffi::CStr;
 use std::io;
 use std::net::SocketAddr;
 
@@ -8,15 +7,11 @@ use norn_broker::config::{Config, Endpoint};
 
 /// The advertised name if this machine has none.
 const DEFAULT_NAME: &str = "localhost";
-/// The longest host name of POSIX, with its terminator.
-const NAME_BYTES_MAX: usize = 256;
 
 /// This machine's name.
 pub fn name() -> String {
-    let mut buffer = [0; NAME_BYTES_MAX];
-    // SAFETY: the pointer and the length are of one array. A failure leaves it empty.
-    unsafe { libc::gethostname(buffer.as_mut_ptr().cast(), buffer.len()) };
-    let name = CStr::from_bytes_until_nul(&buffer).unwrap_or_default().to_string_lossy();
+    let name = nix::unistd::gethostname().unwrap_or_default();
+    let name = name.to_string_lossy();
     match name.trim() {
         "" => DEFAULT_NAME.to_owned(),
         name => name.to_owned(),

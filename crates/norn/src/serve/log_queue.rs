@@ -3,6 +3,9 @@
 //! Logging puts a line into a bounded queue and never blocks. One thread writes the lines. If a reader stalls, a pipe is
 //! closed or a disk is full, lines are lost, but the broker continues. Lost lines are counted, and their number is logged
 //! when lines can be written again.
+//!
+//! `tracing-appender` limits lines instead of bytes, and does not count failed writes. If its queue is full at exit, it prints to
+//! standard output, which may be the same stalled pipe.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};

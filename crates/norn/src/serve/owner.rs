@@ -6,6 +6,9 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, PathBuf};
 
+use nix::sys::stat::{umask, Mode};
+use nix::unistd::{geteuid, setegid, seteuid, Gid, Uid};
+
 /// The file that every data directory has after its first startup.
 const IDENTITY_FILE: &str = "meta.properties";
 
@@ -25,27 +28,22 @@ pub(super) struct OwnerError {
 /// Denies other users access to new files and directories, which would let them read records without a login. The group keeps
 /// what the umask allows, for backups and for a directory that several brokers share.
 pub(super) fn hide_new_files() {
-    const OTHERS: libc::mode_t = 0o007;
-    // SAFETY: calls without pointers.
-    unsafe {
-        let inherited = libc::umask(OTHERS);
-        libc::umask(inherited | OTHERS);
-    }
+    let inherited = umask(Mode::S_IRWXO);
+    umask(inherited | Mode::S_IRWXO);
 }
 
 /// If the process runs as root on another user's data, switches to that user so that new files belong to it, and returns a line
 /// for the log. Call this before any thread starts, because only later threads inherit root's capabilities.
 pub(super) fn write_as_owner(dirs: &[PathBuf]) -> Result<Option<String>, OwnerError> {
-    // SAFETY: a call without arguments.
-    if unsafe { libc::geteuid() } != 0 {
+    if !geteuid().is_root() {
         return Ok(None);
     }
     let Some((path, owned)) = owner(dirs) else { return Ok(None) };
     keep_permissions();
     let user = owned.uid();
-    // SAFETY: calls without pointers.
-    if unsafe { libc::setegid(owned.gid()) != 0 || libc::seteuid(user) != 0 } {
-        return Err(OwnerError { path, user, source: io::Error::last_os_error() });
+    let switched = setegid(Gid::from_raw(owned.gid())).and_then(|()| seteuid(Uid::from_raw(user)));
+    if let Err(errno) = switched {
+        return Err(OwnerError { path, user, source: errno.into() });
     }
     Ok(Some(format!("started as root: new files belong to user {user}, like {}", path.display())))
 }

@@ -60,10 +60,9 @@ async fn assert_reads_block(file: &File, len: u64) {
 
 /// Drops the clean pages from `pos` on from the page cache.
 fn evict(file: &File, pos: u64) {
+    use nix::fcntl::{posix_fadvise, PosixFadviseAdvice::POSIX_FADV_DONTNEED};
     let is_evicted = (0..1000).any(|_| {
-        // SAFETY: a call without pointers.
-        let advised = unsafe { libc::posix_fadvise(file.raw_fd(), pos as i64, 0, libc::POSIX_FADV_DONTNEED) };
-        assert_eq!(advised, 0);
+        posix_fadvise(file.fd(), pos as i64, 0, POSIX_FADV_DONTNEED).unwrap();
         // The kernel skips pages that are busy.
         !PageCache::new().probe(&file.0.file, pos, 1)
     });

@@ -6,6 +6,8 @@ use std::path::Path;
 use std::process::ExitStatus;
 
 use libc::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTOU};
+use nix::sys::signal::Signal;
+use nix::unistd::{fork, getpgrp, setpgid, ForkResult, Pid};
 use norn_env::clock;
 
 use super::interrupts::{KEYBOARD, ORPHANED};
@@ -20,20 +22,20 @@ pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8>
     let inherited = system::children();
     let supervisor = std::process::id();
     os::adopt_orphans();
-    let blocked = block_signals();
+    let blocked = block_signals()?;
 
     // SAFETY: the process has no other thread, so the child finds no lock held.
-    let worker = system::checked(unsafe { libc::fork() })?;
-    if worker == 0 {
+    let forked = unsafe { fork() }?;
+    let ForkResult::Parent { child: worker } = forked else {
         let command_group = group_for_command();
         become_worker(supervisor)?;
         drop(blocked);
         let status = work(command_group);
         clean_up(scratch, &[]);
         return Ok(status);
-    }
+    };
 
-    let status = forward_signals(&blocked, worker);
+    let status = forward_signals(&blocked, worker.as_raw());
     clean_up(scratch, &inherited);
     if status.code().is_none() {
         print_error(&format!("the worker process of norn dev has ended with {status}"));
@@ -43,17 +45,17 @@ pub fn supervise(scratch: &Path, work: impl FnOnce(i32) -> u8) -> io::Result<u8>
     Ok(shell_status(status))
 }
 
-fn block_signals() -> Blocked {
+fn block_signals() -> io::Result<Blocked> {
     // While SIGCHLD is ignored, the kernel discards the statuses of children. Without a handler, macOS discards the signal.
     system::set_empty_handler(SIGCHLD);
-    let mut signals = vec![SIGCHLD, SIGINT, SIGQUIT, SIGTERM];
+    let mut signals = Signal::SIGCHLD | Signal::SIGINT | Signal::SIGQUIT | Signal::SIGTERM;
 
     let is_under_nohup = system::set_ignored(SIGHUP, true);
     if !is_under_nohup {
         system::set_ignored(SIGHUP, false);
-        signals.push(SIGHUP);
+        signals.add(Signal::SIGHUP);
     }
-    Blocked::new(&signals)
+    Blocked::new(signals)
 }
 
 /// The user's process group if there is a terminal to share. Otherwise the one that the worker is about to lead.
@@ -64,14 +66,12 @@ fn group_for_command() -> i32 {
     if File::open("/dev/tty").is_err() {
         return std::process::id().cast_signed();
     }
-    // SAFETY: a call without arguments.
-    unsafe { libc::getpgrp() }
+    getpgrp().as_raw()
 }
 
 /// Leaves the user's process group.
 fn become_worker(supervisor: u32) -> io::Result<()> {
-    // SAFETY: a call without pointers.
-    system::checked(unsafe { libc::setpgid(0, 0) })?;
+    setpgid(Pid::this(), Pid::this())?;
     // A terminal may otherwise stop a process that prints from outside its foreground group.
     system::set_ignored(SIGTTOU, true);
     os::adopt_orphans();

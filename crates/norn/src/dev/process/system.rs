@@ -1,24 +1,22 @@
 //! The POSIX calls for processes and signals that the standard library lacks.
+//!
+//! The waits use libc: `nix` loses the status of a child that a real-time signal has ended, and has no `waitid` on macOS.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use super::os::{self, Taken};
+use nix::sys::resource::{getrlimit, setrlimit, Resource};
+use nix::sys::signal::{kill, SigSet, SigmaskHow, Signal};
+use nix::unistd::Pid;
 
-pub(super) fn checked(result: i32) -> io::Result<i32> {
-    if result < 0 {
-        return Err(io::Error::last_os_error());
-    }
-    Ok(result)
-}
+use super::os::{self, Taken};
 
 /// Signals a process, and returns whether that is permitted. No other process can have the id of a child that was not reaped yet.
 pub(super) fn send(pid: i32, signal: i32) -> bool {
     assert!(pid > 0, "a signal goes to one process");
-    // SAFETY: a call without pointers.
-    unsafe { libc::kill(pid, signal) == 0 }
+    Signal::try_from(signal).and_then(|signal| kill(Pid::from_raw(pid), signal)).is_ok()
 }
 
 /// Gives a signal a handler that does nothing. Unlike an ignored signal, it has its default action again after exec.
@@ -37,13 +35,8 @@ pub(super) fn set_ignored(signal: i32, is_ignored: bool) -> bool {
 
 /// Sets the soft limit of open files. Safe between fork and exec.
 pub(super) fn set_descriptor_limit(limit: u64) -> io::Result<()> {
-    let mut limits = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: the pointer is to a local.
-    checked(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limits) })?;
-    limits.rlim_cur = limit;
-    // SAFETY: the pointer is to a local.
-    checked(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limits) })?;
-    Ok(())
+    let (_, hard_limit) = getrlimit(Resource::RLIMIT_NOFILE)?;
+    Ok(setrlimit(Resource::RLIMIT_NOFILE, limit, hard_limit)?)
 }
 
 /// Reaps a child that has ended, if there is one.
@@ -100,22 +93,14 @@ pub(super) fn kill_children(spared: &[i32]) -> bool {
 
 /// Signals that stay pending until they are taken. Dropping this restores the thread's former mask.
 pub(super) struct Blocked {
-    signals: libc::sigset_t,
-    former: libc::sigset_t,
+    signals: SigSet,
+    former: SigSet,
 }
 
 impl Blocked {
-    pub fn new(signals: &[i32]) -> Blocked {
-        // SAFETY: zeros are a valid `sigset_t`, and the pointers are to a local.
-        unsafe {
-            let mut blocked = Blocked { signals: std::mem::zeroed(), former: std::mem::zeroed() };
-            libc::sigemptyset(&mut blocked.signals);
-            for signal in signals {
-                libc::sigaddset(&mut blocked.signals, *signal);
-            }
-            libc::pthread_sigmask(libc::SIG_BLOCK, &blocked.signals, &mut blocked.former);
-            blocked
-        }
+    pub fn new(signals: SigSet) -> io::Result<Blocked> {
+        let former = signals.thread_swap_mask(SigmaskHow::SIG_BLOCK)?;
+        Ok(Blocked { signals, former })
     }
 
     /// Waits for one of the signals. Returns `None` if the wait was interrupted, as by Ctrl-Z.
@@ -126,7 +111,7 @@ impl Blocked {
 
 impl Drop for Blocked {
     fn drop(&mut self) {
-        // SAFETY: the mask outlives the call, and the last argument may be null.
-        unsafe { libc::pthread_sigmask(libc::SIG_SETMASK, &self.former, std::ptr::null_mut()) };
+        // The call fails only for an invalid operation.
+        let _ = self.former.thread_set_mask();
     }
 }

@@ -6,8 +6,10 @@ use std::io;
 use std::os::unix::process::parent_id;
 use std::path::PathBuf;
 
+use nix::sys::prctl;
+use nix::sys::signal::{SigSet, Signal};
+
 use super::{Process, Taken};
-use crate::dev::process::system::checked;
 
 /// Whether [`adopt_orphans`] has an effect.
 pub const CAN_ADOPT_ORPHANS: bool = true;
@@ -21,15 +23,12 @@ const INODE_COLUMN: usize = 9;
 
 /// Makes this process the parent of each descendant that loses its own. An emulator may not offer that, which is no reason to fail.
 pub fn adopt_orphans() {
-    let enabled: libc::c_ulong = 1;
-    // SAFETY: a call without pointers.
-    unsafe { libc::prctl(libc::PR_SET_CHILD_SUBREAPER, enabled) };
+    let _ = prctl::set_child_subreaper(true);
 }
 
 /// Asks for a signal at the end of `parent`, and fails if it has ended already.
 pub fn signal_at_end_of(parent: u32, signal: i32) -> io::Result<()> {
-    // SAFETY: a call without pointers.
-    checked(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, signal as libc::c_ulong) })?;
+    prctl::set_pdeathsig(Signal::try_from(signal)?)?;
     if parent_id() != parent {
         return Err(io::Error::from_raw_os_error(libc::ESRCH));
     }
@@ -42,11 +41,11 @@ pub fn kill_at_end_of(parent: u32) -> io::Result<()> {
 }
 
 /// Waits for one of these blocked signals. Returns `None` if the wait was interrupted, as by Ctrl-Z.
-pub fn take_signal(signals: &libc::sigset_t) -> Option<Taken> {
+pub fn take_signal(signals: &SigSet) -> Option<Taken> {
     // SAFETY: zeros are a valid `siginfo_t`.
     let mut info: libc::siginfo_t = unsafe { std::mem::zeroed() };
     // SAFETY: both pointers outlive the call.
-    let signal = unsafe { libc::sigwaitinfo(signals, &mut info) };
+    let signal = unsafe { libc::sigwaitinfo(signals.as_ref(), &mut info) };
     (signal > 0).then_some(Taken { signal, is_from_terminal: info.si_code == libc::SI_KERNEL })
 }
 

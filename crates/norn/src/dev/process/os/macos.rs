@@ -6,11 +6,13 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
 use std::os::unix::process::parent_id;
 use std::process::{Command, Stdio};
 use std::ptr::{from_mut, null_mut};
 use std::time::Duration;
+
+use nix::sys::signal::SigSet;
+use nix::unistd::{getpgrp, tcgetpgrp};
 
 use super::{Process, Taken};
 use crate::dev::process::system;
@@ -43,19 +45,14 @@ pub fn kill_at_end_of(_parent: u32) -> io::Result<()> {
 }
 
 /// Waits for one of these blocked signals. The call does not name the sender, so a signal to the foreground job counts as the terminal's.
-pub fn take_signal(signals: &libc::sigset_t) -> Option<Taken> {
-    let mut signal = 0;
-    // SAFETY: both pointers outlive the call.
-    if unsafe { libc::sigwait(signals, &mut signal) } != 0 {
-        return None;
-    }
+pub fn take_signal(signals: &SigSet) -> Option<Taken> {
+    let signal = signals.wait().ok()? as i32;
     Some(Taken { signal, is_from_terminal: is_in_foreground() })
 }
 
 fn is_in_foreground() -> bool {
     let Ok(terminal) = File::open("/dev/tty") else { return false };
-    // SAFETY: calls without pointers.
-    unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == libc::getpgrp() }
+    tcgetpgrp(&terminal) == Ok(getpgrp())
 }
 
 pub fn all_pids() -> Vec<i32> {

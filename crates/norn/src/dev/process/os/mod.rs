@@ -1,4 +1,6 @@
 //! The parts of process management that differ between Linux and macOS. Both back ends have the same items.
+//!
+//! `sysinfo` could list the processes, but not their process groups.
 
 #[cfg(target_os = "linux")]
 mod linux;
