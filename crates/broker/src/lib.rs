@@ -16,8 +16,6 @@ mod coordinator;
 mod data_dirs;
 mod effective_config;
 mod error;
-#[cfg(test)]
-mod golden_tests;
 mod groups;
 mod handover;
 mod health;

@@ -23,6 +23,7 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ),
     ("norn-properties", &["norn", "norn-broker", "norn-core", "norn-log", "norn-protocol"]),
     ("norn-tidy", &[]),
+    ("norn-golden", &["norn-core"]),
     (TEST_SIZE, &[]),
 ];
 

@@ -8,7 +8,7 @@ use base64::Engine;
 use norn_core::metadata::ScramMechanism;
 use norn_env::crypto;
 
-use crate::security::sasl::scram::hash as hash_of;
+use crate::config::sasl::scram_hash;
 
 /// The accepted iteration counts. Fewer would let a fake broker guess the password cheaply, and more would take the client
 /// minutes.
@@ -34,7 +34,7 @@ pub fn salted_password(
     salt: &[u8],
     iterations: NonZeroU32,
 ) -> Vec<u8> {
-    hash_of(mechanism).pbkdf2(password, salt, iterations)
+    scram_hash(mechanism).pbkdf2(password, salt, iterations)
 }
 
 /// A client that has sent its first message.
@@ -71,7 +71,7 @@ impl Scram {
             &salt,
             accepted.ok_or(ScramError::Iterations(iterations))?,
         );
-        let hash = hash_of(self.mechanism);
+        let hash = scram_hash(self.mechanism);
         let unproven = format!("c={HEADER},r={nonce}");
         let signed = format!("{},{challenge},{unproven}", self.first);
         let client_key = hash.hmac(&salted, b"Client Key");

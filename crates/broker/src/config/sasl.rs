@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use norn_core::controller::check_user_name;
 use norn_core::metadata::ScramMechanism;
+use norn_env::crypto::Hash;
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
@@ -102,6 +103,14 @@ pub(crate) struct SaslNode {
     pub login_timeout: Duration,
     /// The limit on pending logins of each listener.
     pub pending_logins_max: usize,
+}
+
+/// The hash function of a SCRAM mechanism.
+pub fn scram_hash(mechanism: ScramMechanism) -> Hash {
+    match mechanism {
+        ScramMechanism::Sha256 => Hash::Sha256,
+        ScramMechanism::Sha512 => Hash::Sha512,
+    }
 }
 
 pub(crate) fn node(values: &Values) -> SaslNode {

@@ -1,4 +1,4 @@
-//! The golden bytes of forwarded requests and their responses. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of forwarded requests and their responses. [`norn_golden`] explains how to add a sample.
 
 use std::mem::discriminant;
 
@@ -10,7 +10,7 @@ use prost::encoding::{encode_key, WireType};
 use uuid::Uuid;
 
 use super::forwarded::Forwarded;
-use crate::golden_tests::Golden;
+use norn_golden::Golden;
 
 #[test]
 fn requests_keep_their_encoding() {

@@ -22,7 +22,7 @@ mod stopping;
 mod watcher;
 
 pub(crate) use cluster_metrics::ClusterMetrics;
-pub(crate) use load::{read_share_offsets, Load};
+pub(crate) use load::Load;
 pub use monitor::Monitor;
 pub(crate) use problems::Problems;
 pub(crate) use progress::Progress;

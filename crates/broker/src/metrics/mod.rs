@@ -6,7 +6,6 @@ mod conversions;
 mod copying;
 mod gauges;
 mod groups;
-mod jwks;
 mod nodes;
 mod remote_reads;
 mod replication;
@@ -43,7 +42,6 @@ use conversions::ConversionMetrics;
 pub(crate) use copying::{CopyMetrics, MirrorLabel};
 pub(crate) use gauges::encode_gauges;
 use groups::GroupMetrics;
-pub(crate) use jwks::JwksMetrics;
 pub(crate) use nodes::encode_nodes;
 pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
@@ -55,6 +53,8 @@ use store::StoreMetrics;
 use tier_copying::TierMetrics;
 use transactions::TransactionMetrics;
 pub(crate) use txn_coordinators::{GaugeShare, TxnCoordinatorMetrics};
+
+use crate::security::oauth::JwksMetrics;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct RequestLabel {

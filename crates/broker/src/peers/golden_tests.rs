@@ -1,4 +1,4 @@
-//! The golden bytes of whole frames, as they cross a connection. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of whole frames, as they cross a connection. [`norn_golden`] explains how to add a sample.
 
 use bytes::{Bytes, BytesMut};
 use futures::future::join;
@@ -15,7 +15,7 @@ use super::{
     raft_receiver::{decode_ack, encode_ack},
     snapshot::{read_chunk, write_end, write_snapshot},
 };
-use crate::golden_tests::Golden;
+use norn_golden::Golden;
 
 /// A connection with frames at one end, and raw bytes at the other.
 struct Wire {

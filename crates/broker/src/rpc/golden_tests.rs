@@ -1,4 +1,4 @@
-//! The golden bytes of each method's requests and responses. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of each method's requests and responses. [`norn_golden`] explains how to add a sample.
 //!
 //! Fields of one type differ in some sample, so that swapped tags show.
 
@@ -20,7 +20,7 @@ use norn_quorum::Change;
 use uuid::Uuid;
 
 use super::{methods::*, server::caller_of, Method, FROM, MISDIRECTED, TO_CLUSTER, TO_NODE};
-use crate::golden_tests::Golden;
+use norn_golden::Golden;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
 

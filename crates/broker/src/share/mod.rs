@@ -12,6 +12,7 @@ mod message;
 mod reader;
 mod reads;
 mod registry;
+pub(crate) mod start_offsets;
 pub(crate) mod state;
 mod store;
 

@@ -23,14 +23,12 @@ use prometheus_client::{
     metrics::{gauge::ConstGauge, MetricType},
 };
 
-use super::{
-    series::{largest, Family},
-    share_offsets,
-};
+use super::series::{largest, Family};
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     partition::readable_offsets,
+    share::start_offsets,
 };
 
 /// The timeout for each of the two steps: querying the coordinators, and then the leaders. Prometheus's default scrape timeout is
@@ -92,7 +90,7 @@ impl ConsumerLag {
                 is_partial |= read_offsets(&coordinator, &image, &mut offsets, deadline).await != Ok(true);
             }
         };
-        let starts = share_offsets::read(self.groups.all(), &self.controller, OFFSETS_MAX, deadline);
+        let starts = start_offsets::read(self.groups.all(), &self.controller, OFFSETS_MAX, deadline);
         let ((), (starts, has_all_starts)) = join(commits, starts).await;
         let first_start = offsets.len();
         offsets.extend(starts);

@@ -5,7 +5,6 @@ mod consumer_lag;
 mod groups;
 mod open_files;
 mod series;
-mod share_offsets;
 mod strays;
 mod syncs;
 mod topics;
@@ -19,7 +18,6 @@ use norn_log::dir::LogDir;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
-pub(crate) use self::share_offsets::read as read_share_offsets;
 use self::{
     consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, strays::StrayMetrics,
     syncs::SyncMetrics, topics::TopicMetrics,

@@ -1,4 +1,4 @@
-//! The golden bytes of mirror calls and their answers. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of mirror calls and their answers. [`norn_golden`] explains how to add a sample.
 
 use norn_core::{group::LocalOffset, metadata::ConfigMap, mirror::progress::Copied};
 use norn_protocol::types::PartitionId;
@@ -8,7 +8,7 @@ use super::{
     mailbox::Reply,
     probe::Probed,
 };
-use crate::golden_tests::Golden;
+use norn_golden::Golden;
 
 #[test]
 fn calls_and_answers_keep_their_encoding() {

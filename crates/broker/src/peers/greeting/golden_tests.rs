@@ -1,4 +1,4 @@
-//! The golden bytes of handshakes and of Raft's messages. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of handshakes and of Raft's messages. [`norn_golden`] explains how to add a sample.
 
 use norn_quorum::{
     founding::{HelloLog, Identity, ProtocolVersions},
@@ -6,7 +6,7 @@ use norn_quorum::{
 };
 
 use super::*;
-use crate::golden_tests::Golden;
+use norn_golden::Golden;
 
 const COMMITTED: EntryId = EntryId { index: 12, term: 13 };
 

@@ -1,10 +1,10 @@
-//! The golden bytes of replication's frames. [`crate::golden_tests`] explains how to add a sample.
+//! The golden bytes of replication's frames. [`norn_golden`] explains how to add a sample.
 
 use std::mem::discriminant;
 
 use super::*;
-use crate::golden_tests::Golden;
 use crate::replication::{lane::lane_of, transit};
+use norn_golden::Golden;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
 

@@ -5,11 +5,13 @@
 mod endpoint;
 mod jwks;
 mod jwt;
+mod metrics;
 mod validator;
 
 pub use endpoint::{Endpoint, FetchError, Form};
 pub use jwks::{KeySet, KeySetError};
 pub use jwt::{Expected, Token, TokenError};
+pub(crate) use metrics::JwksMetrics;
 pub use validator::{OauthSettings, Refresher, Validator};
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use serde_json::{json, Value};
 use tokio::sync::watch;
 use x509_cert::der::{asn1::UintRef, Decode};
 
+use super::JwksMetrics;
 use super::*;
-use crate::metrics::JwksMetrics;
 use crate::security::keys::Platform;
 
 const NOW_MS: i64 = 1_000_000;

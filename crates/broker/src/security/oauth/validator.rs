@@ -10,7 +10,7 @@ use tokio::sync::{watch, Notify};
 use super::endpoint::Endpoint;
 use super::jwks::{KeySet, ALGORITHMS};
 use super::jwt::{Expected, Token, TokenError, AUDIENCE_CLAIM};
-use crate::metrics::JwksMetrics;
+use super::JwksMetrics;
 use crate::security::keys::{Platform, TrustStore};
 
 /// The minimum time between a fetch and the next one that a token triggers, because anybody can send a token with an unknown key

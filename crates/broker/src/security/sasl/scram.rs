@@ -7,18 +7,12 @@ use base64::{engine::general_purpose::STANDARD, Engine};
 use norn_core::metadata::{ScramCredential, ScramMechanism};
 use norn_env::crypto::{equal, Hash};
 
+use crate::config::sasl::scram_hash;
+
 /// The longest message. The exchange keeps the first one, for a client that has not logged in.
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// The length of the salts that the broker chooses.
 pub(super) const SALT_BYTES: usize = 32;
-
-/// The hash function of a mechanism.
-pub fn hash(mechanism: ScramMechanism) -> Hash {
-    match mechanism {
-        ScramMechanism::Sha256 => Hash::Sha256,
-        ScramMechanism::Sha512 => Hash::Sha512,
-    }
-}
 
 /// The credential for a salted password, which is what AlterUserScramCredentials carries.
 pub fn credential_of_salted(
@@ -27,7 +21,7 @@ pub fn credential_of_salted(
     salt: &[u8],
     iterations: u32,
 ) -> ScramCredential {
-    let hash = hash(mechanism);
+    let hash = scram_hash(mechanism);
     ScramCredential {
         salt: salt.to_vec(),
         stored_key: hash.digest(&hash.hmac(salted_password, b"Client Key")),
@@ -44,14 +38,14 @@ pub fn credential_of(
     iterations: u32,
 ) -> ScramCredential {
     let rounds = NonZeroU32::new(iterations).unwrap_or(NonZeroU32::MIN);
-    let salted_password = hash(mechanism).pbkdf2(password.as_bytes(), salt, rounds);
+    let salted_password = scram_hash(mechanism).pbkdf2(password.as_bytes(), salt, rounds);
     credential_of_salted(mechanism, &salted_password, salt, iterations)
 }
 
 /// Returns a fake credential for an unknown user, whose login then fails like one with a wrong password. The salt is derived from
 /// `key` and the name, since a changing salt would reveal that the user is unknown.
 pub(super) fn false_credential(mechanism: ScramMechanism, key: &[u8], user: &str) -> ScramCredential {
-    let mut salt = hash(mechanism).hmac(key, user.as_bytes());
+    let mut salt = scram_hash(mechanism).hmac(key, user.as_bytes());
     salt.truncate(SALT_BYTES);
     let unmatched = vec![0; mechanism.key_bytes()];
     let iterations = ScramCredential::ITERATIONS_MIN;
@@ -115,7 +109,7 @@ impl Challenge {
         let nonce = format!("{}{nonce}", first.nonce);
         let message =
             format!("r={nonce},s={},i={}", STANDARD.encode(&credential.salt), credential.iterations);
-        Challenge { hash: hash(mechanism), first, credential, nonce, message }
+        Challenge { hash: scram_hash(mechanism), first, credential, nonce, message }
     }
 
     /// Checks the client's final message, and returns the server's.

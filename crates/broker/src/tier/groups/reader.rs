@@ -12,8 +12,8 @@ use norn_protocol::{types::TopicId, ErrorCode};
 
 use crate::{
     coordinator::{await_response, CoordinatorHandle},
-    health::read_share_offsets,
     partition::readable_offsets,
+    share::start_offsets,
     tier::TierContext,
 };
 
@@ -81,7 +81,7 @@ pub(super) async fn offsets(
 
     let deadline = clock::now() + STEP_TIMEOUT;
     let (starts, is_complete) =
-        read_share_offsets(vec![coordinator], &context.controller, SHARE_OFFSETS_MAX, deadline).await;
+        start_offsets::read(vec![coordinator], &context.controller, SHARE_OFFSETS_MAX, deadline).await;
     reading.snapshot.is_partial |= !is_complete;
     for start in starts.into_iter().filter(|start| is_tiered(image, start.topic_id)) {
         reading.add(StoredOffset::of_share_group(start));

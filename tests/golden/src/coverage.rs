@@ -118,58 +118,65 @@ fn field_name(parents: &[u32], tag: u32, decoder: Decoder<'_, [u8]>) -> Option<S
     Some(format!("the field {} with tag {tag}", error.split(": ").nth(1)?))
 }
 
-#[derive(serde::Deserialize, serde::Serialize)]
-enum Outer {
-    Nested {
-        inner: Inner,
-        #[serde(default)]
-        optional: bool,
-    },
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-#[derive(serde::Deserialize, serde::Serialize)]
-enum Inner {
-    Old,
-    New,
-}
+    #[derive(serde::Deserialize, serde::Serialize)]
+    enum Outer {
+        Nested {
+            inner: Inner,
+            #[serde(default)]
+            optional: bool,
+        },
+    }
 
-#[test]
-fn a_nested_json_variant_and_an_optional_field_need_samples() {
-    let decoder = |json: &str| serde_json::from_str::<Outer>(json).err().map(|error| error.to_string());
-    let mut coverage = Coverage::default();
-    coverage.add_json(r#"{"Nested":{"inner":"Old"}}"#, &decoder);
-    let expected =
-        [r#"a field of struct variant Outer::Nested besides {"inner"}"#, "the variant New among Old, New"];
-    assert_eq!(coverage.missing(), expected.map(str::to_owned).into());
+    #[derive(serde::Deserialize, serde::Serialize)]
+    enum Inner {
+        Old,
+        New,
+    }
 
-    coverage.add_json(r#"{"Nested":{"inner":"New","optional":true}}"#, &decoder);
-    assert_eq!(coverage.missing(), BTreeSet::new());
-}
+    #[test]
+    fn a_nested_json_variant_and_an_optional_field_need_samples() {
+        let decoder = |json: &str| serde_json::from_str::<Outer>(json).err().map(|error| error.to_string());
+        let mut coverage = Coverage::default();
+        coverage.add_json(r#"{"Nested":{"inner":"Old"}}"#, &decoder);
+        let expected = [
+            r#"a field of struct variant Outer::Nested besides {"inner"}"#,
+            "the variant New among Old, New",
+        ];
+        assert_eq!(coverage.missing(), expected.map(str::to_owned).into());
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct Parent {
-    #[prost(message, optional, tag = "1")]
-    child: Option<Child>,
-}
+        coverage.add_json(r#"{"Nested":{"inner":"New","optional":true}}"#, &decoder);
+        assert_eq!(coverage.missing(), BTreeSet::new());
+    }
 
-#[derive(Clone, PartialEq, prost::Message)]
-struct Child {
-    #[prost(string, tag = "1")]
-    old: String,
-    #[prost(int32, tag = "2")]
-    new: i32,
-}
+    #[derive(Clone, PartialEq, prost::Message)]
+    struct Parent {
+        #[prost(message, optional, tag = "1")]
+        child: Option<Child>,
+    }
 
-#[test]
-fn a_nested_protobuf_field_needs_a_sample() {
-    use prost::Message as _;
+    #[derive(Clone, PartialEq, prost::Message)]
+    struct Child {
+        #[prost(string, tag = "1")]
+        old: String,
+        #[prost(int32, tag = "2")]
+        new: i32,
+    }
 
-    let decoder = |bytes: &[u8]| Parent::decode(bytes).err().map(|error| error.to_string());
-    let sample = |new| Parent { child: Some(Child { old: "text".to_owned(), new }) }.encode_to_vec();
-    let mut coverage = Coverage::default();
-    coverage.add_protobuf(&sample(0), &decoder);
-    assert_eq!(coverage.missing(), ["the field Child.new with tag 2".to_owned()].into());
+    #[test]
+    fn a_nested_protobuf_field_needs_a_sample() {
+        use prost::Message as _;
 
-    coverage.add_protobuf(&sample(1), &decoder);
-    assert_eq!(coverage.missing(), BTreeSet::new());
+        let decoder = |bytes: &[u8]| Parent::decode(bytes).err().map(|error| error.to_string());
+        let sample = |new| Parent { child: Some(Child { old: "text".to_owned(), new }) }.encode_to_vec();
+        let mut coverage = Coverage::default();
+        coverage.add_protobuf(&sample(0), &decoder);
+        assert_eq!(coverage.missing(), ["the field Child.new with tag 2".to_owned()].into());
+
+        coverage.add_protobuf(&sample(1), &decoder);
+        assert_eq!(coverage.missing(), BTreeSet::new());
+    }
 }

@@ -1,8 +1,7 @@
 //! The JSON that another version may have written: stored documents, and the commands of `norn`.
 
 use norn_core::{acl, mirror::checked::CheckedCommand, nodes, recovery, tier};
-
-use super::Golden;
+use norn_golden::Golden;
 
 #[test]
 fn recovery_reports_keep_their_encoding() {

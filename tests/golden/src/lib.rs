@@ -12,7 +12,6 @@
 //! 2. For a binary message, add a value to the protocol's `golden_tests`. The failing test prints the line to append.
 
 mod coverage;
-mod documents;
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -23,7 +22,7 @@ use self::coverage::Coverage;
 
 /// Compares one file of samples with the encodings of this build.
 #[must_use]
-pub(crate) struct Golden {
+pub struct Golden {
     path: String,
     stored: Vec<String>,
     encoded: Vec<String>,
@@ -102,7 +101,7 @@ impl Golden {
         problems.extend(missing.iter().map(|item| format!("no sample: {item}")));
         assert!(
             problems.is_empty(),
-            "{} differs from this build. See crates/broker/src/golden_tests/mod.rs.\n{}",
+            "{} differs from this build. See tests/golden/src/lib.rs.\n{}",
             self.path,
             problems.join("\n")
         );
