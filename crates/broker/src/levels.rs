@@ -9,6 +9,12 @@ use crate::config::Config;
 /// The tagged field of an UpdateFeatures request that lists dead nodes whose builds are ignored. Each node id takes four bytes.
 pub const EXEMPT_TAG: i32 = 0x4E4F_524F;
 
+/// The state of a node whose cluster is below [`FeatureLevel::LOWEST_SERVED`], and the ways out of it.
+pub(crate) const AWAITING_UPGRADE: &str =
+    "waiting for feature level 8, below which this build serves no clients: once every node runs version 0.6 or later, run \
+     `norn cluster upgrade --to 8`, with `--exempt ID` for a dead node. Or restart this node with its former build";
+
+const _: () = assert!(FeatureLevel::LOWEST_SERVED.0 == 8);
 const _: () = assert!(ProtocolVersions::OF_THIS_BUILD.max == FeatureLevel::HIGHEST.0);
 
 /// Returns the levels that this node advertises in its registration.
@@ -29,7 +35,7 @@ pub(crate) fn protocol(config: &Config) -> ProtocolVersions {
 pub(crate) fn log_pending_upgrade(config: &Config, image: &Image) {
     let level = image.feature_level();
     let highest = config.feature_level_max;
-    if level < highest {
+    if level >= FeatureLevel::LOWEST_SERVED && level < highest {
         info!(
             "the cluster is at feature level {level}, and this build supports {highest}: `norn cluster upgrade` raises it, after \
              which no node can return to an older build"

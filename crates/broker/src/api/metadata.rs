@@ -12,7 +12,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::{Operation, Resource},
-    metadata::{Image, Partition, Topic},
+    metadata::{FeatureLevel, Image, Partition, Topic},
 };
 use norn_env::clock::Duration;
 use norn_protocol::{topic, types::TopicId, ErrorCode};
@@ -66,7 +66,9 @@ pub(super) async fn handle(
     let Replicas { controller, board, budgets, .. } = replicas;
     let all = requests_all(&request, call.version);
     let requested = if all { vec![] } else { requested_topics(&request) };
-    let may_create = config.topics.auto_create && (call.version < 4 || request.allow_auto_topic_creation);
+    let may_create = config.topics.auto_create
+        && (call.version < 4 || request.allow_auto_topic_creation)
+        && controller.image().has_level(FeatureLevel::LOWEST_SERVED);
     controller.await_elections().await;
     let (denied, mut missing) = check_names(&call, controller, &requested, may_create).await;
     if !missing.is_empty() {

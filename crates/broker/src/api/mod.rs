@@ -120,6 +120,7 @@ pub(crate) use common::{
 
 use crate::{
     budgets::{Budgets, Charge},
+    levels::AWAITING_UPGRADE,
     partition::PartitionTable,
     security::quotas::Account,
     server::Reply,
@@ -266,6 +267,10 @@ pub(crate) async fn dispatch(
     client: &Arc<Client>,
     ctx: &Context,
 ) -> Dispatched {
+    let can_serve = *ctx.can_serve.borrow();
+    if !can_serve && !is_needed_for_upgrade(&frame) {
+        return Reply::Close(format!("this node is {AWAITING_UPGRADE}")).into();
+    }
     if norn_protocol::private::is_request(&frame) {
         return private::handle(&frame, client, ctx).await.into();
     }
@@ -309,6 +314,21 @@ pub(crate) async fn dispatch(
     let reply = recheck::at_its_turn(reply, authorized.take_grants(rules));
     let charge = footprint::lasts_until_response(key).then_some(charge);
     Dispatched { reply, charge }
+}
+
+/// Whether a frame is a request of `norn cluster upgrade`, `describe` or `health`, by its API key.
+fn is_needed_for_upgrade(frame: &[u8]) -> bool {
+    let keys = [
+        ApiKey::ApiVersions,
+        ApiKey::SaslHandshake,
+        ApiKey::SaslAuthenticate,
+        ApiKey::Metadata,
+        ApiKey::UpdateFeatures,
+        ApiKey::DescribeCluster,
+        ApiKey::DescribeQuorum,
+        ApiKey::ListPartitionReassignments,
+    ];
+    keys.into_iter().any(|key| frame.starts_with(&(key as i16).to_be_bytes()))
 }
 
 /// Handles a request that is large, or that counts against a quota.

@@ -175,8 +175,12 @@ impl Controller {
     }
 
     /// Returns whether responses to clients list the broker. They do if it is not fenced, or if its process has just ended
-    /// without a clean shutdown. Admin clients query each listed broker.
+    /// without a clean shutdown. Admin clients query each listed broker. A node that waits for an upgrade lists itself, so
+    /// that they can send UpdateFeatures.
     pub fn is_listed(&self, broker: &Broker) -> bool {
+        if broker.node == self.node() && !self.image().has_level(FeatureLevel::LOWEST_SERVED) {
+            return true;
+        }
         let remote = self.remote();
         !broker.fenced
             || (!broker.shutting_down && remote.is_some_and(|remote| remote.has_just_ended(broker)))

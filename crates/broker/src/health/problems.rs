@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_core::{
     health::Subject,
-    metadata::Image,
+    metadata::{FeatureLevel, Image},
     mirror,
     nodes::{InternalFactors, ShortTopic},
 };
@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     controller::Controller,
     data_dirs::{OpenDirs, UnavailableDirs},
+    levels::AWAITING_UPGRADE,
     metrics::Metrics,
     security::tls::NodeTls,
     status::Board,
@@ -77,6 +78,12 @@ impl Problems {
     /// Returns the problems that every node can read from the metadata.
     pub fn for_cluster(&self) -> Vec<String> {
         let image = self.images.borrow().clone();
+        if !image.has_level(FeatureLevel::LOWEST_SERVED) {
+            let level = image.feature_level();
+            return vec![format!(
+                "the cluster is at feature level {level}, and this node is {AWAITING_UPGRADE}"
+            )];
+        }
         describe_leaderless(&image)
             .into_iter()
             .chain(self.factors.short_topics(&image).iter().map(ShortTopic::to_string))

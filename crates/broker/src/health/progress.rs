@@ -10,6 +10,8 @@ use norn_env::{
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use crate::levels::AWAITING_UPGRADE;
+
 /// The time between two log messages about a slow step.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -25,6 +27,8 @@ pub enum StartStep {
     JoinQuorum,
     FindLogs,
     Register,
+    /// This step runs only if the cluster's feature level is too low for this build.
+    AwaitUpgrade,
     OpenPartitions,
     Unfence,
     /// Clients are served from now on.
@@ -32,9 +36,12 @@ pub enum StartStep {
 }
 
 impl StartStep {
-    /// Returns whether the step ends only if a majority of the voters can be reached.
+    /// Returns whether the step ends only once a majority of the voters has responded, or has raised the feature level.
     pub fn needs_quorum(self) -> bool {
-        matches!(self, StartStep::JoinQuorum | StartStep::Register | StartStep::Unfence)
+        matches!(
+            self,
+            StartStep::JoinQuorum | StartStep::Register | StartStep::AwaitUpgrade | StartStep::Unfence
+        )
     }
 }
 
@@ -50,6 +57,7 @@ impl fmt::Display for StartStep {
             StartStep::JoinQuorum => "waiting for the metadata quorum to have a leader",
             StartStep::FindLogs => "finding the logs in the data directories",
             StartStep::Register => "waiting for the controller to register this broker",
+            StartStep::AwaitUpgrade => AWAITING_UPGRADE,
             StartStep::OpenPartitions => "opening the partitions",
             StartStep::Unfence => "waiting for the controller to unfence this broker",
             StartStep::Done => "done",

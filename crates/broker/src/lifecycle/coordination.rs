@@ -10,7 +10,7 @@ use norn_core::{
 use norn_env::{clock::Duration, task::Shutdown};
 use norn_protocol::types::ProducerEpoch;
 
-use super::startup::Partitions;
+use super::partitions::Partitions;
 use crate::{
     component::Component,
     config::Config,

@@ -6,8 +6,7 @@ use futures::FutureExt;
 use norn_core::controller::ControllerConfig;
 use norn_env::task::{self, Handle};
 
-use super::recovery::controller_config;
-use super::startup::Partitions;
+use super::{partitions::Partitions, recovery::controller_config};
 use crate::{
     api::TopicCreator,
     config::Config,

@@ -7,14 +7,17 @@ mod controller_session;
 mod coordination;
 mod identity;
 mod invariants;
+mod listeners;
 mod membership;
 mod mirrors;
+mod partitions;
 mod peer_protocol;
 mod recovery;
 mod short_logs;
 mod shutdown;
 mod startup;
 mod tiers;
+mod upgrade;
 
 pub use broker::Broker;
 pub use identity::clear_refusal;

@@ -102,9 +102,6 @@ pub(super) async fn recover(
     let services = sender.serve();
     let founders = peers.as_ref().map(|peers| peers.context.levels.for_founders(&quorum));
     let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
-
-    // A dedicated controller cannot run below this level, not even to perform the upgrade.
-    let level = if config.is_broker() { level } else { level.max(FeatureLevel::NODE_CHANGES) };
     let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, node);

@@ -2,7 +2,7 @@
 
 use norn_log::dir::LogDir;
 
-use super::startup::Partitions;
+use super::partitions::Partitions;
 use crate::{
     data_dirs,
     error::BrokerError,

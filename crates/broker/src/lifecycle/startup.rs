@@ -3,9 +3,10 @@
 //! 1. Load the keys. Bind the ports, but refuse connections.
 //! 2. Open the data directories, recover the metadata, and join the quorum.
 //! 3. Register this broker. The controller fences it until it can serve.
-//! 4. Open the partitions, compare them with the other replicas, and create the first user.
-//! 5. Listen, and let the controller unfence this broker and elect it for its partitions.
-//! 6. Accept connections.
+//! 4. If the cluster's feature level is too low, [wait for the operator](super::upgrade) to raise it.
+//! 5. Open the partitions, compare them with the other replicas, and create the first user.
+//! 6. Listen, and let the controller unfence this broker and elect it for its partitions.
+//! 7. Accept connections.
 //!
 //! A dedicated controller takes the same steps, without listeners and partitions.
 
@@ -23,27 +24,25 @@ use tracing::{error, info};
 use super::{
     broker::{Broker, Oversight},
     coordination::{self, Coordination},
+    identity,
+    listeners::Listeners,
     membership::{self, Membership},
-    mirrors, short_logs,
+    mirrors,
+    partitions::{self, Partitions},
+    short_logs, upgrade,
 };
 use crate::{
-    api::{Context, Loggers, Replicas, Sessions, TopicCreator, API_NAMES},
+    api::{Context, Loggers, Replicas, Sessions, TopicCreator},
     budgets::{Budgets, MemoryPlan},
-    cleaner::{self, CleanerSetup},
     component::Component,
     config::Config,
     controller::Controller,
-    data_dirs::{self, DataDirs, DirStalls, LogsOnDisk, OpenDirs},
-    effective_config::EffectiveConfig,
+    data_dirs::{self, DataDirs, OpenDirs},
     error::BrokerError,
     handover,
     health::{self, ClusterMetrics, Load, Problems, Progress, StartStep, Watched},
-    metrics::Metrics,
     nodes::{self, Meter},
-    partition::{
-        wait_until_all_open, wait_until_led, CleanerInbox, CloseReport, ManagerSetup, PartitionManager,
-        PartitionService, PartitionTable,
-    },
+    partition::{wait_until_all_open, wait_until_led},
     peers::PeerContext,
     ports,
     replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
@@ -55,13 +54,11 @@ use crate::{
         audit::Audit,
         authorizer::Authorizer,
         quotas::Quotas,
-        sasl::Logins,
+        sasl::{ensure_first_user, Logins},
         tls::{NodeTls, TlsMetrics},
     },
-    server,
     share::Shares,
-    status::{Board, StateMetrics},
-    tier::{self, remote::RemoteCache, TierContext},
+    tier::remote::RemoteCache,
     transactions::HangingTransactions,
 };
 
@@ -125,29 +122,19 @@ async fn start_in_order(
 ) -> Result<(Broker, Result<(), BrokerError>), BrokerError> {
     let began = clock::now();
     let (tls, key_reloads) = NodeTls::load(&mut config).await?;
-    let bound = ports::bind(&mut config.listeners)?;
+    let mut listeners = Listeners::new(ports::bind(&mut config.listeners)?);
     let peer_port =
         config.quorum.as_mut().map(|quorum| ports::bind_port(&mut quorum.listener)).transpose()?;
     let logins = Logins::load(&config).await?;
     let mut dirs = open_dirs(&mut config, &progress).await?;
-    let (membership, logs) =
+    let (mut membership, logs) =
         membership::join(&mut config, peer_port, &tls.peers, &mut dirs, &progress).await?;
     let controller = membership.controller.clone();
 
-    // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
     let tails = MemoryPlan::of(&config, dirs.dirs.len()).tails();
     let links = Links::new(TailMemory::new(tails as usize, tls.peers.has_tls()));
-    let partitions = start_partitions(&config, &dirs, &controller, links.clone(), logs, &progress).await;
-    let broker_peers = if config.is_broker() { membership.peers.as_ref() } else { None };
-    let replication = broker_peers.map(|peers| {
-        start_replication(&peers.context, &controller, links, dirs.dirs.len(), &config, &partitions)
-    });
-    let opening = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
-    progress.step_or_stop(StartStep::OpenPartitions, opening).await;
-    let checked = short_logs::check(&partitions, &mut dirs.dirs, &progress).await;
-
-    let mut logins = Logins::start(&config, logins, &controller, &partitions.metrics);
-    progress.step_or_stop(StartStep::Unfence, logins.ensure_first_user(&config, &controller)).await;
+    let (partitions, manager) = partitions::prepare(&config, &dirs, &controller, links.clone(), logs);
+    let logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     let (stop_serving, stopping) = task::shutdown();
     let (coordinators, coordination) = coordination::start(&config, &partitions, &stopping);
     let service = controller.calls().serve::<TxnCall>(coordination.transactions.clone());
@@ -155,32 +142,50 @@ async fn start_in_order(
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
     partitions.metrics.register_collector(peers.map(|peers| peers.strangers.clone()).unwrap_or_default());
     let security = ClientSecurity { tls: tls.clone(), logins };
-    let ctx = context(config, &dirs, controller, &partitions, coordination, security, stopping);
+    let ctx = context(config, &dirs, &membership, &partitions, coordination, security, stopping);
     let ctx = Arc::new(Context { loggers, ..ctx });
-    let (servers, listening) = match checked.and_then(|()| server::listen(&ctx.config.listeners, bound)) {
-        Ok(servers) => (servers, Ok(())),
-        Err(error) => (vec![], Err(error)),
-    };
-    let listeners = servers.iter().map(|server| (server.name().to_owned(), server.local_addr())).collect();
+    let config = &ctx.config;
+
+    if let Err(error) = upgrade::wait_for_level(&ctx, &mut membership, &mut listeners, &progress).await {
+        // No log is open, so the directories keep their clean-shutdown markers.
+        drop(listeners);
+        drop(membership);
+        let error = identity::store_refusal(&identity::disks(&dirs.dirs), error, progress.shutdown).await;
+        data_dirs::close_unused(&dirs.dirs).await;
+        return Err(error);
+    }
+
+    // After a shutdown signal the remaining steps end early. The caller then runs the broker, which closes its open logs.
+    let manager = manager.start(config, &partitions, &progress).await;
+    let broker_peers = if config.is_broker() { membership.peers.as_ref() } else { None };
+    let replication = broker_peers.map(|peers| {
+        start_replication(&peers.context, &controller, links, dirs.dirs.len(), config, &partitions)
+    });
+    let opening = wait_until_all_open(controller.images(), controller.node(), partitions.table.clone());
+    progress.step_or_stop(StartStep::OpenPartitions, opening).await;
+    let checked = short_logs::check(&partitions, &mut dirs.dirs, &progress).await;
+    progress.step_or_stop(StartStep::Unfence, ensure_first_user(config, &controller)).await;
+
+    let listening = checked.and_then(|()| listeners.listen(config));
     if listening.is_ok() {
         begin_serving(&ctx, &membership, &progress, began).await;
     }
     let oversight = start_oversight(&ctx, &membership, &partitions, &dirs);
+    let addresses = listeners.addresses.clone();
     // Other brokers' calls about transactions are answered until the listeners for clients have ended.
-    let serving = server::run_all(servers, ctx);
+    let serving = listeners.run(ctx);
     let serving = async move {
         serving.await;
         drop(service);
     };
     let servers = Component::new("listeners", stop_serving, serving);
-    let Partitions { manager: partitions, metrics, .. } = partitions;
     let broker = Broker {
-        listeners,
-        metrics,
+        listeners: addresses,
+        metrics: partitions.metrics,
         dirs,
         membership,
         _replication: replication,
-        partitions,
+        partitions: manager,
         coordinators,
         servers,
         oversight,
@@ -201,97 +206,6 @@ async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progre
     norn_env::sometimes!("broker started");
     let node = ctx.controller.node();
     info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
-}
-
-/// The partition manager, and the state that it shares with request handlers.
-pub(super) struct Partitions {
-    manager: Component<CloseReport>,
-    table: watch::Receiver<Arc<PartitionTable>>,
-    pub service: Arc<PartitionService>,
-    pub board: Arc<Board>,
-    pub effective_config: Arc<EffectiveConfig>,
-    pub metrics: Arc<Metrics>,
-    metadata_dir_stalls: DirStalls,
-    suspected: Arc<tokio::sync::Notify>,
-    pub tier_context: Arc<TierContext>,
-}
-
-/// Starts the partition manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
-async fn start_partitions(
-    config: &Config,
-    dirs: &OpenDirs,
-    controller: &Controller,
-    links: Links,
-    logs: LogsOnDisk,
-    progress: &Progress,
-) -> Partitions {
-    let metrics = Metrics::new(API_NAMES);
-    let board = Arc::new(Board::new(&MemoryPlan::of(config, dirs.dirs.len())));
-    metrics.register_collector(StateMetrics(board.clone()));
-    let effective_config = Arc::new(EffectiveConfig::new(config));
-    let (stop, shutdown) = task::shutdown();
-    let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();
-    let metadata_dir_stalls = stalls[0].clone();
-    let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
-    let suspected = Arc::new(tokio::sync::Notify::new());
-    let setup = ManagerSetup {
-        node: controller.node(),
-        dirs: dirs.dirs.clone(),
-        has_unopened_dirs: dirs.dirs.len() < config.storage.log_dirs.len(),
-        controller: controller.clone(),
-        board: board.clone(),
-        effective_config: effective_config.clone(),
-        metrics: metrics.clone(),
-        stalls,
-        links,
-        cleaners: cleaners.clone(),
-        suspected: suspected.clone(),
-        storage: config.storage.clone(),
-        workers: config.threads().workers,
-        recovery_threads: config.threads().disk.recovery,
-        lag_time_max: config.replication.lag_time_max,
-        shutdown,
-    };
-    let (mut manager, table) = PartitionManager::new(setup, logs.identified);
-
-    // If a shutdown signal interrupts the cleanup, the next startup continues it.
-    let image = controller.image();
-    let cleaning_up = manager.clean_up(&image, logs.unidentified, logs.duplicates);
-    progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;
-    let setup = CleanerSetup {
-        controller: controller.clone(),
-        partitions: table.clone(),
-        effective_config: effective_config.clone(),
-        metrics: metrics.clone(),
-        min_free_bytes: config.storage.min_free_bytes,
-        free_space: manager.free_space(),
-    };
-    let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
-    let tiers =
-        TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
-    let tiers = Arc::new(tiers);
-    let tier_context = tiers.clone();
-    let tier_task = config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers.clone())));
-    let run = async move {
-        // The cleaners need no shutdown signal: a compaction pass ends when its partition stops.
-        let _cleaners = cleaner::start(setup, cleaners);
-        let report = manager.run().await;
-        drop(tier_task);
-        tiers.release_lease().await;
-        report
-    };
-    let manager = Component::new("partition manager", stop, run);
-    Partitions {
-        manager,
-        table,
-        service,
-        board,
-        effective_config,
-        metrics,
-        metadata_dir_stalls,
-        suspected,
-        tier_context,
-    }
 }
 
 /// Connects the replicas of partitions with each other, and answers the calls to them.
@@ -415,13 +329,14 @@ struct ClientSecurity {
 fn context(
     config: Config,
     dirs: &OpenDirs,
-    controller: Controller,
+    membership: &Membership,
     partitions: &Partitions,
     coordination: Coordination,
     security: ClientSecurity,
     stopping: Shutdown,
 ) -> Context {
     let ClientSecurity { tls, logins } = security;
+    let controller = membership.controller.clone();
     let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
     let budgets = Budgets::new(MemoryPlan::of(&config, dirs.dirs.len()), paths);
     partitions.metrics.register_collector(budgets.clone());
@@ -482,6 +397,7 @@ fn context(
         authorizer,
         audit,
         loggers: None,
+        can_serve: membership.can_serve.subscribe(),
         controller,
         board: partitions.board.clone(),
         metrics: partitions.metrics.clone(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 
-use super::startup::Partitions;
+use super::partitions::Partitions;
 use crate::{
     api::TopicCreator,
     config::Config,

@@ -1,7 +1,7 @@
 //! Feature level negotiation between nodes: which nodes this one accepts, and at which level a new cluster starts.
 //!
-//! A new cluster begins at the highest level that all initial voters support. It begins at level 1 in one
-//! rare case: one voter stays silent during the bootstrap, and all the others restart.
+//! A new cluster begins at the highest level that all initial voters support. It begins at the previous release's level in
+//! one rare case: one voter stays silent during the bootstrap, and all the others restart.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -50,7 +50,7 @@ impl Levels {
     }
 
     /// Returns the highest level that all initial voters support, for a cluster that is not formed yet. Each initial voter has
-    /// heard from all others, unless it has restarted since. A voter that stays silent may run any build.
+    /// heard from all others, unless it has restarted since. A voter that stays silent may run the previous release.
     pub async fn for_founders(&self, quorum: &Quorum) -> FeatureLevel {
         let founders: Vec<u64> = quorum.members().borrow().founders().keys().copied().collect();
         let common = || {
@@ -63,6 +63,6 @@ impl Levels {
             let formed = clock::wait_until(clock::now() + FOUNDERS_TIMEOUT, formed);
             let _formed = wait(|| "another founder to form the cluster".into(), formed).await;
         }
-        common().map_or(FeatureLevel::FIRST, FeatureLevel)
+        common().map_or(FeatureLevel::LOWEST_SERVED, FeatureLevel)
     }
 }

@@ -33,6 +33,8 @@ impl FeatureLevel {
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(8);
     /// The records, calls and formats that version 0.6 cannot read. `docs/operating/upgrades.md` lists them.
     pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(9);
+    /// The level of the previous release. Below it, a node only takes part in Raft and waits for `norn cluster upgrade`.
+    pub const LOWEST_SERVED: FeatureLevel = FeatureLevel::SAFEGUARDS;
     /// The highest level that this build knows.
     pub const HIGHEST: FeatureLevel = FeatureLevel::SAFE_DEFAULTS;
 

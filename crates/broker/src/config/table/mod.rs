@@ -362,7 +362,8 @@ const INTERNAL: [ConfigDef; 6] = [
         "internal.feature.level.max",
         Short,
         Allowed::Between(FeatureLevel::FIRST.0 as i64, FeatureLevel::HIGHEST.0 as i64),
-        "Highest feature level that this node supports, as if it ran an older build.",
+        "Highest feature level that this node supports, as if it ran an older build. Below 8, the node only \
+         forms a cluster that waits for an upgrade.",
     )
     .hidden(),
     with_default(

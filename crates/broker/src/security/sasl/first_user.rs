@@ -3,12 +3,9 @@
 
 use norn_core::{
     controller::{Request, Response, UserChange, UserRequest},
-    metadata::{FeatureLevel, ScramCredential, ScramMechanism},
+    metadata::{ScramCredential, ScramMechanism},
 };
-use norn_env::{
-    crypto,
-    task::{self, Handle},
-};
+use norn_env::{crypto, task};
 use tracing::{debug, info, warn};
 
 use super::scram;
@@ -17,32 +14,10 @@ use crate::{
     controller::Controller,
 };
 
-/// Returns when this node's image has the first user, or shows that there were users before. Below the feature level for users it
-/// returns at once, with a task that waits for that level.
-pub(super) async fn ensure(config: &Config, controller: &Controller) -> Option<Handle<()>> {
-    let (user, password) = sasl::node(config.values()).first_user?;
+/// Returns when this node's image has the first user, or shows that there were users before.
+pub(crate) async fn ensure_first_user(config: &Config, controller: &Controller) {
+    let Some((user, password)) = sasl::node(config.values()).first_user else { return };
     let more = sasl::more_first_users(config.values());
-    let level_check = controller.image().require_level(FeatureLevel::SECURITY, "sasl.bootstrap.user");
-    match level_check {
-        Ok(()) => {
-            create(controller, user, password, more).await;
-            return None;
-        }
-        Err(too_low) => warn!("the first user will be created later: {too_low}"),
-    }
-
-    let controller = controller.clone();
-    Some(task::spawn("first user", async move {
-        let mut images = controller.images();
-        let raised = images.wait_for(|image| image.has_level(FeatureLevel::SECURITY));
-        let is_raised = task::idle(|| "the feature level for users".into(), raised).await.is_ok();
-        if is_raised {
-            create(&controller, user, password, more).await;
-        }
-    }))
-}
-
-async fn create(controller: &Controller, user: String, password: Secret, more: sasl::PlainUsers) {
     if controller.image().users().created() > 0 {
         return;
     }

@@ -13,7 +13,6 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::{
-    first_user,
     metrics::{Disconnect, ListenerMetrics, LoginMetrics},
     verifier::Verifier,
 };
@@ -34,7 +33,7 @@ use crate::{
 /// The login state of all client listeners. Dropping it cancels its tasks.
 pub(crate) struct Logins {
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
-    tasks: Vec<Handle<()>>,
+    _tasks: Vec<Handle<()>>,
 }
 
 /// The login state of one listener.
@@ -118,13 +117,7 @@ impl Logins {
                 ListenerLogins { pending, name: name.clone(), metrics, sasl, users: users.clone() };
             listeners.insert(name.clone(), Arc::new(listener));
         }
-        Logins { listeners, tasks }
-    }
-
-    /// Creates the user of `sasl.bootstrap.user`, unless the cluster has had users.
-    pub async fn ensure_first_user(&mut self, config: &Config, controller: &Controller) {
-        let later = first_user::ensure(config, controller).await;
-        self.tasks.extend(later);
+        Logins { listeners, _tasks: tasks }
     }
 
     pub fn for_listener(&self, listener: &str) -> &Arc<ListenerLogins> {

@@ -25,6 +25,7 @@ mod verifier;
 
 pub(crate) use authenticator::{Authenticator, Verdict};
 pub use exchange::{Check, Checked, Failure, Identity};
+pub(crate) use first_user::ensure_first_user;
 pub(crate) use logins::Logins;
 pub(crate) use metrics::Disconnect;
 pub use state::{Login, Session, Step};

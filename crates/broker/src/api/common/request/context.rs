@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use norn_env::task::Shutdown;
+use tokio::sync::watch;
 
 use crate::{
     api::{
@@ -56,6 +57,8 @@ pub(crate) struct Context {
     pub loggers: Option<Loggers>,
     /// The memory for requests and responses.
     pub budgets: Budgets,
+    /// True once the partitions are open. Only a node that has waited for an upgrade accepts connections earlier.
+    pub can_serve: watch::Receiver<bool>,
 
     // The remaining fields are used only by acceptors and connections.
     pub logins: Logins,

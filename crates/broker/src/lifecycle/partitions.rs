@@ -1,0 +1,141 @@
+//! Starts the partition manager, the cleaners and tiered storage, in two steps. The first step touches no log, so a node can take it
+//! before it may [open its partitions](super::upgrade).
+
+use std::sync::Arc;
+
+use norn_env::task::{self, ShutdownTrigger};
+use norn_log::LogId;
+use tokio::sync::watch;
+
+use crate::{
+    api::API_NAMES,
+    budgets::MemoryPlan,
+    cleaner::{self, CleanerSetup},
+    component::Component,
+    config::Config,
+    controller::Controller,
+    data_dirs::{DirStalls, LogsOnDisk, OpenDirs},
+    effective_config::EffectiveConfig,
+    health::{Progress, StartStep},
+    metrics::Metrics,
+    partition::{
+        CleanerInbox, CloseReport, ManagerSetup, PartitionManager, PartitionService, PartitionTable,
+    },
+    replication::Links,
+    status::{Board, StateMetrics},
+    tier::{self, TierContext},
+};
+
+/// The state that the partition manager shares with request handlers.
+pub(super) struct Partitions {
+    pub table: watch::Receiver<Arc<PartitionTable>>,
+    pub service: Arc<PartitionService>,
+    pub board: Arc<Board>,
+    pub effective_config: Arc<EffectiveConfig>,
+    pub metrics: Arc<Metrics>,
+    pub metadata_dir_stalls: DirStalls,
+    pub suspected: Arc<tokio::sync::Notify>,
+    pub tier_context: Arc<TierContext>,
+}
+
+/// A partition manager that does not run yet.
+pub(super) struct PreparedManager {
+    manager: PartitionManager,
+    stop: ShutdownTrigger,
+    cleaners: Vec<[CleanerInbox; 2]>,
+    unidentified: Vec<(LogId, usize)>,
+    duplicates: Vec<(LogId, usize)>,
+}
+
+/// Creates the partition manager. Its table is empty until it [starts](PreparedManager::start).
+pub(super) fn prepare(
+    config: &Config,
+    dirs: &OpenDirs,
+    controller: &Controller,
+    links: Links,
+    logs: LogsOnDisk,
+) -> (Partitions, PreparedManager) {
+    let metrics = Metrics::new(API_NAMES);
+    let board = Arc::new(Board::new(&MemoryPlan::of(config, dirs.dirs.len())));
+    metrics.register_collector(StateMetrics(board.clone()));
+    let effective_config = Arc::new(EffectiveConfig::new(config));
+    let (stop, shutdown) = task::shutdown();
+    let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();
+    let metadata_dir_stalls = stalls[0].clone();
+    let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
+    let suspected = Arc::new(tokio::sync::Notify::new());
+    let setup = ManagerSetup {
+        node: controller.node(),
+        dirs: dirs.dirs.clone(),
+        has_unopened_dirs: dirs.dirs.len() < config.storage.log_dirs.len(),
+        controller: controller.clone(),
+        board: board.clone(),
+        effective_config: effective_config.clone(),
+        metrics: metrics.clone(),
+        stalls,
+        links,
+        cleaners: cleaners.clone(),
+        suspected: suspected.clone(),
+        storage: config.storage.clone(),
+        workers: config.threads().workers,
+        recovery_threads: config.threads().disk.recovery,
+        lag_time_max: config.replication.lag_time_max,
+        shutdown,
+    };
+    let LogsOnDisk { identified, unidentified, duplicates } = logs;
+    let (manager, table) = PartitionManager::new(setup, identified);
+
+    let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
+    let tier_context =
+        TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
+    let partitions = Partitions {
+        table,
+        service,
+        board,
+        effective_config,
+        metrics,
+        metadata_dir_stalls,
+        suspected,
+        tier_context: Arc::new(tier_context),
+    };
+    (partitions, PreparedManager { manager, stop, cleaners, unidentified, duplicates })
+}
+
+impl PreparedManager {
+    /// Starts the manager, which opens the logs of all partitions. None leads before the controller unfences the broker.
+    pub async fn start(
+        self,
+        config: &Config,
+        partitions: &Partitions,
+        progress: &Progress,
+    ) -> Component<CloseReport> {
+        let PreparedManager { mut manager, stop, cleaners, unidentified, duplicates } = self;
+        let controller = &partitions.service.controller;
+
+        // If a shutdown signal interrupts the cleanup, the next startup continues it.
+        let image = controller.image();
+        let cleaning_up = manager.clean_up(&image, unidentified, duplicates);
+        progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;
+
+        let setup = CleanerSetup {
+            controller: controller.clone(),
+            partitions: partitions.table.clone(),
+            effective_config: partitions.effective_config.clone(),
+            metrics: partitions.metrics.clone(),
+            min_free_bytes: config.storage.min_free_bytes,
+            free_space: manager.free_space(),
+        };
+        let tiers = partitions.tier_context.clone();
+        let tier_task =
+            config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers.clone())));
+        let run = async move {
+            // The cleaners need no shutdown signal: a compaction pass ends when its partition stops.
+            let _cleaners = cleaner::start(setup, cleaners);
+            let report = manager.run().await;
+            drop(tier_task);
+            tiers.release_lease().await;
+            report
+        };
+        Component::new("partition manager", stop, run)
+    }
+}
