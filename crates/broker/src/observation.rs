@@ -61,7 +61,6 @@ pub enum CoordinatorObservation {
 
 /// The result of SASL authentication on a connection. The simulator compares metrics and the audit log with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum LoginOutcome {
     Accepted,
     Renewed,
@@ -71,21 +70,18 @@ pub enum LoginOutcome {
 
 /// Reports the incarnation id of a starting process, before the process contacts another node.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct IncarnationChosen {
     pub incarnation: Uuid,
 }
 
 /// Reports that a leader confirms a handover: its successors have all acknowledged records.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct LeaderDrained {
     pub log: LogId,
 }
 
 /// Reports that the coordinator of this partition answers a query. Its core follows as a separate observed value.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct CoordinatorQueried {
     pub partition: i32,
 }
@@ -119,7 +115,6 @@ pub enum DerivedObservation {
 
 /// Reports whether a replica lacks the producer state for its tiered records. As a leader, it then waits for the object store.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ProducersAwaited {
     pub log: LogId,
     pub is_awaited: bool,
@@ -127,7 +122,6 @@ pub struct ProducersAwaited {
 
 /// Reports a change that was written to the audit log. Administrative changes with an unknown outcome are not reported.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct AuditedChange {
     pub client: SocketAddr,
     pub text: String,
@@ -135,7 +129,6 @@ pub struct AuditedChange {
 
 /// Reports the offsets that a replica publishes for its readers, so that responses can be compared with them.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct PublishedPositions {
     pub log: LogId,
     /// The epoch in which the replica serves as the leader.
@@ -166,7 +159,6 @@ pub enum ShareObservation {
 
 /// Reports what the task of a share-partition has stored, and what it confirms. No two running tasks have the same `task`.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum ShareStep {
     Written { task: usize, progress: Progress },
     Confirms { task: usize, key: ShareKey, acks: Acks },

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 /// A balance of tokens that grows with time. The owner chooses their unit, and passes the rate to each refill, since rates change.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TokenBucket<Time = Instant> {
     balance: f64,
     refilled_at: Time,

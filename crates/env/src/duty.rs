@@ -14,7 +14,6 @@ use crate::clock::{Duration, Instant};
 /// A watched background job, with the time at which it is next due. Dropping the value marks the job as ended.
 #[derive(Debug)]
 #[must_use = "dropping a duty ends it"]
-#[non_exhaustive]
 pub struct Duty {
     #[cfg(madsim)]
     shown: Arc<ShownDuty>,

@@ -16,7 +16,6 @@ const REPORTED_FROM: Duration = Duration::from_millis(50);
 /// The dependency that work waits for. The simulator tolerates a stall only during a fault of that dependency or of the work's
 /// own node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Awaited {
     /// The work may depend on any part of the cluster.
     Anything,
@@ -34,7 +33,6 @@ pub enum Awaited {
 
 /// The way in which a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Kind {
     /// The wait timed out.
     Expired,
@@ -52,7 +50,6 @@ pub enum Kind {
 
 /// The report of a wait that may be a stall masked by a timer. The simulator observes these values.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Rescue {
     pub work: Work,
     pub kind: Kind,
@@ -64,7 +61,6 @@ pub struct Rescue {
 
 /// The description of an operation whose waits are reported to the simulator.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Work {
     /// What the work tries to do, such as "reach the controller". It is empty if only the site is known.
     pub name: &'static str,

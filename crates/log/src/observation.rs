@@ -33,7 +33,6 @@ pub enum LogObservation {
 
 /// A data directory is being opened, and has decided whether to rely on the unsynced writes of the last process.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct LastProcessFound {
     pub root: PathBuf,
     /// The last process left no clean-shutdown marker, and all its writes count as intact.
@@ -42,7 +41,6 @@ pub struct LastProcessFound {
 
 /// The files that a journal does not use when it begins, relative to the data directory `root`.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct UnusedJournalFiles {
     pub root: PathBuf,
     pub paths: Vec<String>,
@@ -50,7 +48,6 @@ pub struct UnusedJournalFiles {
 
 /// A read of a segment has found records.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Located {
     pub range: FileRange,
     /// The position that the range must reach, unless records are corrupt.

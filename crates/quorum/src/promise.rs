@@ -14,7 +14,6 @@ use crate::snapshot;
 /// A claim that some state is durable, reported with `observe!` when a node relies on it. `entry_term` is the term of the entry
 /// at `index`, if known.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Promise {
     /// The node sends its vote, or requests the votes of others.
     Vote { term: u64, vote: u64 },
@@ -28,7 +27,6 @@ pub enum Promise {
 
 /// The start or the end of a linearizable read, reported with `observe!`. The deadline matches a start with its end.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum ReadStep {
     Asked { deadline: Instant },
     Answered { deadline: Instant, index: u64 },

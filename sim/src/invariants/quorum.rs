@@ -124,7 +124,6 @@ impl QuorumCheck {
                     )
                 })
             }
-            _ => Ok(()),
         }
     }
 

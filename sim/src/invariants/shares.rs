@@ -31,7 +31,7 @@ impl ShareCheck {
                 );
                 Err(Finding::new("share-acked", detail))
             }
-            _ => Ok(()),
+            None => Ok(()),
         }
     }
 }

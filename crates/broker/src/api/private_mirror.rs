@@ -97,7 +97,6 @@ fn described(command: &Command) -> Option<String> {
         Command::Recopy { name, topics } => {
             format!("change mirror {}{}", word(name), clause("copying again", topics))
         }
-        _ => "change a mirror".to_owned(),
     })
 }
 

@@ -24,7 +24,6 @@ pub struct Connector {
 }
 
 /// The result of applying a client's properties.
-#[non_exhaustive]
 pub struct Configured {
     pub connector: Connector,
     /// `bootstrap.servers`.

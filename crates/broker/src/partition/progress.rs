@@ -17,7 +17,6 @@ pub struct ShownReplica {
 
 /// A replica as its readers see it at one moment.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ReplicaProgress {
     /// `NONE` unless the replica leads.
     pub epoch: LeaderEpoch,

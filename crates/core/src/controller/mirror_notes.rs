@@ -15,7 +15,6 @@ use crate::mirror::losses;
 
 /// A change of one mirror's notes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum NoteChange {
     /// The operator accepts the incompatibilities with these names.
     Accept(Vec<String>),

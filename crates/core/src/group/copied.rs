@@ -21,7 +21,6 @@ const RENEWALS_PER_RETENTION: u32 = 8;
 
 /// The offset that a group has in a mirrored partition of this cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LocalOffset {
     Missing,
     Copied(Offset),

@@ -10,7 +10,6 @@ use super::size;
 /// The origins of a mirrored topic's settings. The default value describes a topic without a mirror, and has no record in a
 /// snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CopiedSettings {
     /// The settings that the source's topic inherits from its brokers. The mirrored topic sets them explicitly, at least until
     /// its promotion.

@@ -12,7 +12,6 @@ pub(crate) const NOTE_BYTES: usize = 80;
 
 /// Patterns for the whole names that a mirror leaves out. An empty pattern excludes nothing.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Exclusions {
     pub topics: String,
     pub groups: String,
@@ -30,7 +29,6 @@ impl Exclusions {
 
 /// The kind of fact that a note records about its subject.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum NoteKind {
     /// The operator has accepted the incompatibility with this name.
     Accepted,

@@ -97,7 +97,6 @@ pub struct TierStore {
 
 /// The committed state of the cluster's ownership of the object store, from feature level 7 on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct TierOwner {
     /// The newest epoch that this cluster may have created in the store.
     pub epoch: OwnerEpoch,

@@ -15,7 +15,6 @@ use crate::metadata::{Image, MirrorStage};
 
 /// The reason why a command about incompatibilities is rejected.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum AcceptError {
     #[error(
         "mirror {mirror} has no difference {name}, so nothing is accepted: take the whole name from `norn mirror status` or \

@@ -16,7 +16,6 @@ use crate::metadata::{Exclusions, Image, MirrorOptions, NoteKind};
 /// An operator's command about mirrors. Each command may be retried, at any broker.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
-#[non_exhaustive]
 pub enum CheckedCommand {
     #[serde(rename = "mirror_create")]
     Create {
@@ -76,7 +75,6 @@ impl CheckedCommand {
 /// The outcome of a command. If incompatibilities are the reason for an error, the answer describes the mirror too.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct CheckedAnswer {
     /// Kafka's error code, or 0 on success.
     pub error_code: i16,
@@ -100,7 +98,6 @@ impl CheckedAnswer {
 /// One mirror, as `--json` prints it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct CheckedStatus {
     #[serde(flatten)]
     pub status: MirrorStatus,
@@ -115,7 +112,6 @@ pub struct CheckedStatus {
 
 /// An incompatibility, as a mirror's status lists it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct ListedDifference {
     #[serde(flatten)]
     pub difference: Difference,

@@ -17,7 +17,6 @@ const TOPIC_BYTES: usize = 3;
 
 /// The kind of an incompatibility, which is the first part of its name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum DifferenceKind {
     /// Another topic has the name here, or one that collides with it.
     Taken,
@@ -62,7 +61,6 @@ impl DifferenceKind {
 
 /// One incompatibility between a source and this cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Difference {
     /// `KIND:SUBJECT`, such as `replicas:orders`. It is the same in each round.
     pub name: String,

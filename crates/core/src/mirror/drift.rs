@@ -11,7 +11,6 @@ use crate::group::LocalOffset;
 
 /// The way in which a group's own offset conflicts with its progress at the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Drift {
     #[error("has its own offsets here, and has read further at the source, so it would repeat that work: delete or reset its offsets here")]
     Behind,

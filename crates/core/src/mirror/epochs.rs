@@ -92,7 +92,6 @@ pub struct Lineage {
 
 /// A leader's OffsetForLeaderEpoch answer for an epoch that may come from the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct CopiedEpoch {
     /// The epoch in the answer. A client that sees one above the leader's treats all metadata as outdated.
     pub epoch: LeaderEpoch,

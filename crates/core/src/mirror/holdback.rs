@@ -49,7 +49,6 @@ impl fmt::Display for Lag {
 
 /// The reason why the newest group offsets cannot be stored yet.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Delay {
     /// The offsets that were read after this time are all held back.
     pub since: Instant,

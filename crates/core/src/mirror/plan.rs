@@ -26,7 +26,6 @@ const UNGROWN: &str =
 
 /// A change of a topic, with its replication factor and the origins of its settings.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct TopicUpdate {
     pub change: TopicChange,
     /// The settings that a [`TopicChange::Configure`] also removes.
@@ -44,7 +43,6 @@ impl From<TopicChange> for TopicUpdate {
 
 /// The outcome of one comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Plan {
     pub updates: Vec<(String, TopicUpdate)>,
     pub differences: Vec<Difference>,

@@ -11,7 +11,6 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 
 /// The condition that the planned promotion of a topic is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Wait {
     #[error("the source has not answered yet")]
     Unread,

@@ -24,7 +24,6 @@ const OTHER_TOOL: &str =
 
 /// The way in which an error is resolved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Remedy {
     /// The error is transient, and a retry resolves it.
     Retry,
@@ -36,7 +35,6 @@ pub enum Remedy {
 
 /// The remedy for an error, and what the operator should do.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Diagnosis {
     pub remedy: Remedy,
     pub advice: Option<&'static str>,

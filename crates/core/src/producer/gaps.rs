@@ -16,7 +16,6 @@ const GAPS_MAX: usize = 4096;
 
 /// The last rejected batch for each partition and producer. The key is a hash of those, since a client chooses the length of a name.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Gaps(BTreeMap<u64, Gap>);
 
 impl Gaps {

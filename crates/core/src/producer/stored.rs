@@ -23,7 +23,6 @@ pub(super) const PRODUCERS_MAX: usize = 10_000;
 
 /// Selects the stored producers whose ids and epochs are valid in this cluster. The batches of all others are treated as foreign.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Trust {
     All,
     /// Only non-transactional producers are valid. A recovery skips the used producer ids, but a transactional producer may get

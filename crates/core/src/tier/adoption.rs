@@ -11,7 +11,6 @@ use crate::metadata::Tier;
 
 /// How the log's batch at one offset relates to that of a manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Comparison {
     Same,
     Different,

@@ -34,7 +34,6 @@ pub struct Delay {
 
 /// The next step for the folder of a partition that is deleted or no longer tiered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Retirement {
     /// No owner has decided on this deletion, so the objects stay.
     Forget,

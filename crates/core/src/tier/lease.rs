@@ -46,7 +46,6 @@ pub fn taken_name(cluster: &str, topic: TopicId) -> String {
 
 /// One period in which a cluster owns a store. The default value stands for the time before the first owner.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct OwnerEpoch {
     pub number: u64,
     /// A random number by which a cluster recognises its own object after a crash or a lost response.
@@ -79,7 +78,6 @@ impl OwnerEpoch {
 ///
 /// The name begins like that of a [`Claim`], so clusters below feature level 7 respect it too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Lease {
     pub claim: Claim,
     /// The number of the owner epoch.
@@ -96,7 +94,6 @@ pub struct Lease {
 
 /// A broker's state at the time that it wrote its lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum LeaseState {
     /// The broker is an active member of a running cluster.
     Held,

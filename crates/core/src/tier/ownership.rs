@@ -155,7 +155,6 @@ impl OwnerListing {
 /// The facts that a broker uses besides a listing. It must read the metadata after the listing, or its own cluster's objects
 /// could seem foreign.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct OwnerFacts {
     pub store: TierStore,
     /// The committed owner epoch.
@@ -188,7 +187,6 @@ impl OwnerFacts {
 
 /// A broker's next action after a listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum OwnerStep {
     /// Another cluster has taken this one's place.
     Closed,

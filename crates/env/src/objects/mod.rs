@@ -86,7 +86,6 @@ impl StoreError {
 
 /// The outcome of [`ObjectStore::create`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Created {
     Yes,
     /// The name is taken, and its object is unchanged.
@@ -97,7 +96,6 @@ pub enum Created {
 
 /// A part of a listing, in any order.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Page<T> {
     pub items: Vec<T>,
     /// The token with which to ask for the next page. `None` on the last one.

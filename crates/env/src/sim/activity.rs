@@ -7,7 +7,6 @@ use super::world::world;
 
 /// Totals since the world began, by the key of a node, or by the keys of a source and a destination.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Activity {
     pub polls: BTreeMap<u64, u64>,
     pub bytes_sent: BTreeMap<(u64, u64), u64>,
@@ -33,7 +32,6 @@ impl Activity {
 
 /// Observers get this when a node asks the object store for a listing.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RequestedListing {
     pub folder: String,
     pub after: String,

@@ -62,7 +62,6 @@ pub enum ChangeKind {
 /// The event that observers receive on the node that sends a put or a delete, before it takes effect. A conditional put may have
 /// no effect.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RequestedChange {
     pub name: String,
     /// The new content, or `None` for a delete.

@@ -27,7 +27,6 @@ pub(crate) struct Tables {
 
 /// A budget or a cache that is in use.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Usage {
     pub name: Arc<str>,
     pub used: u64,

@@ -12,7 +12,6 @@ use norn_env::clock::Instant;
 pub struct AnswerObserver(Box<dyn Fn(&Answer<'_>) + Send + Sync>);
 
 /// A response that a client has just decoded.
-#[non_exhaustive]
 pub struct Answer<'a> {
     pub broker: IpAddr,
     /// The client's end of the connection.

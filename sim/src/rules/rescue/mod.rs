@@ -297,7 +297,6 @@ fn describe_kind(kind: Kind) -> &'static str {
         Kind::Reconnected => "a connection failed",
         Kind::Neglected => "a task did not process work that was ready",
         Kind::LostWakeup => "a wake-up was lost",
-        _ => "work continued only because a timer fired",
     }
 }
 

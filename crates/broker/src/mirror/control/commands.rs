@@ -92,10 +92,6 @@ impl Mirrors {
                     .await?;
                 vec![]
             }
-            _ => {
-                let message = "this broker does not understand the command".to_owned();
-                return Err(Failure { code: ErrorCode::InvalidRequest, message });
-            }
         };
         Ok(Executed { mirrors, ..Executed::default() })
     }

@@ -41,11 +41,15 @@ pub(super) struct Found {
 
 impl From<Found> for Entry {
     fn from(found: Found) -> Entry {
-        let mut entry = Entry::new(found.source, found.survey.topic, found.state, found.is_own);
-        entry.store = found.survey.store;
-        entry.successor = found.taken.map(|taken| taken.successor);
-        entry.is_taken_here = found.is_taken_here;
-        entry
+        Entry {
+            source: found.source,
+            topic: found.survey.topic,
+            state: found.state,
+            is_own: found.is_own,
+            store: found.survey.store,
+            successor: found.taken.map(|taken| taken.successor),
+            is_taken_here: found.is_taken_here,
+        }
     }
 }
 

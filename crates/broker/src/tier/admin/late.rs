@@ -112,7 +112,7 @@ async fn next_step(
     match decision {
         LateTakeOver::Owns(next) => Ok(Step::Commit(next)),
         LateTakeOver::Leaves => Ok(Step::Leave),
-        _ => Err(refusal(format!(
+        LateTakeOver::Diverged => Err(refusal(format!(
             "partition {partition} of the old cluster has received different records since the restore, \
              which a take-over would delete: restore it as a separate topic with --as NAME and without \
              --take-over, or delete this topic and repeat the command"

@@ -75,9 +75,16 @@ pub(super) async fn waiting(
                 return waiting_partitions(context, topic, state);
             }
             let (name, bytes) = deleted.get(id).cloned().unzip();
-            let mut row = Waiting::new(*id, name.unwrap_or_default(), state);
-            row.bytes = bytes;
-            vec![row]
+            let topic = name.unwrap_or_default();
+            vec![Waiting {
+                topic_id: *id,
+                topic,
+                partition: None,
+                leader: None,
+                state,
+                bytes,
+                is_trimmed: false,
+            }]
         };
         let first = after.map_or(TopicId::NONE, |(topic, _)| topic);
         let rows = ids.range(first..).flat_map(rows_of);
@@ -88,14 +95,17 @@ pub(super) async fn waiting(
 fn waiting_partitions(context: &TierContext, topic: &Topic, state: TopicState) -> Vec<Waiting> {
     let mut rows = vec![];
     for (index, tier) in topic.tiers().filter(|(_, tier)| topic.is_tiered() || tier.is_trimmed) {
-        let mut row = Waiting::new(topic.id, topic.name.to_string(), state);
-        row.partition = Some(index.0);
-        row.leader = topic.partition(index).and_then(|partition| partition.leader);
-        row.is_trimmed = tier.is_trimmed;
-        if row.leader == Some(context.controller.node()) {
-            row.bytes = context.waiting.for_partition(topic.id, index.0);
-        }
-        rows.push(row);
+        let leader = topic.partition(index).and_then(|partition| partition.leader);
+        let is_led = leader == Some(context.controller.node());
+        rows.push(Waiting {
+            topic_id: topic.id,
+            topic: topic.name.to_string(),
+            partition: Some(index.0),
+            leader,
+            state,
+            bytes: if is_led { context.waiting.for_partition(topic.id, index.0) } else { None },
+            is_trimmed: tier.is_trimmed,
+        });
     }
     rows
 }

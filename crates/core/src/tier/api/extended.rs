@@ -12,7 +12,6 @@ pub const VERIFIED_AT_ONCE: usize = 16;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct TopicRestore {
     pub restore: Restore,
     pub new_name: Option<String>,
@@ -41,7 +40,6 @@ impl TopicRestore {
 /// The state of the topic in a folder of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
 pub enum TopicState {
     Tiered,
     /// The topic exists, but is no longer tiered. Other clusters see it as deleted.
@@ -62,7 +60,6 @@ pub enum TopicState {
 
 /// A topic in the store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Entry {
     pub source: Source,
     pub topic: StoredTopic,
@@ -85,7 +82,6 @@ impl Entry {
 
 /// The data that awaits deletion in one partition, or in a whole deleted topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Waiting {
     pub topic_id: TopicId,
     /// Empty for a deleted topic, unless the broker knows its bytes.
@@ -99,10 +95,6 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    pub fn new(topic_id: TopicId, topic: String, state: TopicState) -> Waiting {
-        Waiting { topic_id, topic, partition: None, leader: None, state, bytes: None, is_trimmed: false }
-    }
-
     /// Pages are sorted by this.
     pub fn key(&self) -> (TopicId, Option<i32>) {
         (self.topic_id, self.partition)
@@ -110,7 +102,6 @@ impl Waiting {
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RestoredGroups {
     /// The number of groups that have got an offset.
     pub groups: usize,

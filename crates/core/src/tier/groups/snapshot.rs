@@ -57,7 +57,6 @@ impl SnapshotName {
 
 /// A committed offset, or the start offset of a share group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoredOffset {
     pub group: Arc<str>,
     pub is_share: bool,
@@ -84,7 +83,6 @@ impl StoredOffset {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OffsetSnapshot {
     pub taken_ms: i64,
     /// The high watermarks of all tiered topics, from after the offsets were read. A topic that does not upload has none.

@@ -12,7 +12,6 @@ const GAP_MAX: u64 = 1 << 31;
 
 /// A range of deleted offsets that can be restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Revival {
     pub offsets: Range<Offset>,
     /// The object that begins with them. It may have further offsets, which were uploaded again. `None` if the records were
@@ -22,7 +21,6 @@ pub struct Revival {
 
 /// The effect of a later takeover on a partition that was restored without one.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum LateTakeOver {
     /// The partition goes on with this ledger.
     Owns(Box<Ledger>),

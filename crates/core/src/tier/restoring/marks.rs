@@ -34,7 +34,6 @@ pub fn receipts_folder(cluster: &str, store: Uuid) -> String {
 
 /// A marker that names the one topic that has taken over the objects of another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Taken {
     /// The name of the old topic, whose manifests the successor deletes.
     pub name: String,
@@ -78,7 +77,6 @@ impl Taken {
 
 /// A marker that a restored topic still awaits its groups' offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Receipt {
     pub source: Source,
     /// The store id of the source's cluster.

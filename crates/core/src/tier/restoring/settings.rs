@@ -32,7 +32,6 @@ const COPIED_OBJECTS_MAX: usize = 4096;
 
 /// The description of a topic according to the newest ledgers of its partitions.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TopicSurvey {
     pub topic: StoredTopic,
     /// The store id of the cluster that wrote them; `None` below feature level 7.

@@ -39,7 +39,6 @@ struct Counts {
 
 /// The totals of a disk's group commits since startup.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Totals {
     /// Bytes of segments that became durable through the journal.
     pub copied_bytes: u64,
