@@ -1,5 +1,4 @@
-//! Runs a broker inside another program, on its tokio runtime. It uses only items that version 0.4 has too, so it fails to
-//! compile if one of them changes.
+//! Runs a broker inside another program, on its tokio runtime. It uses only the stable API of docs/embedding.md.
 
 use std::{error::Error, net::SocketAddr};
 

@@ -341,9 +341,9 @@ fn settings(filter: &str, of_topic: bool, format: Format) -> String {
 async fn run_cluster(command: ClusterCommand) -> Result<String, Failed> {
     Ok(match command {
         ClusterCommand::Describe { format, at } => {
-            cluster::describe_as(&mut at.connect().await?, format).await?
+            cluster::describe(&mut at.connect().await?, format).await?
         }
-        ClusterCommand::Health { format, at } => cluster::health_as(&mut at.connect().await?, format).await?,
+        ClusterCommand::Health { format, at } => cluster::health(&mut at.connect().await?, format).await?,
         ClusterCommand::Config { asked, broker, at } => {
             asked.run(&mut at.connect().await?, broker.map_or(Resource::Cluster, Resource::Broker)).await?
         }

@@ -194,11 +194,7 @@ impl Cluster {
 }
 
 /// Shows the brokers with their partitions.
-pub async fn describe(client: &mut Client) -> Result<String, ClientError> {
-    describe_as(client, Format::TEXT).await
-}
-
-pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<String, ClientError> {
+pub(crate) async fn describe(client: &mut Client, format: Format) -> Result<String, ClientError> {
     let cluster = Cluster::read(client).await?;
     let state = |is_fenced: bool| if is_fenced { "fenced" } else { "active" };
     let role = |node: i32| Some(cluster.role(node)).filter(|role| !role.is_empty());
@@ -247,16 +243,9 @@ pub(crate) async fn describe_as(client: &mut Client, format: Format) -> Result<S
     Ok(format.either(json, || format!("cluster {id}: {controller}\n{brokers}{below}")))
 }
 
-/// Checks the cluster's health. Returns an error if there is any problem, so that scripts can wait for a healthy cluster.
-pub async fn health(client: &mut Client) -> Result<String, ClientError> {
-    match health_report(client, Format::TEXT).await? {
-        (report, problems) if problems.is_empty() => Ok(report),
-        (_, problems) => Err(ClientError::Unhealthy { problems }),
-    }
-}
-
-/// Like [`health`], but supports JSON output, which is also printed for an unhealthy cluster.
-pub(crate) async fn health_as(client: &mut Client, format: Format) -> Result<String, Failed> {
+/// Checks the cluster's health. Fails if there is any problem, so that scripts can wait for a healthy cluster. JSON output is
+/// also printed for an unhealthy cluster.
+pub(crate) async fn health(client: &mut Client, format: Format) -> Result<String, Failed> {
     match health_report(client, format).await? {
         (report, problems) if problems.is_empty() => Ok(report),
         (output, problems) => Err(Failed { output, ..Failed::from(ClientError::Unhealthy { problems }) }),

@@ -22,8 +22,6 @@ pub struct Format {
 }
 
 impl Format {
-    pub const TEXT: Format = Format { json: false };
-
     /// Formats the table as text, or its rows as a JSON array.
     pub fn table(self, columns: &Columns) -> String {
         self.either(|| columns.to_json(), || columns.to_string())

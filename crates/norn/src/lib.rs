@@ -1,5 +1,5 @@
-//! The `norn` program, which runs a broker and provides the admin commands. As a library, it exposes its client, its parsers, and
-//! the basic commands for topics, groups and clusters.
+//! The `norn` program, which runs a broker and provides the admin commands. As a library, it exposes its parsers to the
+//! property tests.
 //!
 //! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
@@ -9,7 +9,7 @@ mod acl;
 pub mod cli;
 pub mod client;
 #[cfg(not(madsim))]
-pub mod cluster;
+mod cluster;
 #[cfg(not(madsim))]
 mod columns;
 #[cfg(not(madsim))]
@@ -21,7 +21,7 @@ mod dev;
 #[cfg(not(madsim))]
 mod failed;
 #[cfg(not(madsim))]
-pub mod group;
+mod group;
 #[cfg(not(madsim))]
 mod health_issues;
 #[cfg(not(madsim))]

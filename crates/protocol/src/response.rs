@@ -4,13 +4,10 @@
 mod entries;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use kafka_protocol::messages::api_versions_response::ApiVersion;
-use kafka_protocol::messages::ApiVersionsResponse;
 use kafka_protocol::protocol::Encodable;
 use thiserror::Error;
 
 pub use self::entries::Entries;
-use crate::types::ErrorCode;
 use crate::{legacy, ApiKey};
 
 const SIZE_LEN: usize = 4;
@@ -79,19 +76,12 @@ fn start(correlation: i32, key: ApiKey, version: i16, body_len: usize) -> BytesM
     buf
 }
 
-/// Returns the response to an ApiVersions request of an unsupported version: UNSUPPORTED_VERSION in the oldest format, with the
-/// supported versions, so that the client can retry (KIP-511).
-pub fn unsupported_api_versions(correlation: i32, apis: Vec<ApiVersion>) -> Result<Bytes, EncodeError> {
-    let body = ApiVersionsResponse::default()
-        .with_error_code(ErrorCode::UnsupportedVersion.code())
-        .with_api_keys(apis);
-    encode(correlation, ApiKey::ApiVersions, 0, &body)
-}
-
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-    use kafka_protocol::messages::{ApiVersionsRequest, MetadataRequest, MetadataResponse};
+    use kafka_protocol::messages::{
+        ApiVersionsRequest, ApiVersionsResponse, MetadataRequest, MetadataResponse,
+    };
 
     use super::*;
     use crate::client;
@@ -117,14 +107,6 @@ mod tests {
             assert_eq!(bytes[8..10], [0, 0], "the error code follows the correlation id");
             client::decode_response::<ApiVersionsRequest>(version, bytes.slice(4..)).unwrap();
         }
-    }
-
-    #[test]
-    fn a_client_with_a_newer_version_gets_the_supported_versions() {
-        let api = ApiVersion::default().with_api_key(18).with_max_version(4);
-        let bytes = unsupported_api_versions(9, vec![api]).unwrap();
-        // Size, correlation id, error 35, one API: 18, from 0 to 4.
-        assert_eq!(bytes[..], *b"\0\0\0\x10\0\0\0\x09\0\x23\0\0\0\x01\0\x12\0\0\0\x04");
     }
 
     #[test]

@@ -5,16 +5,9 @@ use crate::{
     Violation,
 };
 
-/// The files that may mention `madsim`: both back ends of the environment, the binary's entry points with their test, and the
-/// simulator.
-const KNOW_THE_BUILD: &[&str] = &[
-    "crates/env/",
-    "crates/norn/src/main.rs",
-    "crates/norn/src/lib.rs",
-    "crates/norn/tests/library.rs",
-    "sim/",
-    "tests/tidy/",
-];
+/// The files that may mention `madsim`: both back ends of the environment, the binary's entry points, and the simulator.
+const KNOW_THE_BUILD: &[&str] =
+    &["crates/env/", "crates/norn/src/main.rs", "crates/norn/src/lib.rs", "sim/", "tests/tidy/"];
 
 /// The file with the macro for every `select!`.
 const SELECT: &str = "crates/env/src/select.rs";

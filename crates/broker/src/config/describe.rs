@@ -1,12 +1,8 @@
-//! The settings for DescribeConfigs of a broker, and the defaults that topics inherit.
+//! The settings for DescribeConfigs of a broker.
 
 mod invariants;
 
-use std::collections::BTreeMap;
-
-use norn_core::metadata::{
-    ConfigDef, ConfigLayers, ConfigMap, ConfigSource, ConfigType, SetAt, UpdateMode, TOPIC_CONFIGS,
-};
+use norn_core::metadata::{ConfigDef, ConfigMap, ConfigSource, ConfigType, SetAt, UpdateMode};
 
 use super::listener::Listener;
 use super::principals;
@@ -129,14 +125,4 @@ fn describe_one(setting: &'static ConfigDef, values: &Values, overrides: &Overri
         synonyms: places,
         doc: setting.doc,
     }
-}
-
-/// Returns the defaults of topic settings, with the names and units of topics: `log.retention.hours=1` becomes
-/// `retention.ms=3600000`.
-pub fn topic_defaults(config: &Config) -> BTreeMap<String, String> {
-    let none = ConfigMap::new();
-    let file = config.values().effective();
-    let layers = ConfigLayers { topic: &none, broker: &none, cluster: &none, file: &file };
-    let inherited = |def: &ConfigDef| Some((def.name.to_owned(), layers.value(def)?.value));
-    TOPIC_CONFIGS.defs.iter().filter_map(inherited).collect()
 }

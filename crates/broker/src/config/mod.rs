@@ -42,7 +42,7 @@ mod volume;
 
 pub use self::http::HttpAccess;
 pub use acl::AclSettings;
-pub use describe::{describe, topic_defaults, Described, Overrides};
+pub use describe::{describe, Described, Overrides};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};
 pub use group_protocols::{GroupProtocols, ShareStateTopic};

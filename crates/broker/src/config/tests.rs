@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_core::metadata::{ConfigSource, FlushMode, TOPIC_CONFIGS};
+use norn_core::metadata::{ConfigDef, ConfigLayers, ConfigMap, ConfigSource, FlushMode, TOPIC_CONFIGS};
 use proptest::prelude::*;
 
 use super::unsupported::names::UNSUPPORTED;
@@ -83,6 +83,16 @@ fn every_default_is_valid() {
             assert!(super::table::setting(synonym.name).is_some(), "{synonym:?}");
         }
     }
+}
+
+/// Returns the defaults of topic settings, with the names and units of topics: `log.retention.hours=1` becomes
+/// `retention.ms=3600000`.
+fn topic_defaults(config: &Config) -> BTreeMap<String, String> {
+    let none = ConfigMap::new();
+    let file = config.values().effective();
+    let layers = ConfigLayers { topic: &none, broker: &none, cluster: &none, file: &file };
+    let inherited = |def: &ConfigDef| Some((def.name.to_owned(), layers.value(def)?.value));
+    TOPIC_CONFIGS.defs.iter().filter_map(inherited).collect()
 }
 
 #[test]

@@ -121,7 +121,7 @@ pub struct Topics {
     pub change_internal: bool,
 }
 
-/// The data directories, and how they are used. The defaults of topics' settings are in `topic_defaults`.
+/// The data directories, and how they are used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Storage {
     /// One for each disk, at least one.

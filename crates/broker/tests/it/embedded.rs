@@ -14,6 +14,7 @@ fn an_embedded_broker_serves_clients_and_frees_its_data_directory() {
             let served = example::with_broker(dir.path().to_str().unwrap(), async |address, monitor| {
                 Client::connect(address).await.create_topic(topic, 1, &[]).await;
                 assert_eq!(monitor.health(), Ok(()));
+                assert!(monitor.metrics().contains("norn_"));
             });
             served.await.unwrap();
         }

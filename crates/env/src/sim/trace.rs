@@ -239,29 +239,6 @@ pub fn fold_poll(node: u64, task: u64) {
     world().trace().fold(Event::Poll { node, task });
 }
 
-/// Folds the end of a sleep.
-pub fn fold_timer(node: u64) {
-    world().trace().fold(Event::Timer { node });
-}
-
-/// Folds bytes that arrived.
-pub fn fold_chunk(src: u64, dst: u64, conn: u64, bytes: &[u8]) {
-    let event = Event::Chunk { src, dst, conn, len: bytes.len() as u64, digest: digest(bytes) };
-    world().trace().fold(event);
-}
-
-/// Folds a change of a node's disk. `what` names the operation and the path.
-pub fn fold_disk(node: u64, what: &str, pos: u64, bytes: &[u8]) {
-    let what = digest(what.as_bytes());
-    let len = bytes.len() as u64;
-    world().trace().fold(Event::Disk { node, what, pos, len, digest: digest(bytes) });
-}
-
-/// Folds a random number.
-pub fn fold_draw(stream: u64, value: u64) {
-    world().trace().fold(Event::Draw { stream, value });
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

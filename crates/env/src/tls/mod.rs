@@ -33,9 +33,6 @@ pub use options::{certificates_of_pem, ClientAuth, Identity, TlsOptions};
 pub use suites::{cipher_suites, PROTOCOLS};
 use verifier::{ClientVerifier, ServerVerifier};
 
-/// The maximum number of the peer's bytes that an unfinished handshake may buffer.
-pub const HANDSHAKE_BYTES_MAX: usize = 64 << 10;
-
 /// The content types of the records with which a peer may begin.
 pub(crate) const ALERT: u8 = 21;
 pub(crate) const HANDSHAKE: u8 = 22;

@@ -337,7 +337,7 @@ impl PartitionLog {
 
     /// The file position of `offset`, a batch boundary such as the high watermark. Exact for the log end offset and
     /// the ends of the last appends. For others, the position may be that of an earlier index entry, since this never
-    /// waits for the disk. See [`PartitionLog::find_position`].
+    /// waits for the disk.
     pub fn position_of(&self, offset: Offset) -> FilePosition {
         self.recent.position_of(offset).unwrap_or_else(|| view::indexed_position(&self.segments, offset))
     }

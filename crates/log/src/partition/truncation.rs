@@ -16,7 +16,7 @@
 use norn_protocol::types::Offset;
 
 use super::batch_search::{batch_end_before, first_timestamp, BatchEnd};
-use super::{log_start, retention, view, Deleted, FilePosition, PartitionLog};
+use super::{log_start, retention, Deleted, PartitionLog};
 use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::durability::FileChange;
 use crate::error::LogError;
@@ -186,13 +186,6 @@ impl PartitionLog {
         file.sync_data().await.map_err(|e| self.files.failed("sync", file.path(), e))?;
         self.files.sync_dir().await?;
         self.files.record_file_change(FileChange::Truncated { segment: base, len, end }).await
-    }
-
-    /// The exact file position of `offset`, or of the last batch boundary before it.
-    pub async fn find_position(&self, offset: Offset) -> Result<FilePosition, LogError> {
-        let segment = view::segment_of(&self.segments, offset).unwrap_or(&self.segments[0]);
-        let end = batch_end_before(segment, offset).await?;
-        Ok(FilePosition { segment: segment.base(), byte: end.position })
     }
 
     /// Raises the log start offset to `offset`, at most to the log end offset, and removes the segments that lie

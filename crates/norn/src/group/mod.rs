@@ -8,7 +8,6 @@ mod start_offsets;
 
 use clap::Subcommand;
 
-use crate::client::{Client, ClientError};
 use crate::columns::Format;
 use crate::configs::{ConfigArgs, Resource};
 use crate::failed::Failed;
@@ -83,14 +82,4 @@ pub(crate) async fn run(command: GroupCommand) -> Result<String, Failed> {
             delete::run(&mut at.connect().await?, &names, dry_run, if_exists).await?
         }
     })
-}
-
-/// Lists the groups of all brokers, with their states.
-pub async fn list(client: &mut Client) -> Result<String, ClientError> {
-    describe::list(client, Format::TEXT).await
-}
-
-/// Describes the named groups: state, members, and the committed offset and lag of each partition.
-pub async fn describe(client: &mut Client, names: &[String]) -> Result<String, ClientError> {
-    describe::describe(client, names, Format::TEXT).await
 }

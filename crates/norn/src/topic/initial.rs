@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use norn_protocol::topic::{self, TopicNameError};
 
-use super::NewTopic;
+use super::change::{self, NewTopic};
 use crate::client::{Client, ClientError};
 
 /// A topic as `NAME[:PARTITIONS[:REPLICAS[:POLICY]]]`. A part that is empty or missing has the cluster's default.
@@ -84,7 +84,7 @@ pub(crate) async fn create(client: &mut Client, topics: &[InitialTopic]) -> Resu
             replication_factor: topic.replicas,
             configs: policy.into_iter().collect(),
         };
-        lines.push_str(&super::create(client, &new, true).await?);
+        lines.push_str(&change::create(client, &new, true).await?);
     }
     Ok(lines)
 }

@@ -11,13 +11,12 @@ mod trim;
 
 use clap::Subcommand;
 
-use crate::client::{Client, ClientError};
 use crate::columns::Format;
 use crate::configs::{ConfigArgs, Resource};
 use crate::failed::Failed;
 use crate::position::FORMS;
 use crate::target::Bootstrap;
-pub use change::{create, delete, NewTopic};
+use change::NewTopic;
 use consume::ConsumeArgs;
 use produce::ProduceArgs;
 use trim::TrimArgs;
@@ -103,7 +102,7 @@ pub(crate) enum TopicCommand {
 pub(crate) async fn run(command: TopicCommand) -> Result<String, Failed> {
     Ok(match command {
         TopicCommand::Create { new, if_not_exists, at } => {
-            create(&mut at.connect().await?, &new, if_not_exists).await?
+            change::create(&mut at.connect().await?, &new, if_not_exists).await?
         }
         TopicCommand::List { internal, format, at } => {
             describe::list(&mut at.connect().await?, internal, format).await?
@@ -121,17 +120,7 @@ pub(crate) async fn run(command: TopicCommand) -> Result<String, Failed> {
         }
         TopicCommand::Trim(asked) => trim::run(&asked).await?,
         TopicCommand::Delete { names, if_exists, at } => {
-            delete(&mut at.connect().await?, &names, if_exists).await?
+            change::delete(&mut at.connect().await?, &names, if_exists).await?
         }
     })
-}
-
-/// Lists the names of all topics, one per line.
-pub async fn list(client: &mut Client, internal: bool) -> Result<String, ClientError> {
-    describe::list(client, internal, Format::TEXT).await
-}
-
-/// Describes the named topics. Without names, describes all except internal ones.
-pub async fn describe(client: &mut Client, names: &[String]) -> Result<String, ClientError> {
-    describe::describe(client, names, Format::TEXT).await
 }

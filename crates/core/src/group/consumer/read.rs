@@ -1,7 +1,6 @@
 //! Reads the committed state of consumer groups: for ConsumerGroupDescribe and ListGroups, and for the simulator's checks.
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
@@ -104,8 +103,9 @@ impl Coordinator {
         }
     }
 
-    pub fn consumer_groups(&self) -> Vec<(Arc<str>, GroupSnapshot)> {
-        let all = self.groups.starting_at(Bound::Unbounded);
+    #[cfg(test)]
+    pub(crate) fn consumer_groups(&self) -> Vec<(Arc<str>, GroupSnapshot)> {
+        let all = self.groups.starting_at(std::ops::Bound::Unbounded);
         all.filter_map(|(id, _)| Some((id.clone(), self.consumer_group(id)?))).collect()
     }
 }

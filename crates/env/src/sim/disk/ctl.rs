@@ -191,15 +191,6 @@ impl DiskCtl {
         });
     }
 
-    /// Causes a power loss now. The node's process must be dead already or be killed at once, since its handles are
-    /// closed.
-    pub fn power_fail(&self, node: u64) {
-        self.0.with(node, |node| {
-            node.power_fails = true;
-            node.process_died();
-        });
-    }
-
     /// Replaces the node's disks by empty ones. The node's process must be dead, or be killed at once.
     pub fn wipe(&self, node: u64) {
         self.0.with(node, |node| {

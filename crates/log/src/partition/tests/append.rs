@@ -62,12 +62,12 @@ fn positions_of_old_boundaries_are_found_in_the_index() {
             positions.push((log.end(), limit(&log)));
         }
         for (offset, position) in positions {
-            let found = log.find_position(offset).await.unwrap();
-            let next_segment = FilePosition { segment: offset, byte: 0 };
-            assert!(found == position || found == next_segment, "{offset}: {found:?}, not {position:?}");
             // Without a read from the disk, the position may be that of an earlier index entry.
             let near = log.position_of(offset);
-            assert!(near <= found && (near.segment < found.segment || found.byte - near.byte < 500));
+            let next_segment = FilePosition { segment: offset, byte: 0 };
+            let is_close =
+                near <= position && (near.segment < position.segment || position.byte - near.byte < 500);
+            assert!(is_close || near == next_segment, "{offset}: {near:?} is far from {position:?}");
         }
     });
 }
