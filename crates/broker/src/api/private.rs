@@ -36,7 +36,7 @@ const CHECK_BYTES_MAX: usize = 16 << 10;
 enum AnyCommand {
     Nodes(Command),
     Acl(acl::Command),
-    Mirror(mirror::checked::CheckedCommand),
+    Mirror(mirror::api::Command),
     Tier(norn_core::tier::api::Command),
 }
 

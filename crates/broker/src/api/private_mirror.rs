@@ -5,7 +5,7 @@ use std::sync::Arc;
 use norn_core::{
     acl::Operation,
     metadata::MirrorOptions,
-    mirror::checked::{CheckedAnswer, CheckedCommand as Command},
+    mirror::api::{Command, MirrorResponse},
 };
 use norn_env::clock::{self, Duration};
 
@@ -39,7 +39,7 @@ pub(super) fn operation(command: &Command) -> Operation {
     }
 }
 
-pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> CheckedAnswer {
+pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<Mirrors>) -> MirrorResponse {
     let what = described(&command);
     // A planned promotion repeats its request to keep going. Logging each repetition would flood the audit log.
     let is_repeated = matches!(command, Command::Promote { force: false, .. });
@@ -55,7 +55,11 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<
         }
     }
     let outcome = end_next(&mut change.into_iter(), failure.map_or(Ok(()), Err));
-    CheckedAnswer::new(mirrors, waits, outcome.err())
+    let (error_code, error) = match outcome {
+        Ok(()) => (0, String::new()),
+        Err(failure) => (failure.code.code(), failure.message),
+    };
+    MirrorResponse { error_code, error, mirrors, waits, is_checked: true }
 }
 
 /// Describes the command's change for the audit log. Returns `None` for a read-only command.

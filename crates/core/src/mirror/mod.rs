@@ -3,7 +3,6 @@
 pub mod acceptance;
 pub mod acls;
 pub mod api;
-pub mod checked;
 pub mod defaults;
 pub mod definition;
 pub mod difference;

@@ -118,6 +118,13 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         acls: image.acls_of_mirror(&mirror.name).count(),
         errors: [report.errors.clone(), lines_by_text(errors)].concat(),
         warnings: [report.warnings.clone(), about_groups, shortened(warnings)].concat(),
+        exclusions: image.mirror_exclusions(&mirror.name),
+        differences: vec![],
+        deleted_topics: image
+            .mirror_notes(&mirror.name, NoteKind::Deleted)
+            .into_iter()
+            .map(str::to_owned)
+            .collect(),
     }
 }
 

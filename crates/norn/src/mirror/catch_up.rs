@@ -2,8 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::mirror::api::{MirrorStatus, TopicState};
-use norn_core::mirror::checked::{CheckedCommand, CheckedStatus};
+use norn_core::mirror::api::{Command, MirrorStatus, TopicState};
 use norn_core::mirror::difference::DifferenceKind;
 use norn_env::clock::{self, Duration, Instant};
 
@@ -23,11 +22,11 @@ const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(30);
 /// `probed` is the response to the create command, which was sent at `asked_at`.
 pub(super) async fn wait(
     session: &mut Session,
-    probed: &CheckedStatus,
+    probed: &MirrorStatus,
     asked_at: Instant,
     format: Format,
-) -> Result<CheckedStatus, Failed> {
-    let name = &probed.status.name;
+) -> Result<MirrorStatus, Failed> {
+    let name = &probed.name;
     let probed_open = probed.unaccepted();
     if let Some(open) = &probed_open {
         warn(&open.to_string());
@@ -39,44 +38,44 @@ pub(super) async fn wait(
     let mut healthy_at = clock::now();
     loop {
         let waited = clock::now().saturating_duration_since(asked_at);
-        let checked = only(session.ask(&CheckedCommand::Status { name: Some(name.clone()) }).await?);
-        let status = awaited(&checked);
+        let status = only(session.ask(&Command::Status { name: Some(name.clone()) }).await?);
+        let awaited = awaited(&status);
         if let Some((topic, reason)) =
-            status.topics.iter().find_map(|topic| Some((&topic.name, topic.halt.as_ref()?)))
+            awaited.topics.iter().find_map(|topic| Some((&topic.name, topic.halt.as_ref()?)))
         {
-            return Err(report::failure(&checked, format, &format!("topic {topic} has halted: {reason}")));
+            return Err(report::failure(&status, format, &format!("topic {topic} has halted: {reason}")));
         }
 
         // An existing mirror's status may predate this command, and so may not reflect the operator's latest fixes.
-        let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
+        let is_newer = awaited.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
         // A mirror round with errors may have missed an incompatibility that the create command found.
-        let replaces_probe = is_newer && status.errors.is_empty();
-        let agrees_with_probe = checked.unaccepted() == probed_open && has_all_topics(&checked, probed);
+        let replaces_probe = is_newer && awaited.errors.is_empty();
+        let agrees_with_probe = status.unaccepted() == probed_open && has_all_topics(&status, probed);
         let mut left = None;
-        if report::is_measured(&status) && (first.is_some() || replaces_probe || agrees_with_probe) {
-            left = Some(report::left(first.get_or_insert_with(|| status.clone()), &status));
+        if report::is_measured(&awaited) && (first.is_some() || replaces_probe || agrees_with_probe) {
+            left = Some(report::left(first.get_or_insert_with(|| awaited.clone()), &awaited));
         }
         if left == Some(0) {
             // A first round with errors may have counted no group.
-            if checked.status.groups == 0 && probed.status.groups == 0 {
-                return Ok(checked);
+            if status.groups == 0 && probed.groups == 0 {
+                return Ok(status);
             }
             meter.show(|| "waiting for the offsets of groups".to_owned());
-            return wait_for_offsets(session, checked).await;
+            return wait_for_offsets(session, status).await;
         }
 
-        match status.errors.first() {
+        match awaited.errors.first() {
             Some(error) if left == former_left => {
                 if healthy_at + STALL_MAX <= clock::now() {
                     let seconds = STALL_MAX.as_secs();
                     let error =
                         format!("mirror {name} is still retrying, but has failed for {seconds} s: {error}");
-                    return Err(report::failure(&checked, format, &error));
+                    return Err(report::failure(&status, format, &error));
                 }
             }
             _ => healthy_at = clock::now(),
         }
-        meter.show(|| printable(&progress(&status, left, left == former_left)));
+        meter.show(|| printable(&progress(&awaited, left, left == former_left)));
         former_left = left;
         clock::sleep(POLL_PAUSE).await;
     }
@@ -84,33 +83,30 @@ pub(super) async fn wait(
 
 /// Waits for the mirror round that copies the group offsets. The mirror withholds offsets, with a warning, until a round finds that
 /// their records are copied.
-async fn wait_for_offsets(
-    session: &mut Session,
-    mut checked: CheckedStatus,
-) -> Result<CheckedStatus, Failed> {
-    let command = CheckedCommand::Status { name: Some(checked.status.name.clone()) };
+async fn wait_for_offsets(session: &mut Session, mut status: MirrorStatus) -> Result<MirrorStatus, Failed> {
+    let command = Command::Status { name: Some(status.name.clone()) };
     let copied_at = clock::now();
-    while !checked.status.warnings.is_empty() || !checked.status.errors.is_empty() {
+    while !status.warnings.is_empty() || !status.errors.is_empty() {
         clock::sleep(POLL_PAUSE).await;
         let waited = clock::now().saturating_duration_since(copied_at);
-        checked = only(session.ask(&command).await?);
-        let is_newer = checked.status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
-        if (is_newer && checked.status.errors.is_empty()) || waited >= OFFSETS_WAIT_MAX {
+        status = only(session.ask(&command).await?);
+        let is_newer = status.last_contact_ms.is_some_and(|ms| Duration::from_millis(ms) <= waited);
+        if (is_newer && status.errors.is_empty()) || waited >= OFFSETS_WAIT_MAX {
             break;
         }
     }
-    Ok(checked)
+    Ok(status)
 }
 
 /// Returns the status without the topics and partitions that this cluster rejects. They would never catch up.
-fn awaited(checked: &CheckedStatus) -> MirrorStatus {
-    let rejections = checked
+fn awaited(status: &MirrorStatus) -> MirrorStatus {
+    let rejections = status
         .differences
         .iter()
         .filter(|listed| listed.difference.kind() == DifferenceKind::Rejected.word());
     let rejected: BTreeSet<&String> = rejections.flat_map(|listed| &listed.difference.topics).collect();
 
-    let mut status = checked.status.clone();
+    let mut status = status.clone();
     status.topics.retain(|topic| topic.state != TopicState::New || !rejected.contains(&topic.name));
     for topic in status.topics.iter_mut().filter(|topic| rejected.contains(&topic.name)) {
         topic.behind.retain(|lag| lag.partition < topic.partitions);
@@ -118,9 +114,9 @@ fn awaited(checked: &CheckedStatus) -> MirrorStatus {
     status
 }
 
-fn has_all_topics(checked: &CheckedStatus, probed: &CheckedStatus) -> bool {
-    let known: BTreeSet<&String> = checked.status.topics.iter().map(|topic| &topic.name).collect();
-    probed.status.topics.iter().all(|topic| known.contains(&topic.name))
+fn has_all_topics(status: &MirrorStatus, probed: &MirrorStatus) -> bool {
+    let known: BTreeSet<&String> = status.topics.iter().map(|topic| &topic.name).collect();
+    probed.topics.iter().all(|topic| known.contains(&topic.name))
 }
 
 /// Returns the progress line. If copying stalls without an error, the line points to the warnings, which may name a cause such as

@@ -7,8 +7,7 @@ mod session;
 
 use clap::{Args, Subcommand};
 use norn_core::metadata::MirrorOptions;
-use norn_core::mirror::api::TopicState;
-use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand as Command, CheckedStatus};
+use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState};
 use norn_env::clock::{self, Duration};
 use serde_json::json;
 
@@ -199,8 +198,8 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
         }
         MirrorCommand::Accept { name, differences, format, at } => {
             let mut session = Session::open(&at, format).await?;
-            let checked = only(session.ask(&Command::Accept { name, differences }).await?);
-            Ok(format.either(|| json!(checked), || report::acceptance(&checked)))
+            let status = only(session.ask(&Command::Accept { name, differences }).await?);
+            Ok(format.either(|| json!(status), || report::acceptance(&status)))
         }
         MirrorCommand::Recopy { name, topics, format, at } => {
             let mut session = Session::open(&at, format).await?;
@@ -221,7 +220,7 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
     }
 }
 
-fn only(mut answer: CheckedAnswer) -> CheckedStatus {
+fn only(mut answer: MirrorResponse) -> MirrorStatus {
     answer.mirrors.pop().unwrap_or_default()
 }
 
@@ -254,44 +253,44 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
         accept,
     };
     let asked_at = clock::now();
-    let mut checked = if dry_run {
+    let mut status = if dry_run {
         check(&mut session, &command, format).await?
     } else {
         only(session.ask(&command).await?)
     };
     if !dry_run && !wait {
         let last = format!("mirror {name} is copying: `norn mirror status {name}` shows its lag\n");
-        return Ok(report::output(&checked, format, &last));
+        return Ok(report::output(&status, format, &last));
     }
     if wait {
-        checked = catch_up::wait(&mut session, &checked, asked_at, format).await?;
+        status = catch_up::wait(&mut session, &status, asked_at, format).await?;
     }
 
-    if let Some(open) = checked.unaccepted() {
+    if let Some(open) = status.unaccepted() {
         let state = if dry_run { "This dry run has changed nothing" } else { "The mirror continues copying" };
         let error = format!(
             "{open}. {state}. Fix each cause, or repeat the command and accept each difference by name, \
              as in --accept {}",
             open.example()
         );
-        return Err(report::failure(&checked, format, &error));
+        return Err(report::failure(&status, format, &error));
     }
     let last = if dry_run {
         "each broker can use the source; this dry run has changed nothing\n".to_owned()
     } else {
         format!("mirror {name} has caught up, and continues copying\n")
     };
-    Ok(report::output(&checked, format, &last))
+    Ok(report::output(&status, format, &last))
 }
 
 /// Sends a dry run of the create command. A persistent error fails the dry run, because part of the source was then not checked.
-async fn check(session: &mut Session, command: &Command, format: Format) -> Result<CheckedStatus, Failed> {
+async fn check(session: &mut Session, command: &Command, format: Format) -> Result<MirrorStatus, Failed> {
     let mut repeats = 0;
     loop {
-        let checked = only(session.ask(command).await?);
-        let Some(error) = checked.status.errors.first() else { return Ok(checked) };
+        let status = only(session.ask(command).await?);
+        let Some(error) = status.errors.first() else { return Ok(status) };
         if repeats == CHECK_REPEATS {
-            return Err(report::failure(&checked, format, &format!("the check is incomplete: {error}")));
+            return Err(report::failure(&status, format, &format!("the check is incomplete: {error}")));
         }
         repeats += 1;
         clock::sleep(CHECK_PAUSE).await;
@@ -318,7 +317,7 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
             return report::promotion(&only(answer), force, dry_run, format);
         }
 
-        let topics = only(answer).status.topics;
+        let topics = only(answer).topics;
         let is_promoted = !topics.is_empty()
             && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
         let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use norn_core::health::Partitions;
-use norn_core::mirror::api::{Behind, MirrorStatus, TopicState, TopicStatus};
-use norn_core::mirror::checked::{CheckedStatus, ListedDifference};
+use norn_core::mirror::api::{Behind, ListedDifference, MirrorStatus, TopicState, TopicStatus};
 use serde_json::json;
 
 use crate::columns::{count, Columns, Format};
@@ -15,17 +14,16 @@ use crate::output::{printable, size};
 const SHOWN_OF_KIND: usize = 10;
 
 /// Returns the status as JSON, or as text that ends with `last`.
-pub(super) fn output(checked: &CheckedStatus, format: Format, last: &str) -> String {
-    format.either(|| json!(checked), || status(checked) + last)
+pub(super) fn output(status: &MirrorStatus, format: Format, last: &str) -> String {
+    format.either(|| json!(status), || self::status(status) + last)
 }
 
 /// Returns a failure that prints the status first.
-pub(super) fn failure(checked: &CheckedStatus, format: Format, error: &str) -> Failed {
-    Failed { output: output(checked, format, ""), error: printable(error) }
+pub(super) fn failure(status: &MirrorStatus, format: Format, error: &str) -> Failed {
+    Failed { output: output(status, format, ""), error: printable(error) }
 }
 
-pub(super) fn status(checked: &CheckedStatus) -> String {
-    let status = &checked.status;
+pub(super) fn status(status: &MirrorStatus) -> String {
     let options = &status.options;
     let mut columns = Columns::new(&["TOPIC", "STATE", "PARTITIONS", "LAG"]);
     for topic in &status.topics {
@@ -36,7 +34,7 @@ pub(super) fn status(checked: &CheckedStatus) -> String {
         .last_contact_ms
         .map_or("no contact yet".to_owned(), |ms| format!("last contact {} s ago", ms / 1000));
     let mut facts = vec![format!("topics {}", options.topics)];
-    for (noun, pattern) in [("topics", &checked.exclusions.topics), ("groups", &checked.exclusions.groups)] {
+    for (noun, pattern) in [("topics", &status.exclusions.topics), ("groups", &status.exclusions.groups)] {
         if !pattern.is_empty() {
             facts.push(format!("without {noun} {pattern}"));
         }
@@ -60,43 +58,43 @@ pub(super) fn status(checked: &CheckedStatus) -> String {
         .iter()
         .filter_map(|topic| Some(format!("halted: topic {}: {}", topic.name, topic.halt.as_ref()?)));
     let errors = status.errors.iter().map(|error| format!("error: {error}"));
-    let notes = halts.chain(errors).chain(deleted(checked)).chain(accepted(checked));
-    format!("{}{columns}{}{}", lines(head), lines(notes), left_behind(checked))
+    let notes = halts.chain(errors).chain(deleted(status)).chain(accepted(status));
+    format!("{}{columns}{}{}", lines(head), lines(notes), left_behind(status))
 }
 
 /// Returns the lines about data and settings that exist at the source but may be missing on this cluster.
-fn left_behind(checked: &CheckedStatus) -> String {
-    let MirrorStatus { topics, warnings, .. } = &checked.status;
+fn left_behind(status: &MirrorStatus) -> String {
+    let MirrorStatus { topics, warnings, .. } = status;
     let promoted =
         topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
-    // The broker adds a warning that summarizes the differences, for older CLI versions that cannot list them. Skip that warning.
-    let summary = checked.unaccepted().map(|open| open.to_string());
+    // Skip the warning that summarizes the differences, since they are listed.
+    let summary = status.unaccepted().map(|open| open.to_string());
     let others = warnings.iter().filter(|warning| Some(*warning) != summary.as_ref());
     let warnings = others.map(|warning| format!("warning: {warning}"));
-    lines(promoted.flat_map(missing).chain(unaccepted(checked)).chain(warnings))
+    lines(promoted.flat_map(missing).chain(unaccepted(status)).chain(warnings))
 }
 
 /// Formats the result of `norn mirror delete`. It includes the mirror's last errors, such as an unreadable topic, because nothing
 /// reports them afterwards.
-pub(super) fn deletion(name: &str, mut last: CheckedStatus, format: Format) -> String {
-    last.status.warnings.append(&mut last.status.errors);
-    let json = || json!({ "name": name, "differences": last.differences, "warnings": last.status.warnings });
+pub(super) fn deletion(name: &str, mut last: MirrorStatus, format: Format) -> String {
+    last.warnings.append(&mut last.errors);
+    let json = || json!({ "name": name, "differences": last.differences, "warnings": last.warnings });
     format.either(json, || format!("{}deleted mirror {name}\n", left_behind(&last)))
 }
 
 /// Formats the result of `norn mirror accept`.
-pub(super) fn acceptance(checked: &CheckedStatus) -> String {
-    let last = match checked.unaccepted() {
+pub(super) fn acceptance(status: &MirrorStatus) -> String {
+    let last = match status.unaccepted() {
         Some(open) => open.to_string(),
-        None => format!("each known difference of mirror {} is accepted", checked.status.name),
+        None => format!("each known difference of mirror {} is accepted", status.name),
     };
-    lines(accepted(checked).into_iter().chain(unaccepted(checked)).chain([last]))
+    lines(accepted(status).into_iter().chain(unaccepted(status)).chain([last]))
 }
 
 /// Lists the first few unaccepted differences of each kind, so that a kind with many differences does not hide the other kinds.
-fn unaccepted(checked: &CheckedStatus) -> Vec<String> {
+fn unaccepted(status: &MirrorStatus) -> Vec<String> {
     let mut by_kind = BTreeMap::<&str, Vec<&ListedDifference>>::new();
-    for listed in checked.differences.iter().filter(|listed| !listed.accepted) {
+    for listed in status.differences.iter().filter(|listed| !listed.accepted) {
         by_kind.entry(listed.difference.kind()).or_default().push(listed);
     }
 
@@ -113,14 +111,14 @@ fn unaccepted(checked: &CheckedStatus) -> Vec<String> {
     shown
 }
 
-fn accepted(checked: &CheckedStatus) -> Option<String> {
-    let accepted = checked.differences.iter().filter(|listed| listed.accepted);
+fn accepted(status: &MirrorStatus) -> Option<String> {
+    let accepted = status.differences.iter().filter(|listed| listed.accepted);
     let names = first_names(accepted.map(|listed| &listed.difference.name))?;
     Some(format!("accepted: {names}"))
 }
 
-fn deleted(checked: &CheckedStatus) -> Option<String> {
-    let names = first_names(checked.deleted_topics.iter())?;
+fn deleted(status: &MirrorStatus) -> Option<String> {
+    let names = first_names(status.deleted_topics.iter())?;
     Some(format!("promoted and then deleted here, so only `norn mirror recopy` copies them again: {names}"))
 }
 
@@ -172,19 +170,18 @@ pub(super) fn left(first: &MirrorStatus, now: &MirrorStatus) -> u64 {
 
 /// Formats the result of a finished promotion. A promotion without `force` fails if the source received late records.
 pub(super) fn promotion(
-    checked: &CheckedStatus,
+    status: &MirrorStatus,
     force: bool,
     dry_run: bool,
     format: Format,
 ) -> Result<String, Failed> {
-    let after = &checked.status;
-    let output = |last: String| output(checked, format, &last);
+    let output = |last: String| output(status, format, &last);
     let verb = if dry_run { "would promote" } else { "promoted" };
-    let topics = count(after.topics.iter().filter(|topic| topic.state != TopicState::New).count(), "topic");
+    let topics = count(status.topics.iter().filter(|topic| topic.state != TopicState::New).count(), "topic");
     if force {
-        let behind = after.topics.iter().flat_map(|topic| &topic.behind);
+        let behind = status.topics.iter().flat_map(|topic| &topic.behind);
         let lost = behind.map(|lag| lag.source_end.abs_diff(lag.copied)).fold(0, u64::saturating_add);
-        let unknown = after.topics.iter().filter(|topic| topic.lag.is_none());
+        let unknown = status.topics.iter().filter(|topic| topic.lag.is_none());
         let unknown = lines(
             unknown.map(|topic| format!("warning: it is unknown how much of topic {} is lost", topic.name)),
         );
@@ -192,13 +189,13 @@ pub(super) fn promotion(
             "{unknown}{verb} {topics} by force, without up to {lost} known offsets and whatever the source has received since the last contact\n"
         )));
     }
-    if after.topics.iter().any(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty()) {
+    if status.topics.iter().any(|topic| topic.state == TopicState::Promoted && !topic.behind.is_empty()) {
         let error = "the topics are promoted, but the source has received late records: stop its producers, and resend the missing records to this cluster";
-        return Err(failure(checked, format, error));
+        return Err(failure(status, format, error));
     }
-    if after.topics.is_empty() && checked.differences.is_empty() && checked.deleted_topics.is_empty() {
+    if status.topics.is_empty() && status.differences.is_empty() && status.deleted_topics.is_empty() {
         let error = "the mirror has no topic to promote: check its --topics and --exclude-topics, and its user's permissions at the source";
-        return Err(failure(checked, format, error));
+        return Err(failure(status, format, error));
     }
     let advice = if dry_run { "" } else { ": start their clients on this cluster" };
     Ok(output(format!("{verb} {topics}{advice}\n")))

@@ -1,7 +1,7 @@
 //! Sends mirror commands to any broker that responds, so that a promotion survives a failover.
 
 use norn_core::acl::Operation;
-use norn_core::mirror::checked::{CheckedAnswer as Answer, CheckedCommand as Command};
+use norn_core::mirror::api::{Command, MirrorResponse};
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 
@@ -36,7 +36,7 @@ impl Session {
     }
 
     /// Retries the command until the cluster has executed or rejected it.
-    pub async fn ask(&mut self, command: &Command) -> Result<Answer, Failed> {
+    pub async fn ask(&mut self, command: &Command) -> Result<MirrorResponse, Failed> {
         let request = serde_json::to_vec(command).expect("a command serializes to JSON");
         let mut retry = Retry::new(SILENCE_MAX);
         let mut is_repeated = false;
@@ -49,7 +49,7 @@ impl Session {
                 Ok(body) => {
                     let malformed =
                         |error| Failed::because(format!("the broker sent a malformed answer: {error}"));
-                    let answer: Answer = serde_json::from_slice(&body).map_err(malformed)?;
+                    let answer: MirrorResponse = serde_json::from_slice(&body).map_err(malformed)?;
                     self.has_answered = true;
                     match ErrorCode::try_from_code(answer.error_code) {
                         None => return Ok(warn_if_unchecked(answer)),
@@ -57,7 +57,7 @@ impl Session {
                         Some(ErrorCode::ResourceNotFound)
                             if is_repeated && matches!(command, Command::Delete { .. }) =>
                         {
-                            return Ok(Answer::default());
+                            return Ok(MirrorResponse::default());
                         }
                         Some(code @ (ErrorCode::RequestTimedOut | ErrorCode::NotController)) => {
                             ClientError::Rejected {
@@ -77,12 +77,12 @@ impl Session {
     }
 
     /// Converts a rejection into a failure. The output lists the differences if they caused the rejection.
-    fn rejected(&self, answer: &Answer) -> Failed {
+    fn rejected(&self, answer: &MirrorResponse) -> Failed {
         let mut error = printable(&answer.error);
         if error.starts_with(NOT_UNDERSTOOD) {
             error.push_str(". Upgrade the brokers to this command's release");
         }
-        let output = answer.mirrors.first().map(|checked| report::output(checked, self.format, ""));
+        let output = answer.mirrors.first().map(|status| report::output(status, self.format, ""));
         Failed { output: output.unwrap_or_default(), error }
     }
 
@@ -99,13 +99,10 @@ impl Session {
 }
 
 /// Adds a warning if the broker is too old to check for differences, so that its answer is not mistaken for a clean check.
-fn warn_if_unchecked(mut answer: Answer) -> Answer {
+fn warn_if_unchecked(mut answer: MirrorResponse) -> MirrorResponse {
     if !answer.is_checked {
         for mirror in &mut answer.mirrors {
-            mirror
-                .status
-                .warnings
-                .push("this broker has an older build, which reports no differences".to_owned());
+            mirror.warnings.push("this broker has an older build, which reports no differences".to_owned());
         }
     }
     answer

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::MirrorOptions;
-use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand};
+use norn_core::mirror::api::{Command, MirrorResponse};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::Stream;
 use norn_protocol::ErrorCode;
@@ -46,7 +46,7 @@ impl Commands {
     /// Excludes the tape's topic if the feature level allows that.
     pub async fn create(&mut self, options: &MirrorOptions, replace: bool) {
         let excludes = self.shared.spec.acts.has_excluded_topic && self.shared.has_notes();
-        let command = CheckedCommand::Create {
+        let command = Command::Create {
             name: NAME.to_owned(),
             options: options.clone(),
             replace,
@@ -61,15 +61,14 @@ impl Commands {
 
     pub async fn status(&mut self) {
         let name = self.rng.chance(0.5).then(|| NAME.to_owned());
-        self.send(CheckedCommand::Status { name }).await;
+        self.send(Command::Status { name }).await;
     }
 
     /// Asks once for the promotion of a topic, or of all. Returns whether the command has succeeded.
     pub async fn promote(&mut self, topic: Option<&str>, force: bool) -> bool {
         let topics: Vec<String> = topic.into_iter().map(str::to_owned).collect();
         let accept = if force { vec![] } else { self.accept.clone() };
-        let command =
-            CheckedCommand::Promote { name: NAME.to_owned(), topics, force, dry_run: false, accept };
+        let command = Command::Promote { name: NAME.to_owned(), topics, force, dry_run: false, accept };
         let Some(answer) = self.send(command).await else { return false };
         self.is_waiting = !answer.waits.is_empty();
 
@@ -79,7 +78,7 @@ impl Commands {
         }
         if let Some(names) = self.name_obstacles(&answer) {
             if self.shared.has_notes() && self.rng.chance(0.5) {
-                self.send(CheckedCommand::Accept { name: NAME.to_owned(), differences: names }).await;
+                self.send(Command::Accept { name: NAME.to_owned(), differences: names }).await;
             } else {
                 self.accept = names;
             }
@@ -90,21 +89,20 @@ impl Commands {
     /// Requests the deletion of the mirror once. Below feature level 7, only force overrides an incompatibility.
     pub async fn delete(&mut self) {
         let name = NAME.to_owned();
-        let Some(answer) = self.send(CheckedCommand::Delete { name: name.clone(), force: false }).await
-        else {
+        let Some(answer) = self.send(Command::Delete { name: name.clone(), force: false }).await else {
             return;
         };
         let Some(names) = self.name_obstacles(&answer) else { return };
         let remedy = if self.shared.has_notes() {
-            CheckedCommand::Accept { name, differences: names }
+            Command::Accept { name, differences: names }
         } else {
-            CheckedCommand::Delete { name, force: true }
+            Command::Delete { name, force: true }
         };
         self.send(remedy).await;
     }
 
     /// If incompatibilities blocked a command, records that the operator accepts them, and returns their names.
-    fn name_obstacles(&self, answer: &CheckedAnswer) -> Option<Vec<String>> {
+    fn name_obstacles(&self, answer: &MirrorResponse) -> Option<Vec<String>> {
         let listed = &answer.mirrors.first()?.differences;
         if answer.error_code != ErrorCode::PolicyViolation.code() || listed.is_empty() {
             return None;
@@ -116,7 +114,7 @@ impl Commands {
     }
 
     /// Sends a command, and checks the status and the incompatibilities in its response.
-    async fn send(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
+    async fn send(&mut self, command: Command) -> Option<MirrorResponse> {
         let before = self.shared.mirror.image();
         let answer = self.ask(command.clone()).await?;
         self.shared.note(status::check(&self.shared, &before, &command, &answer));
@@ -126,16 +124,16 @@ impl Commands {
         Some(answer)
     }
 
-    async fn ask(&mut self, command: CheckedCommand) -> Option<CheckedAnswer> {
+    async fn ask(&mut self, command: Command) -> Option<MirrorResponse> {
         let json = serde_json::to_value(command).expect("a command is JSON");
         let answered = self.tools().ask(&json).await?;
-        let answer: CheckedAnswer = serde_json::from_value(answered).ok()?;
+        let answer: MirrorResponse = serde_json::from_value(answered).ok()?;
 
         let mut lines = vec![&answer.error];
         lines.extend(&answer.waits);
         for mirror in &answer.mirrors {
-            lines.extend(&mirror.status.errors);
-            lines.extend(&mirror.status.warnings);
+            lines.extend(&mirror.errors);
+            lines.extend(&mirror.warnings);
         }
         lines.retain(|line| !line.is_empty());
         self.said = format!("{lines:?}");

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_broker::{Observation, ReplicaObservation};
 use norn_core::acl::Mode;
 use norn_core::metadata::FeatureLevel;
-use norn_core::mirror::checked::ListedDifference;
+use norn_core::mirror::api::ListedDifference;
 use norn_core::mirror::difference::Difference;
 
 use super::scenarios::TAKEN_TOPIC;

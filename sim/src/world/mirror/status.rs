@@ -3,32 +3,25 @@
 //! Commands read the newest metadata. So whatever is equal before and after a command must be in its answer, whatever the faults.
 
 use norn_core::metadata::{Image, MirrorStage, Topic};
-use norn_core::mirror::api::{MirrorStatus, TopicState, TopicStatus};
-use norn_core::mirror::checked::{CheckedAnswer, CheckedCommand, CheckedStatus};
+use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState, TopicStatus};
 
 use super::{Checked, Shared, NAME, STATUS};
 use crate::report::Finding;
 
 /// Checks the answer to a command that was sent when `before` was the newest image.
-pub(super) fn check(
-    shared: &Shared,
-    before: &Image,
-    command: &CheckedCommand,
-    answer: &CheckedAnswer,
-) -> Checked {
+pub(super) fn check(shared: &Shared, before: &Image, command: &Command, answer: &MirrorResponse) -> Checked {
     let after = shared.mirror.image();
     let named = match command {
-        CheckedCommand::Promote { topics, .. } => topics.as_slice(),
+        Command::Promote { topics, .. } => topics.as_slice(),
         _ => &[],
     };
-    let is_promoted = matches!(command, CheckedCommand::Promote { dry_run: false, .. })
+    let is_promoted = matches!(command, Command::Promote { dry_run: false, .. })
         && answer.error_code == 0
         && answer.waits.is_empty();
 
-    for checked in &answer.mirrors {
-        let mut flaws =
-            vec![flaw_of_listing(&checked.status, named, before, &after), flaw_of_warnings(checked)];
-        for topic in &checked.status.topics {
+    for status in &answer.mirrors {
+        let mut flaws = vec![flaw_of_listing(status, named, before, &after), flaw_of_warnings(status)];
+        for topic in &status.topics {
             flaws.push(flaw_of_lag(topic));
             if is_promoted && named.contains(&topic.name) && is_same_copy(&topic.name, before, &after) {
                 flaws.push(Some("a topic is still listed as mirrored after its promotion"));
@@ -37,7 +30,7 @@ pub(super) fn check(
         if let Some(flaw) = flaws.into_iter().flatten().next() {
             return Err(Finding::new(
                 STATUS,
-                format!("{flaw}\n  the response to {command:?} was {checked:?}"),
+                format!("{flaw}\n  the response to {command:?} was {status:?}"),
             ));
         }
     }
@@ -99,10 +92,10 @@ fn flaw_of_lag(topic: &TopicStatus) -> Option<&'static str> {
     topic.lag.is_some_and(|lag| lag != sum).then_some("a topic's lag is not the sum of its partitions' lags")
 }
 
-/// An older client does not display incompatibilities, and relies on the warning that names the first one.
-fn flaw_of_warnings(checked: &CheckedStatus) -> Option<&'static str> {
-    let open = checked.differences.iter().find(|listed| !listed.accepted)?;
-    let is_named = checked.status.warnings.iter().any(|warning| warning.contains(&open.difference.name));
+/// A script may check only the warnings, so one of them names the first incompatibility.
+fn flaw_of_warnings(status: &MirrorStatus) -> Option<&'static str> {
+    let open = status.differences.iter().find(|listed| !listed.accepted)?;
+    let is_named = status.warnings.iter().any(|warning| warning.contains(&open.difference.name));
     (!is_named).then_some("no warning mentions an incompatibility that has not been accepted")
 }
 

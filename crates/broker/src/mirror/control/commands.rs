@@ -8,7 +8,7 @@ use norn_core::{
     metadata::{Image, Mirror, Topic},
     mirror::{
         acceptance,
-        checked::{CheckedCommand, CheckedStatus},
+        api::{Command, MirrorStatus},
         definition::{self, one_line, MirrorError},
         difference::Differences,
         losses,
@@ -39,7 +39,7 @@ const SILENT: &str = "the broker that supervises the mirror does not answer";
 /// The outcome of a command.
 #[derive(Default)]
 pub(crate) struct Executed {
-    pub mirrors: Vec<CheckedStatus>,
+    pub mirrors: Vec<MirrorStatus>,
     pub waits: Vec<String>,
     pub failure: Option<Failure>,
     /// Whether it was the first request of a planned promotion.
@@ -47,46 +47,38 @@ pub(crate) struct Executed {
 }
 
 impl Mirrors {
-    pub(crate) async fn execute(&self, command: CheckedCommand, deadline: Instant) -> Executed {
+    pub(crate) async fn execute(&self, command: Command, deadline: Instant) -> Executed {
         let executed = Box::pin(self.dispatch(command, deadline)).await;
         executed.unwrap_or_else(|failure| Executed { failure: Some(failure), ..Executed::default() })
     }
 
-    async fn dispatch(&self, command: CheckedCommand, deadline: Instant) -> Result<Executed, Failure> {
+    async fn dispatch(&self, command: Command, deadline: Instant) -> Result<Executed, Failure> {
         let image = self.controller.current_image(deadline).await?;
         let mirrors = match command {
-            CheckedCommand::Create {
-                name,
-                options,
-                replace,
-                dry_run,
-                exclude_topics,
-                exclude_groups,
-                accept,
-            } => {
+            Command::Create { name, options, replace, dry_run, exclude_topics, exclude_groups, accept } => {
                 let exclusions = definition::exclusions(&image, &name, exclude_topics, exclude_groups);
                 let asked = Creation { name, options, exclusions, accept, replace, dry_run };
                 vec![creation::create(self, &image, asked, deadline).await?]
             }
-            CheckedCommand::Status { name: Some(name) } => {
+            Command::Status { name: Some(name) } => {
                 vec![self.status(&image, definition::find(&image, &name)?).await]
             }
-            CheckedCommand::Status { name: None } => {
+            Command::Status { name: None } => {
                 let all: Vec<_> = image.mirrors().map(|mirror| self.status(&image, mirror)).collect();
                 join_all(all).await
             }
-            CheckedCommand::Promote { name, topics, force, dry_run, accept } => {
+            Command::Promote { name, topics, force, dry_run, accept } => {
                 let mirror = definition::find(&image, &name)?;
                 let order = Order { topics, dry_run, accept };
                 return self.promote(&image, mirror, order, force, deadline).await;
             }
-            CheckedCommand::Delete { name, force } => {
+            Command::Delete { name, force } => {
                 return self.delete(&image, definition::find(&image, &name)?, force, deadline).await;
             }
-            CheckedCommand::Accept { name, differences } => {
+            Command::Accept { name, differences } => {
                 vec![self.accept(&image, definition::find(&image, &name)?, &differences, deadline).await?]
             }
-            CheckedCommand::Recopy { name, topics } => {
+            Command::Recopy { name, topics } => {
                 let mirror = definition::find(&image, &name)?.id;
                 self.record(MirrorRequest::Notes { mirror, change: NoteChange::Recopy(topics) }, deadline)
                     .await?;
@@ -144,10 +136,11 @@ impl Mirrors {
         (reply, copies)
     }
 
-    async fn status(&self, image: &Image, mirror: &Mirror) -> CheckedStatus {
+    async fn status(&self, image: &Image, mirror: &Mirror) -> MirrorStatus {
         let (reply, copies) = self.inquire(image, mirror, None).await;
-        let status = describe(image, mirror, &reply.report, &copies);
-        CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new())
+        let mut status = describe(image, mirror, &reply.report, &copies);
+        status.list_differences(image, &reply.differences, &BTreeSet::new());
+        status
     }
 
     async fn accept(
@@ -156,14 +149,15 @@ impl Mirrors {
         mirror: &Mirror,
         words: &[String],
         deadline: Instant,
-    ) -> Result<CheckedStatus, Failure> {
+    ) -> Result<MirrorStatus, Failure> {
         let (reply, copies) = self.inquire(image, mirror, None).await;
         reply.coverage.check_reported(&mirror.name)?;
         let names = acceptance::resolve(image, &mirror.name, &reply.differences, words)?;
         self.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await?;
 
-        let status = describe(image, mirror, &reply.report, &copies);
-        Ok(CheckedStatus::new(image, status, &reply.differences, &names))
+        let mut status = describe(image, mirror, &reply.report, &copies);
+        status.list_differences(image, &reply.differences, &names);
+        Ok(status)
     }
 
     /// Deletes a mirror. The response has the mirror's last status, because its incompatibilities cannot be queried afterwards.
@@ -177,8 +171,8 @@ impl Mirrors {
         let name = &mirror.name;
         definition::check_unused(image, name)?;
         let (reply, copies) = self.inquire(image, mirror, None).await;
-        let status = describe(image, mirror, &reply.report, &copies);
-        let mut last = CheckedStatus::new(image, status, &reply.differences, &BTreeSet::new());
+        let mut last = describe(image, mirror, &reply.report, &copies);
+        last.list_differences(image, &reply.differences, &BTreeSet::new());
 
         if !is_forced && !acceptance::is_abandoned(image, name) {
             reply.coverage.check_reported(name)?;
@@ -194,9 +188,7 @@ impl Mirrors {
         // A promotion skips this step if it is interrupted, or if a broker is down.
         let ids: Vec<_> = image.topics_of_mirror(name).iter().map(|(topic, _)| topic.id).collect();
         let warning = defaults::inherit(self, image, &ids, deadline).await;
-        last.status
-            .warnings
-            .extend(warning.map(|text| format!("{text}. `norn topic config --unset` removes them")));
+        last.warnings.extend(warning.map(|text| format!("{text}. `norn topic config --unset` removes them")));
 
         self.record(MirrorRequest::Delete { name: name.clone() }, deadline).await?;
         Ok(Executed { mirrors: vec![last], ..Executed::default() })
@@ -240,9 +232,9 @@ impl Mirrors {
             .cloned()
             .collect();
         // In the later image, the incompatibilities of the topics that were just force-promoted no longer apply.
-        let checked = CheckedStatus::new(image, status, &differences, &accepted.unwrap_or_default());
+        status.list_differences(image, &differences, &accepted.unwrap_or_default());
         let failure = refusal.map(Failure::from);
-        Ok(Executed { mirrors: vec![checked], waits, failure, begins_promotion: reply.is_new_order })
+        Ok(Executed { mirrors: vec![status], waits, failure, begins_promotion: reply.is_new_order })
     }
 }
 

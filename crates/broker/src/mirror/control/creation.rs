@@ -9,7 +9,6 @@ use norn_core::{
     mirror::{
         acceptance,
         api::MirrorStatus,
-        checked::CheckedStatus,
         definition::{self, one_line, Selection},
         difference::Differences,
         losses,
@@ -41,7 +40,7 @@ pub(super) async fn create(
     image: &Image,
     creation: Creation,
     deadline: Instant,
-) -> Result<CheckedStatus, Failure> {
+) -> Result<MirrorStatus, Failure> {
     Selection::of(&creation.name, &creation.options)?.excluding(&creation.exclusions)?;
 
     let probed = probe_all(mirrors, image, &creation, deadline).await?;
@@ -59,12 +58,11 @@ pub(super) async fn create(
     let lost = losses::differences(image, &name, &BTreeSet::new());
     let differences: Differences = probed.differences.into_iter().flatten().chain(lost).collect();
     let accepted = acceptance::resolve(image, &name, &differences, &accept)?;
-    let status =
-        MirrorStatus { acls: probed.acls, ..describe(image, &mirror, &probed.report, &Copies::new()) };
-    let mut checked = CheckedStatus::new(image, status, &differences.bounded(image, &name), &accepted);
-    checked.exclusions = exclusions.clone();
+    let described = describe(image, &mirror, &probed.report, &Copies::new());
+    let mut status = MirrorStatus { acls: probed.acls, exclusions: exclusions.clone(), ..described };
+    status.list_differences(image, &differences.bounded(image, &name), &accepted);
     if dry_run {
-        return Ok(checked);
+        return Ok(status);
     }
 
     let mirror = Box::new(mirror);
@@ -75,7 +73,7 @@ pub(super) async fn create(
         let id = definition::find(&image, &name)?.id;
         mirrors.store_notes(id, &accepted, NoteChange::Accept, deadline).await?;
     }
-    Ok(checked)
+    Ok(status)
 }
 
 /// Makes each broker probe the source, because each has its own config file and its own network path. Returns the result of the

@@ -191,7 +191,7 @@ mod tests {
         let served = [
             names::<nodes::Command>(),
             names::<acl::Command>(),
-            names::<mirror::checked::CheckedCommand>(),
+            names::<mirror::api::Command>(),
             names::<tier::api::Command>(),
         ];
         for name in served.concat() {
