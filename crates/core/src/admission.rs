@@ -7,7 +7,9 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_protocol::ErrorCode;
 
 use crate::metadata::TopicConfig;
-use crate::producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Verdict, Verified};
+use crate::producer::{
+    Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rejections, Verdict, Verified,
+};
 
 /// The sender of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,7 +44,7 @@ impl Admission<'_> {
         let verdict = self.check(batch, producers);
         let error = match verdict {
             Verdict::Rejected(error) => Some(error),
-            Verdict::New if !self.has_space => Some(self.without_space()),
+            Verdict::New if !self.has_space => Some(self.without_space().into()),
             Verdict::New => rejections.overtaken_by(producers, &batch.header),
             Verdict::Duplicate { .. } => None,
         };
@@ -87,12 +89,12 @@ impl Admission<'_> {
         let is_too_large = !matches!(self.sender, Sender::Coordinator)
             && batch.bytes.len() > self.config.max_message_bytes.max(0) as usize;
         match self.accepts_writes() {
-            Err(error) => Verdict::Rejected(error),
-            Ok(()) if is_too_large => Verdict::Rejected(ErrorCode::MessageTooLarge),
+            Err(error) => Verdict::Rejected(error.into()),
+            Ok(()) if is_too_large => Verdict::Rejected(ProduceError::TooLarge),
             // The batch may be a retry of one that is corrupt in this log and about to be repaired, so duplicates cannot be
             // detected yet.
             Ok(()) if self.blocks_producers && batch.header.producer_id.is_some() => {
-                Verdict::Rejected(self.without_space())
+                Verdict::Rejected(self.without_space().into())
             }
             Ok(()) => match self.sender {
                 Sender::Client | Sender::Coordinator => producers.check_batch(batch, self.next_offset),
@@ -153,8 +155,14 @@ mod tests {
             full.verdict(&batch(sequence), &producers, &mut Rejections::default())
         };
         assert!(matches!(verdict(Sender::Client, 0), Verdict::Duplicate { .. }));
-        assert_eq!(verdict(Sender::Client, 1), Verdict::Rejected(ErrorCode::KafkaStorageError));
-        assert_eq!(verdict(Sender::Coordinator, 1), Verdict::Rejected(ErrorCode::NotEnoughReplicas));
+        assert_eq!(
+            verdict(Sender::Client, 1),
+            Verdict::Rejected(ProduceError::Other(ErrorCode::KafkaStorageError))
+        );
+        assert_eq!(
+            verdict(Sender::Coordinator, 1),
+            Verdict::Rejected(ProduceError::Other(ErrorCode::NotEnoughReplicas))
+        );
     }
 
     #[test]
@@ -164,7 +172,7 @@ mod tests {
             let admission = Admission { sender, ..admitting(&config) };
             admission.verdict(&batch(0), &ProducerTable::new(), &mut Rejections::default())
         };
-        assert_eq!(verdict(Sender::Client), Verdict::Rejected(ErrorCode::MessageTooLarge));
+        assert_eq!(verdict(Sender::Client), Verdict::Rejected(ProduceError::TooLarge));
         assert_eq!(verdict(Sender::Coordinator), Verdict::New);
     }
 
@@ -174,7 +182,7 @@ mod tests {
         let producers = ProducerTable::new();
         let mut rejections = Rejections::default();
         let open = admitting(&config);
-        let rejected = Verdict::Rejected(ErrorCode::KafkaStorageError);
+        let rejected = Verdict::Rejected(ProduceError::Other(ErrorCode::KafkaStorageError));
         let blocked = Admission { blocks_producers: true, ..open };
         assert_eq!(blocked.verdict(&batch(0), &producers, &mut rejections), rejected);
         assert_eq!(open.verdict(&batch(1), &producers, &mut rejections), rejected);

@@ -10,7 +10,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
-use norn_core::group::{AppendToken, Slot, TopicShapes, TransactionWrite};
+use norn_core::{
+    group::{AppendToken, Slot, TopicShapes, TransactionWrite},
+    producer::ProduceError,
+};
 use norn_env::{clock, duty::Duty, log_limit::LogLimit, pending::PendingWork, select, task};
 use norn_protocol::{
     batch::Batch,
@@ -440,9 +443,9 @@ impl<M: Machine> Actor<M> {
 
 /// The offset of the first record, if the partition has committed the records.
 fn outcome(
-    produced: Result<Result<Produced, ErrorCode>, oneshot::error::RecvError>,
+    produced: Result<Result<Produced, ProduceError>, oneshot::error::RecvError>,
 ) -> Result<Offset, AppendFailure> {
-    match produced {
+    match produced.map(|result| result.map_err(ProduceError::code)) {
         Ok(Ok(produced)) if produced.is_duplicate => {
             Err(AppendFailure::Rejected(ErrorCode::DuplicateSequenceNumber))
         }

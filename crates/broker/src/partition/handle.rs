@@ -274,7 +274,7 @@ impl Partition {
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         let work = Work::new("commit a marker", awaits_partition(self.id()));
         match task::wait(name, work.timeout_at(deadline, receiver)).await {
-            Ok(Ok(produced)) => produced.map(drop),
+            Ok(Ok(produced)) => produced.map(drop).map_err(|error| error.code()),
             Ok(Err(_)) => Err(ErrorCode::NotLeaderOrFollower),
             Err(_) => Err(ErrorCode::RequestTimedOut),
         }

@@ -11,7 +11,7 @@ use futures::FutureExt;
 use norn_core::{
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
-    producer::{ProducerTable, Verdict},
+    producer::{ProduceError, ProducerTable, Verdict},
     Millis,
 };
 use norn_env::{
@@ -226,7 +226,7 @@ impl Senders {
     }
 }
 
-type Answer = oneshot::Receiver<Result<Produced, ErrorCode>>;
+type Answer = oneshot::Receiver<Result<Produced, ProduceError>>;
 
 fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, Answer) {
     let (reply, answer) = oneshot::channel();
@@ -254,7 +254,7 @@ fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself(
         let append = |incarnation| {
             let (produce, answer) = produce(batch(), Origin::Coordinator { epoch, incarnation }, soon());
             senders.queue.try_send(Message::Produce(Box::new(produce))).unwrap();
-            async move { answer.await.unwrap().map(|produced| produced.base_offset) }
+            async move { answer.await.unwrap().map(|produced| produced.base_offset).map_err(ProduceError::code) }
         };
         let first = CoordinatorIncarnation(1);
         let second = CoordinatorIncarnation(2);
@@ -298,7 +298,7 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
         let served = async {
             let end = senders.partition.announce(epoch, CoordinatorIncarnation(1)).await.unwrap();
             assert_eq!(end, Ok(Offset(4)), "the end includes the write in progress");
-            assert_eq!(timed_out.await.unwrap().unwrap_err(), ErrorCode::RequestTimedOut);
+            assert_eq!(timed_out.await.unwrap().unwrap_err().code(), ErrorCode::RequestTimedOut);
 
             // The start offset of a new leader epoch is unknown until the write ends.
             let mut next = (*assignment).clone();
@@ -312,7 +312,7 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
             next.leader_epoch.0 += 1;
             next.partition_epoch.0 += 1;
             senders.control.assign(Arc::new(next), None);
-            assert_eq!(waiting.await.unwrap().unwrap_err(), ErrorCode::NotLeaderOrFollower);
+            assert_eq!(waiting.await.unwrap().unwrap_err().code(), ErrorCode::NotLeaderOrFollower);
         };
         norn_env::select! {
             _ = serve_during(&mut state, std::future::pending::<()>()) => panic!("the write has not ended"),
@@ -363,7 +363,7 @@ fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
 
         // The task takes both from the queue together. The second fails before the first is submitted to a sync.
         let [_first, second] = [append(), append()];
-        assert_eq!(second.await.unwrap().unwrap_err(), ErrorCode::KafkaStorageError);
+        assert_eq!(second.await.unwrap().unwrap_err().code(), ErrorCode::KafkaStorageError);
         let deadline = soon();
         while Arc::strong_count(&bytes) > 1 {
             assert!(clock::now() < deadline, "the records are still in memory");
@@ -406,7 +406,7 @@ fn a_truncation_rolls_the_states_of_producers_back_to_the_remaining_records() {
         let verdict = |sequence| state.producers.check(&sequenced(sequence).header, Offset(3));
         assert!(matches!(verdict(2), Verdict::Duplicate { first: Offset(2), .. }), "{:?}", verdict(2));
         assert_eq!(verdict(3), Verdict::New);
-        assert_eq!(verdict(9), Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber));
+        assert_eq!(verdict(9), Verdict::Rejected(ProduceError::OutOfOrder));
     });
 }
 

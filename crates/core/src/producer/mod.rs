@@ -8,6 +8,7 @@
 mod aborted;
 mod earlier;
 mod entry;
+mod error;
 mod expiry;
 #[cfg(test)]
 mod expiry_tests;
@@ -37,6 +38,7 @@ mod verification;
 
 pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
+pub use error::ProduceError;
 pub use gaps::Gaps;
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use rejections::Rejections;

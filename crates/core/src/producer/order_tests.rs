@@ -8,7 +8,7 @@ use proptest::prelude::*;
 
 use super::rejections::PRODUCERS_MAX;
 use super::tests::{append, batch, NOW};
-use super::{Gaps, ProducerTable, Rejections, Verdict};
+use super::{Gaps, ProduceError, ProducerTable, Rejections, Verdict};
 
 /// What happens to a batch on its way to the log.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -32,12 +32,12 @@ impl Leader {
         self.error(header, disruption).is_none()
     }
 
-    fn error(&mut self, header: BatchHeader, disruption: Disruption) -> Option<ErrorCode> {
+    fn error(&mut self, header: BatchHeader, disruption: Disruption) -> Option<ProduceError> {
         let topic = TopicRef::Name("orders".into());
         let follows_gap = self.gaps.take(&topic, 0, &header);
         if disruption == Disruption::InHandler {
             self.gaps.add(&topic, 0, &header);
-            return Some(ErrorCode::NotLeaderOrFollower);
+            return Some(ProduceError::Other(ErrorCode::NotLeaderOrFollower));
         }
         if follows_gap {
             self.rejections.add_predecessor(&self.table, &header);
@@ -45,7 +45,9 @@ impl Leader {
             self.rejections.suspect_predecessor(&self.table, &header);
         }
         let error = match self.table.check(&header, self.table.end()) {
-            _ if disruption == Disruption::InPartition => Some(ErrorCode::NotEnoughReplicas),
+            _ if disruption == Disruption::InPartition => {
+                Some(ProduceError::Other(ErrorCode::NotEnoughReplicas))
+            }
             Verdict::Rejected(error) => Some(error),
             _ => self.rejections.overtaken_by(&self.table, &header),
         };
@@ -152,12 +154,9 @@ fn the_batches_behind_a_transient_error_repeat_it_and_a_real_gap_is_reported() {
         }
 
         let after_abandoning = leader.error(batch(1, 0, 4, 2), Disruption::None);
-        assert_eq!(after_abandoning, Some(ErrorCode::OutOfOrderSequenceNumber));
+        assert_eq!(after_abandoning, Some(ProduceError::OutOfOrder));
         assert!(leader.appends(batch(1, 0, 2, 2), Disruption::None));
-        assert_eq!(
-            leader.error(batch(1, 0, 8, 2), Disruption::None),
-            Some(ErrorCode::OutOfOrderSequenceNumber)
-        );
+        assert_eq!(leader.error(batch(1, 0, 8, 2), Disruption::None), Some(ProduceError::OutOfOrder));
     }
 }
 
@@ -167,7 +166,7 @@ fn an_error_is_not_repeated_once_another_leader_has_appended_its_batch() {
     assert!(leader.appends(batch(1, 0, 0, 2), Disruption::None));
     assert!(!leader.appends(batch(1, 0, 2, 2), Disruption::InPartition));
     append(&mut leader.table, batch(1, 0, 2, 2), NOW);
-    assert_eq!(leader.error(batch(1, 0, 6, 2), Disruption::None), Some(ErrorCode::OutOfOrderSequenceNumber));
+    assert_eq!(leader.error(batch(1, 0, 6, 2), Disruption::None), Some(ProduceError::OutOfOrder));
 }
 
 #[test]
@@ -182,7 +181,7 @@ fn known_producers_displace_neither_each_other_nor_a_new_one() {
     for producer in 0..known.end {
         assert_eq!(
             leader.error(batch(producer, 0, 4, 2), Disruption::None),
-            Some(ErrorCode::NotEnoughReplicas)
+            Some(ProduceError::Other(ErrorCode::NotEnoughReplicas))
         );
     }
 }

@@ -14,6 +14,7 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
 use norn_protocol::ErrorCode;
 
+use super::error::ProduceError;
 use super::table::ProducerTable;
 
 /// The maximum number of producers that one partition tracks here. The lowest ids, which are the oldest, are dropped first.
@@ -32,7 +33,7 @@ pub struct Rejections {
 #[derive(Clone, Copy, Debug)]
 struct Rejected {
     gap: Gap,
-    error: ErrorCode,
+    error: ProduceError,
 }
 
 /// The end of a batch that the log lacks.
@@ -75,8 +76,8 @@ impl Gap {
 
 impl Rejections {
     /// Records that a batch was rejected.
-    pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ErrorCode) {
-        if !is_sequenced(batch) || !error.is_retriable() {
+    pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ProduceError) {
+        if !is_sequenced(batch) || !error.code().is_retriable() {
             return;
         }
         let rejected = Rejected { gap: Gap::new(batch), error };
@@ -91,7 +92,8 @@ impl Rejections {
         if !is_sequenced(batch) {
             return;
         }
-        let rejected = Rejected { gap: Gap::before(batch), error: ErrorCode::NotLeaderOrFollower };
+        let rejected =
+            Rejected { gap: Gap::before(batch), error: ProduceError::Other(ErrorCode::NotLeaderOrFollower) };
         self.insert_latest(table, batch.producer_id, rejected);
         if table.may_lack_predecessor(batch) {
             self.insert_unchecked(batch.producer_id, rejected);
@@ -112,7 +114,7 @@ impl Rejections {
     }
 
     /// The error for a batch that would overtake a rejected one, which is then forgotten. The caller adds this batch in its place.
-    pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ErrorCode> {
+    pub fn overtaken_by(&mut self, table: &ProducerTable, batch: &BatchHeader) -> Option<ProduceError> {
         self.latest.remove(&batch.producer_id);
         let rejected = self.unchecked.remove(&batch.producer_id)?;
         if !rejected.gap.precedes(batch) || !table.may_lack_predecessor(batch) {
@@ -123,10 +125,13 @@ impl Rejections {
 
     /// Records that a batch is rejected with `error`, and returns the error for its response. A batch that is out of order
     /// because an earlier one got a transient error gets that error too. Its own retry does not, so a real gap is still reported.
-    pub fn reject(&mut self, table: &ProducerTable, batch: &BatchHeader, mut error: ErrorCode) -> ErrorCode {
-        if let (ErrorCode::OutOfOrderSequenceNumber, Some(earlier)) =
-            (error, self.latest.get(&batch.producer_id))
-        {
+    pub fn reject(
+        &mut self,
+        table: &ProducerTable,
+        batch: &BatchHeader,
+        mut error: ProduceError,
+    ) -> ProduceError {
+        if let (ProduceError::OutOfOrder, Some(earlier)) = (error, self.latest.get(&batch.producer_id)) {
             if earlier.gap.precedes(batch) && !earlier.gap.is_closed(table, batch.producer_id) {
                 error = earlier.error;
             }

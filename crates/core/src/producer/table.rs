@@ -5,9 +5,9 @@ use std::ops::Bound;
 
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use norn_protocol::ErrorCode;
 
 use super::entry::ProducerEntry;
+use super::error::ProduceError;
 use super::foreign::ForeignBatches;
 use super::transactions::{OpenTransaction, Transactions};
 use crate::state_limit::{Growth, Priority};
@@ -29,7 +29,7 @@ pub enum Verdict {
     /// with `acks=all` the high watermark, else the flushed offset, must have passed the batch.
     Duplicate { first: Offset, last: Offset, timestamp: Millis },
     /// The batch is rejected with this error, and nothing has changed.
-    Rejected(ErrorCode),
+    Rejected(ProduceError),
 }
 
 /// The state of the table after a truncation.
@@ -147,7 +147,7 @@ impl ProducerTable {
             return Verdict::New;
         }
         if batch.base_sequence < Sequence(0) || batch.producer_epoch.0 < 0 {
-            return Verdict::Rejected(ErrorCode::InvalidRecord);
+            return Verdict::Rejected(ProduceError::InvalidProducer);
         }
 
         let Some(entry) = self.producers.get(&batch.producer_id) else {
@@ -155,7 +155,7 @@ impl ProducerTable {
             return Verdict::New;
         };
         if batch.producer_epoch < entry.epoch {
-            return Verdict::Rejected(ErrorCode::InvalidProducerEpoch);
+            return Verdict::Rejected(ProduceError::StaleEpoch);
         }
 
         let expected = if batch.producer_epoch > entry.epoch {
@@ -163,7 +163,7 @@ impl ProducerTable {
         } else {
             if self.reuses_aborted_sequence(entry, batch) {
                 // Clients abort and get a new epoch after this error. OUT_OF_ORDER_SEQUENCE_NUMBER would be fatal to librdkafka.
-                return Verdict::Rejected(ErrorCode::UnknownProducerId);
+                return Verdict::Rejected(ProduceError::AbortedSequence);
             }
             if let Some(original) = entry.duplicate(batch) {
                 assert!(
@@ -179,7 +179,7 @@ impl ProducerTable {
             entry.next_sequence()
         };
         if !batch.is_transactional() && self.transactions.open_of(batch.producer_id).is_some() {
-            return Verdict::Rejected(ErrorCode::InvalidTxnState);
+            return Verdict::Rejected(ProduceError::TransactionOpen);
         }
         if entry.has_no_sequence() {
             return Verdict::New;
@@ -187,7 +187,7 @@ impl ProducerTable {
         if batch.base_sequence == expected || (entry.may_have_gap && batch.base_sequence.is_after(expected)) {
             Verdict::New
         } else {
-            Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber)
+            Verdict::Rejected(ProduceError::OutOfOrder)
         }
     }
 

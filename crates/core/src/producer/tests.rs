@@ -5,7 +5,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Seque
 use norn_protocol::ErrorCode;
 use proptest::prelude::*;
 
-use super::{ProducerTable, Rejections, Rollback, Verdict, BATCHES_KEPT};
+use super::{ProduceError, ProducerTable, Rejections, Rollback, Verdict, BATCHES_KEPT};
 use crate::Millis;
 
 pub(super) fn batch(producer: i64, epoch: i16, sequence: i32, records: i32) -> BatchHeader {
@@ -64,7 +64,7 @@ fn a_replica_that_starts_late_gets_the_same_table_from_the_earlier_producers_and
 fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
     let mut table = ProducerTable::new();
     let mut rejections = Rejections::default();
-    let error = ErrorCode::NotEnoughReplicas;
+    let error = ProduceError::Other(ErrorCode::NotEnoughReplicas);
     let first = batch(1, 0, 0, 2);
     let second = batch(1, 0, 2, 2);
     let mut twice_after = |table: &ProducerTable, error, next| {
@@ -75,7 +75,7 @@ fn the_batches_behind_a_rejected_first_one_get_its_error_once() {
     for unrelated in [batch(2, 0, 2, 2), batch(1, 1, 0, 2), first] {
         assert_eq!(twice_after(&table, error, unrelated), [None; 2]);
     }
-    assert_eq!(twice_after(&table, ErrorCode::MessageTooLarge, second), [None; 2]);
+    assert_eq!(twice_after(&table, ProduceError::TooLarge, second), [None; 2]);
     append(&mut table, first, NOW);
     assert_eq!(twice_after(&table, error, second), [None; 2]);
 }
@@ -91,7 +91,7 @@ fn each_of_the_last_five_batches_is_answered_with_its_own_offsets() {
         let verdict = table.check(&batch(1, 0, i * 2, 2), table.end());
         assert_eq!(verdict, Verdict::Duplicate { first, last: first.plus(1), timestamp: Millis(17) });
     }
-    let rejected = Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber);
+    let rejected = Verdict::Rejected(ProduceError::OutOfOrder);
     assert_eq!(table.check(&batch(1, 0, 0, 2), table.end()), rejected, "older than the window");
     assert_eq!(table.check(&batch(1, 0, 10, 3), table.end()), rejected, "the same start, another end");
     assert_eq!(table.check(&batch(1, 0, 13, 1), table.end()), rejected, "a gap");
@@ -119,10 +119,10 @@ fn a_new_epoch_starts_at_zero_and_fences_the_old_one() {
     let mut table = ProducerTable::new();
     append(&mut table, batch(1, 3, 0, 1), NOW);
     let rejected = |code| Verdict::Rejected(code);
-    assert_eq!(table.check(&batch(1, 2, 1, 1), table.end()), rejected(ErrorCode::InvalidProducerEpoch));
-    assert_eq!(table.check(&batch(1, 4, 1, 1), table.end()), rejected(ErrorCode::OutOfOrderSequenceNumber));
+    assert_eq!(table.check(&batch(1, 2, 1, 1), table.end()), rejected(ProduceError::StaleEpoch));
+    assert_eq!(table.check(&batch(1, 4, 1, 1), table.end()), rejected(ProduceError::OutOfOrder));
     append(&mut table, batch(1, 4, 0, 1), NOW);
-    assert_eq!(table.check(&batch(1, 3, 0, 1), table.end()), rejected(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(table.check(&batch(1, 3, 0, 1), table.end()), rejected(ProduceError::StaleEpoch));
 }
 
 #[test]
@@ -143,15 +143,15 @@ fn after_corrupt_batches_a_gap_in_the_sequence_is_accepted_once() {
     assert!(matches!(table.check(&batch(1, 3, 2, 2), end), Verdict::Duplicate { first: Offset(2), .. }));
 
     let rejected = |code| Verdict::Rejected(code);
-    assert_eq!(table.check(&batch(1, 3, 1, 1), end), rejected(ErrorCode::OutOfOrderSequenceNumber));
-    assert_eq!(table.check(&batch(1, 2, 9, 1), end), rejected(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(table.check(&batch(1, 3, 1, 1), end), rejected(ProduceError::OutOfOrder));
+    assert_eq!(table.check(&batch(1, 2, 9, 1), end), rejected(ProduceError::StaleEpoch));
     assert_eq!(
         table.check(&batch(1, 4, 7, 1), end),
         Verdict::New,
         "its first batches of the epoch may be corrupt"
     );
     append(&mut table, batch(1, 3, 9, 1), NOW);
-    assert_eq!(table.check(&batch(1, 3, 11, 1), table.end()), rejected(ErrorCode::OutOfOrderSequenceNumber));
+    assert_eq!(table.check(&batch(1, 3, 11, 1), table.end()), rejected(ProduceError::OutOfOrder));
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn sequences_continue_with_zero_after_the_largest() {
 #[test]
 fn a_producer_without_a_sequence_is_rejected() {
     let table = ProducerTable::new();
-    let rejected = Verdict::Rejected(ErrorCode::InvalidRecord);
+    let rejected = Verdict::Rejected(ProduceError::InvalidProducer);
     assert_eq!(table.check(&batch(1, 0, -1, 1), Offset(0)), rejected);
     assert_eq!(table.check(&batch(1, -1, 0, 1), Offset(0)), rejected);
 }
@@ -252,12 +252,12 @@ impl Model {
         let own: Vec<_> = self.log.iter().filter(|kept| kept.producer_id == sent.producer_id).collect();
         let Some(newest) = own.last() else { return Verdict::New };
         if sent.producer_epoch < newest.producer_epoch {
-            return Verdict::Rejected(ErrorCode::InvalidProducerEpoch);
+            return Verdict::Rejected(ProduceError::StaleEpoch);
         }
         if sent.producer_epoch > newest.producer_epoch {
             return match sent.base_sequence {
                 Sequence(0) => Verdict::New,
-                _ => Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber),
+                _ => Verdict::Rejected(ProduceError::OutOfOrder),
             };
         }
 
@@ -274,7 +274,7 @@ impl Model {
         if sent.base_sequence == newest.last_sequence().plus(1) {
             Verdict::New
         } else {
-            Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber)
+            Verdict::Rejected(ProduceError::OutOfOrder)
         }
     }
 }

@@ -6,7 +6,8 @@ use norn_protocol::ErrorCode;
 use proptest::prelude::*;
 
 use super::{
-    Cause, Ending, MarkerVerdict, Markers, ProducerTable, Rollback, Unread, Unverified, Verdict, Verified,
+    Cause, Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rollback, Unread, Unverified,
+    Verdict, Verified,
 };
 use crate::Millis;
 
@@ -46,13 +47,13 @@ pub(super) fn prepared(marker: EndMarker, prepare_offset: i64) -> Ending {
 fn sequences_continue_after_a_marker_unless_it_raises_the_epoch() {
     let mut table = ProducerTable::new();
     let check = |table: &ProducerTable, epoch, sequence| table.check(&batch(1, epoch, sequence), table.end());
-    let out_of_order = Verdict::Rejected(ErrorCode::OutOfOrderSequenceNumber);
+    let out_of_order = Verdict::Rejected(ProduceError::OutOfOrder);
     write(&mut table, batch(1, 3, 0));
     end(&mut table, marker(1, 3, true));
     assert!(matches!(check(&table, 3, 0), Verdict::Duplicate { .. }));
     assert_eq!([check(&table, 3, 1), check(&table, 3, 2)], [Verdict::New, out_of_order]);
     end(&mut table, marker(1, 4, false));
-    assert_eq!(check(&table, 3, 1), Verdict::Rejected(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(check(&table, 3, 1), Verdict::Rejected(ProduceError::StaleEpoch));
     assert_eq!([check(&table, 4, 0), check(&table, 4, 1)], [Verdict::New, out_of_order]);
 }
 
@@ -68,7 +69,7 @@ fn no_batch_is_acknowledged_as_the_duplicate_of_an_aborted_one() {
 
     let longer = BatchHeader { last_offset_delta: 2, record_count: 3, ..aborted };
     for reused in [aborted, longer] {
-        assert_eq!(table.check(&reused, table.end()), Verdict::Rejected(ErrorCode::UnknownProducerId));
+        assert_eq!(table.check(&reused, table.end()), Verdict::Rejected(ProduceError::AbortedSequence));
     }
     for repeated in [batch(1, 3, 0), batch(2, 3, 0), batch(1, 3, 2)] {
         assert!(matches!(table.check(&repeated, table.end()), Verdict::Duplicate { .. }));
@@ -81,7 +82,7 @@ fn a_producer_with_only_a_marker_is_fenced_but_may_start_anywhere() {
     end(&mut table, marker(1, 3, true));
     table.all_restored();
     assert_eq!(table.check(&batch(1, 3, i32::MAX), table.end()), Verdict::New);
-    assert_eq!(table.check(&batch(1, 2, 0), table.end()), Verdict::Rejected(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(table.check(&batch(1, 2, 0), table.end()), Verdict::Rejected(ProduceError::StaleEpoch));
 }
 
 #[test]
@@ -90,7 +91,7 @@ fn a_producer_with_an_open_transaction_neither_expires_nor_writes_outside_it() {
     write(&mut table, batch(1, 0, 0));
     assert_eq!(table.expire(Millis(i64::MAX), 1), 0);
     let outside = BatchHeader { attributes: 0, ..batch(1, 0, 1) };
-    assert_eq!(table.check(&outside, table.end()), Verdict::Rejected(ErrorCode::InvalidTxnState));
+    assert_eq!(table.check(&outside, table.end()), Verdict::Rejected(ProduceError::TransactionOpen));
     end(&mut table, marker(1, 0, true));
     assert_eq!(table.check(&outside, table.end()), Verdict::New);
     assert_eq!(table.expire(Millis(i64::MAX), 1), 1);
@@ -105,7 +106,10 @@ fn a_verification_holds_until_a_marker_may_have_ended_its_transaction() {
     end(&mut table, marker(1, 3, false));
     assert!(!table.admits(&first, Some(verified)));
     assert!(table.admits(&first, Some(Verified { bumps_epoch: true, ..verified })));
-    assert_eq!(table.check_offsets(&first, verified), Verdict::Rejected(ErrorCode::ConcurrentTransactions));
+    assert_eq!(
+        table.check_offsets(&first, verified),
+        Verdict::Rejected(ProduceError::Other(ErrorCode::ConcurrentTransactions))
+    );
     let again = Verified { since: table.end(), ..verified };
     assert!(!table.admits(&first, Some(Verified { coordinator_epoch: LeaderEpoch(1), ..again })));
 

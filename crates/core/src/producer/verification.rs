@@ -23,6 +23,7 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId, Sequence};
 use norn_protocol::ErrorCode;
 
+use super::error::ProduceError;
 use super::table::{ProducerTable, Verdict};
 
 /// The maximum number of batches per producer that wait for verification. Clients have at most five in flight.
@@ -45,11 +46,9 @@ impl ProducerTable {
     /// Checks the offsets that a group coordinator appends for a transaction. They have no sequences.
     pub fn check_offsets(&self, batch: &BatchHeader, verified: Verified) -> Verdict {
         match self.producers.get(&batch.producer_id) {
-            Some(entry) if batch.producer_epoch < entry.epoch => {
-                Verdict::Rejected(ErrorCode::InvalidProducerEpoch)
-            }
+            Some(entry) if batch.producer_epoch < entry.epoch => Verdict::Rejected(ProduceError::StaleEpoch),
             _ if self.admits(batch, Some(verified)) => Verdict::New,
-            _ => Verdict::Rejected(ErrorCode::ConcurrentTransactions),
+            _ => Verdict::Rejected(ProduceError::Other(ErrorCode::ConcurrentTransactions)),
         }
     }
 

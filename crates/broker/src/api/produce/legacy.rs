@@ -1,7 +1,7 @@
 //! Converts the message set of a producer before Kafka 0.11 into a batch, which is then validated like any other.
 
 use bytes::Bytes;
-use norn_core::Millis;
+use norn_core::{producer::ProduceError, Millis};
 use norn_env::clock;
 use norn_protocol::{
     batch::{
@@ -32,7 +32,7 @@ pub(super) async fn convert(
 ) -> Result<(Batch, Millis), Rejection> {
     let bytes_max = partition.view().record_rules.batch_bytes_max;
     if set.len() / SHRINKS_AT_MOST > bytes_max {
-        return Err(ErrorCode::MessageTooLarge.into());
+        return Err(ProduceError::TooLarge.into());
     }
 
     let budget = budgets.produce_conversion(partition.dir()).ok_or(ErrorCode::KafkaStorageError)?;
@@ -50,7 +50,7 @@ pub(super) async fn convert(
         match budgets.decoding().convert(set.len(), decoder_memory, work).await {
             Ok(batch) => return Ok((batch, Millis(now))),
             Err(UpConvertError::TooLarge) if reserved < bytes_max => reserved = bytes_max,
-            Err(UpConvertError::TooLarge) => return Err(ErrorCode::MessageTooLarge.into()),
+            Err(UpConvertError::TooLarge) => return Err(ProduceError::TooLarge.into()),
             Err(UpConvertError::Invalid(error)) => return Err(error.into()),
             Err(error @ UpConvertError::Compress(_)) => {
                 tracing::error!(

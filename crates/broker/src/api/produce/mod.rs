@@ -19,7 +19,7 @@ use kafka_protocol::messages::{
     produce_response::{PartitionProduceResponse, TopicProduceResponse},
     ProduceResponse, TopicName,
 };
-use norn_core::{record_rules::Invalid, Millis};
+use norn_core::{producer::ProduceError, record_rules::Invalid, Millis};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -203,7 +203,7 @@ struct PartitionAppend {
 enum Append {
     Rejected(Rejection),
     /// The partition will send the outcome.
-    Enqueued(oneshot::Receiver<Result<Produced, ErrorCode>>),
+    Enqueued(oneshot::Receiver<Result<Produced, ProduceError>>),
 }
 
 /// The reason why a batch's partition could not be resolved.
@@ -281,7 +281,7 @@ impl Appender<'_> {
         acks: Acks,
         follows_gap: bool,
         record_errors_max: usize,
-    ) -> Result<oneshot::Receiver<Result<Produced, ErrorCode>>, Rejection> {
+    ) -> Result<oneshot::Receiver<Result<Produced, ProduceError>>, Rejection> {
         let Appender { call, budgets, deadline, follows_elections_until, .. } = *self;
         let (batch, converted_at) = match records {
             Some(set) if is_message_set(&set, call.version) => {
@@ -335,7 +335,7 @@ impl Appender<'_> {
             view => view.record_rules,
         };
         if batch.bytes.len() > rules.batch_bytes_max {
-            return Err(ErrorCode::MessageTooLarge.into());
+            return Err(ProduceError::TooLarge.into());
         }
         let compressed = batch.header.compression() != Ok(Compression::None);
         let validated = if compressed && self.config.producers.trust_compressed_batches {
@@ -384,7 +384,8 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
                 Append::Rejected(rejection) => Err(rejection),
                 // The partitions of a request are acknowledged together, so most need no timer.
                 Append::Enqueued(mut outcome) if !outcome.is_empty() => {
-                    outcome.try_recv().unwrap_or(Err(ErrorCode::NotLeaderOrFollower)).map_err(Rejection::from)
+                    let result = outcome.try_recv().unwrap_or(Err(ErrorCode::NotLeaderOrFollower.into()));
+                    result.map_err(Rejection::from)
                 }
                 Append::Enqueued(outcome) => {
                     let name = || match &topic.topic {

@@ -1,7 +1,10 @@
 //! Rejected batches, as a Produce response reports them.
 
 use kafka_protocol::messages::produce_response::{BatchIndexAndErrorMessage, PartitionProduceResponse};
-use norn_core::record_rules::{Invalid, RecordFault};
+use norn_core::{
+    producer::ProduceError,
+    record_rules::{Invalid, RecordFault},
+};
 use norn_protocol::{batch::BatchError, ErrorCode};
 
 use crate::{api::common::request::strings::str_bytes, partition::Partition};
@@ -127,39 +130,20 @@ impl From<BatchError> for Rejection {
     }
 }
 
+impl From<ProduceError> for Rejection {
+    fn from(error: ProduceError) -> Self {
+        Rejection {
+            code: error.code(),
+            message: error.message().map(str::to_owned),
+            invalid_records: InvalidRecords::Unknown,
+            // Kafka verifies a transaction before the batch reaches its partition.
+            found_in_request: error == ProduceError::CoordinatorUnavailable,
+        }
+    }
+}
+
 impl From<ErrorCode> for Rejection {
     fn from(code: ErrorCode) -> Self {
-        // Other codes need no explanation.
-        let message = match code {
-            ErrorCode::MessageTooLarge => Some("the batch is larger than max.message.bytes of the topic"),
-            ErrorCode::PolicyViolation => {
-                Some("the topic is mirrored and read-only: write to its source, or run `norn mirror promote`")
-            }
-            ErrorCode::NotEnoughReplicas => {
-                Some("fewer replicas are in sync than min.insync.replicas requires")
-            }
-            ErrorCode::NotEnoughReplicasAfterAppend => Some(
-                "the records are written, but fewer replicas are in sync than min.insync.replicas requires",
-            ),
-            ErrorCode::InvalidTxnState => {
-                Some("the batch is not valid in the current state of its producer's transaction")
-            }
-            ErrorCode::TransactionAbortable => Some("the partition is not part of an ongoing transaction"),
-            ErrorCode::UnsupportedVersion => Some(
-                "transactions need feature level 3: once all nodes run a build with that level, raise it with `norn cluster upgrade`",
-            ),
-            // As in Kafka: all producers send the batch again after this error.
-            ErrorCode::CoordinatorNotAvailable => {
-                let message = "the transaction cannot be verified now, since its coordinator does not answer";
-                return Rejection::explained(ErrorCode::NotEnoughReplicas, message.to_owned());
-            }
-            _ => None,
-        };
-        Rejection {
-            code,
-            message: message.map(str::to_owned),
-            invalid_records: InvalidRecords::Unknown,
-            found_in_request: false,
-        }
+        ProduceError::Other(code).into()
     }
 }

@@ -93,6 +93,7 @@ impl Local {
                 .map_err(|_| ErrorCode::RequestTimedOut)?
                 .map_err(|_| ErrorCode::NotLeaderOrFollower)?
                 .map(drop)
+                .map_err(|error| error.code())
         }
     }
 

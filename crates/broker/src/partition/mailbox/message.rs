@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{
     mirror::Run,
-    producer::{Ending, ProducerState, ProducerTable, Suspect, Verified},
+    producer::{Ending, ProduceError, ProducerState, ProducerTable, Suspect, Verified},
     replica::{Acks, Body, Message as ReplicaMessage},
     txn::Verification,
 };
@@ -80,7 +80,7 @@ pub(crate) struct Produce {
     pub follows_gap: bool,
     /// If this replica was elected by this time, the producer has no batch in flight to the previous leader.
     pub follows_elections_until: Option<Instant>,
-    pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
+    pub reply: oneshot::Sender<Result<Produced, ProduceError>>,
 }
 
 /// Appends the records of a mirror's source, if this replica leads in `epoch` and its log ends where they begin.
@@ -91,7 +91,7 @@ pub(crate) struct MirroredAppend {
     /// The memory permit for the records. If the disk hangs, they stay in the queue after their sender has timed out.
     pub permit: Arc<Permit>,
     pub deadline: Instant,
-    pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
+    pub reply: oneshot::Sender<Result<Produced, ProduceError>>,
 }
 
 /// An Append of the leader, with its records.

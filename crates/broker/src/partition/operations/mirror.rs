@@ -1,7 +1,10 @@
 //! The operations that differ while a partition is mirrored: only the copier may append records or advance the log start
 //! offset.
 
-use norn_core::replica::{Acks, Event, Service};
+use norn_core::{
+    producer::ProduceError,
+    replica::{Acks, Event, Service},
+};
 use norn_env::clock;
 use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
@@ -74,7 +77,7 @@ pub(super) fn answer_unwritten(state: &mut PartitionState, request: Produce) {
         let response = PendingResponse { reply: request.reply, log_append_time: None, is_duplicate: true };
         response.send(Ok(bounds.high_watermark), bounds.start);
     } else {
-        state.appender.reject(&state.producers, request, ErrorCode::PolicyViolation);
+        state.appender.reject(&state.producers, request, ProduceError::Mirrored);
     }
 }
 

@@ -3,7 +3,7 @@
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
-    producer::{ProducerTable, Unverified, Verdict, Verified},
+    producer::{ProduceError, ProducerTable, Unverified, Verdict, Verified},
     txn::Verification,
 };
 use norn_env::clock::{self, Duration, Instant};
@@ -24,12 +24,12 @@ const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 
 /// A request that has finished waiting, with its error if it was rejected.
-pub(in crate::partition) type Released = (Produce, Option<ErrorCode>);
+pub(in crate::partition) type Released = (Produce, Option<ProduceError>);
 
 struct Answer {
     producer_id: ProducerId,
     producer_epoch: ProducerEpoch,
-    result: Result<Verified, ErrorCode>,
+    result: Result<Verified, ProduceError>,
 }
 
 /// The batches that wait for their coordinator. They are boxed, since most partitions never have a transaction.
@@ -59,7 +59,7 @@ impl Verifications {
         let mut call = None;
         if !pending.waiting.has(header.producer_id) {
             if claim.verified.is_some_and(|verified| producers.overtakes_first(&header, verified)) {
-                return Some((request, Some(ErrorCode::OutOfOrderSequenceNumber)));
+                return Some((request, Some(ProduceError::OutOfOrder)));
             }
             if producers.admits(&header, claim.verified)
                 || producers.check(&header, next_offset) != Verdict::New
@@ -71,7 +71,7 @@ impl Verifications {
                 Some(ask(context, claim.question.clone(), claim.verified.is_some(), next_offset, deadline));
         }
         if let Err(request) = pending.waiting.push(header.producer_id, request) {
-            return Some((request, Some(ErrorCode::CoordinatorNotAvailable)));
+            return Some((request, Some(ProduceError::CoordinatorUnavailable)));
         }
         norn_env::sometimes!("batch waits for its verification");
         pending.calls.extend(call);
@@ -152,7 +152,11 @@ fn ask(
         } else {
             Err(ErrorCode::CoordinatorNotAvailable)
         };
-        let result = answer.map(|coordinator_epoch| Verified { since, coordinator_epoch, bumps_epoch });
+        let result = match answer {
+            Ok(coordinator_epoch) => Ok(Verified { since, coordinator_epoch, bumps_epoch }),
+            Err(ErrorCode::CoordinatorNotAvailable) => Err(ProduceError::CoordinatorUnavailable),
+            Err(code) => Err(ProduceError::Unverified(code)),
+        };
         Answer { producer_id, producer_epoch, result }
     }
     .boxed()

@@ -130,6 +130,6 @@ fn a_deadline_that_has_passed_is_handled_between_two_loans() {
         assert!(answer.try_recv().is_err(), "the request still waits");
 
         actor.advance(&mut Context::from_waker(Waker::noop()), clock::now());
-        assert_eq!(answer.try_recv().unwrap().unwrap_err(), ErrorCode::RequestTimedOut);
+        assert_eq!(answer.try_recv().unwrap().unwrap_err().code(), ErrorCode::RequestTimedOut);
     });
 }

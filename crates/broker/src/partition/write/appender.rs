@@ -5,7 +5,9 @@
 use norn_core::{
     admission::{Admission, Sender},
     metadata::{TimestampSource, TopicConfig},
-    producer::{Ending, MarkerVerdict, Markers, ProducerTable, Rejections, Suspect, Suspects, Verdict},
+    producer::{
+        Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rejections, Suspect, Suspects, Verdict,
+    },
     replica::{Replica, Service},
     Millis,
 };
@@ -169,9 +171,10 @@ impl Appender {
     }
 
     /// Rejects a request without checking it.
-    pub fn reject(&mut self, producers: &ProducerTable, request: Produce, error: ErrorCode) {
+    pub fn reject(&mut self, producers: &ProducerTable, request: Produce, error: impl Into<ProduceError>) {
+        let error = error.into();
         let header = &request.batch.header;
-        if request.follows_gap && error == ErrorCode::OutOfOrderSequenceNumber {
+        if request.follows_gap && error == ProduceError::OutOfOrder {
             self.rejections.add_predecessor(producers, header);
         }
         reject(request.reply, self.rejections.reject(producers, header, error));
@@ -205,7 +208,8 @@ impl Appender {
         let (first, last, log_append_time) = match verdict {
             Verdict::Rejected(error) => {
                 // The ISR is large enough here, so a client gets this error only for an earlier batch.
-                if error == ErrorCode::NotEnoughReplicas && matches!(admission.sender, Sender::Client) {
+                let lacks_replicas = error == ProduceError::Other(ErrorCode::NotEnoughReplicas);
+                if lacks_replicas && matches!(admission.sender, Sender::Client) {
                     norn_env::sometimes!("rare: batch stays behind one that found too few replicas");
                 }
                 reject(reply, error);
@@ -218,8 +222,8 @@ impl Appender {
             Verdict::New if self.suspects.holds_batch(producers, &batch.header) => {
                 // Both kinds of sender retry the batch after this error.
                 let error = match admission.sender {
-                    Sender::Client => ErrorCode::CoordinatorNotAvailable,
-                    _ => ErrorCode::ConcurrentTransactions,
+                    Sender::Client => ProduceError::CoordinatorUnavailable,
+                    _ => ErrorCode::ConcurrentTransactions.into(),
                 };
                 self.rejections.add(producers, &batch.header, error);
                 reject(reply, error);
@@ -230,7 +234,7 @@ impl Appender {
                     && !has_memory_for_batch(conditions.context, producers, &batch.header) =>
             {
                 // As on a full disk, the producer retries in order until its delivery timeout.
-                self.rejections.add(producers, &batch.header, ErrorCode::KafkaStorageError);
+                self.rejections.add(producers, &batch.header, ErrorCode::KafkaStorageError.into());
                 reject(reply, ErrorCode::KafkaStorageError);
                 return None;
             }

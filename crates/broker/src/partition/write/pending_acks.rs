@@ -8,7 +8,10 @@ use std::{
     future::Future,
 };
 
-use norn_core::replica::{Acks, Event, Replica, Slot};
+use norn_core::{
+    producer::ProduceError,
+    replica::{Acks, Event, Replica, Slot},
+};
 use norn_env::{
     clock::{Duration, Instant},
     task,
@@ -42,7 +45,7 @@ struct WrittenRequest {
 }
 
 pub(in crate::partition) struct PendingResponse {
-    pub reply: oneshot::Sender<Result<Produced, ErrorCode>>,
+    pub reply: oneshot::Sender<Result<Produced, ProduceError>>,
     pub log_append_time: Option<i64>,
     pub is_duplicate: bool,
 }
@@ -50,13 +53,10 @@ pub(in crate::partition) struct PendingResponse {
 impl PendingResponse {
     pub fn send(self, result: Result<Offset, ErrorCode>, log_start: Offset) {
         let PendingResponse { reply, log_append_time, is_duplicate } = self;
+        let produced =
+            result.map(|base_offset| Produced { base_offset, log_append_time, log_start, is_duplicate });
         // The connection may have closed.
-        let _ = reply.send(result.map(|base_offset| Produced {
-            base_offset,
-            log_append_time,
-            log_start,
-            is_duplicate,
-        }));
+        let _ = reply.send(produced.map_err(ProduceError::Other));
     }
 }
 
@@ -78,9 +78,12 @@ pub(in crate::partition) struct PendingAcks {
 }
 
 /// Sends an error to a producer.
-pub(in crate::partition) fn reject(reply: oneshot::Sender<Result<Produced, ErrorCode>>, error: ErrorCode) {
+pub(in crate::partition) fn reject(
+    reply: oneshot::Sender<Result<Produced, ProduceError>>,
+    error: impl Into<ProduceError>,
+) {
     // The connection may have closed.
-    let _ = reply.send(Err(error));
+    let _ = reply.send(Err(error.into()));
 }
 
 /// Shows in the wait-for report what the pending acks wait for. Pending forever.
