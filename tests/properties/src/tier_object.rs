@@ -5,7 +5,7 @@ use norn_core::{
     tier::{
         groups::{OffsetSnapshot, SnapshotName},
         restoring::{Receipt, Taken},
-        verify_chunks, BuiltObject, Footer, Lease, Ledger, Manifest, ObjectBuilder, ObjectEntry, ObjectId,
+        verify_chunks, BuiltObject, Footer, Lease, Manifest, ObjectBuilder, ObjectEntry, ObjectId,
         ObjectName, OwnerEpoch, Prefix, Salvage,
     },
 };
@@ -51,9 +51,6 @@ pub fn tier_object(input: &[u8]) {
     }
     if let Ok(snapshot) = OffsetSnapshot::decode(&sealed) {
         assert_eq!(OffsetSnapshot::decode(&snapshot.encode()), Ok(snapshot));
-    }
-    if let Ok(ledger) = Ledger::decode(&sealed) {
-        assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
     }
 
     let entry = object().entry;
@@ -144,17 +141,17 @@ mod tests {
 
     fn valid_in_a_guarded_store() -> Vec<Vec<u8>> {
         let prefix = Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 1 };
-        let mut ledger = Ledger::from(Manifest::new(prefix, Offset::ZERO));
+        let mut manifest = Manifest::empty(&prefix);
         let causes = [DropCause::Deleted, DropCause::Replaced, DropCause::Forked(TopicId::NONE)];
-        ledger.annex.deleted_ms = Some(1);
-        ledger.annex.defaults.insert("a".to_owned(), "b".to_owned());
-        ledger.annex.dropped = causes.map(|cause| Dropped::new(object().entry, 2, cause)).to_vec();
-        ledger.annex.producers = Bytes::from_static(b"states");
+        manifest.extension.deleted_ms = Some(1);
+        manifest.extension.defaults.insert("a".to_owned(), "b".to_owned());
+        manifest.extension.dropped = causes.map(|cause| Dropped::new(object().entry, 2, cause)).to_vec();
+        manifest.extension.producers = Bytes::from_static(b"states");
 
         let unsealed = |bytes: Bytes| bytes[..bytes.len() - 8].to_vec();
         let lease = Lease::new(7, Duration::from_secs(30)).name("a").into_bytes();
         let epoch = OwnerEpoch::new(3, 0).name("a").into_bytes();
-        vec![lease, epoch, unsealed(ledger.encode()), unsealed(footer_by_chunk())]
+        vec![lease, epoch, unsealed(manifest.encode()), unsealed(footer_by_chunk())]
     }
 
     fn valid_for_a_restore() -> Vec<Vec<u8>> {

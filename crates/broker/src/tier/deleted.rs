@@ -239,7 +239,7 @@ async fn mark_partition(context: &TierContext, prefix: &Prefix) -> Result<Option
     if folder.is_empty() || !context.controller.image().is_deleted_tier(prefix.topic_id) {
         return Ok(None);
     }
-    let topic = folder.ledger().map(|ledger| ledger.manifest.topic.clone());
+    let topic = folder.manifest().map(|manifest| manifest.topic.clone());
     let bytes = folder.bytes();
     let deleted_ms = match folder.deleted_ms() {
         Some(deleted_ms) => deleted_ms,

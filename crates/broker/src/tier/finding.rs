@@ -34,7 +34,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::{FeatureLevel, Tier},
-    tier::{newest_manifest, Adoption, FormatError, Ledger, Manifest, ObjectId, ObjectName, TierChange},
+    tier::{newest_manifest, Adoption, FormatError, Manifest, ObjectId, ObjectName, TierChange},
 };
 use norn_env::clock;
 use norn_log::LogView;
@@ -53,9 +53,9 @@ use crate::controller::RequestError;
 /// The store's newest manifest, which may contain commits that the tier in the metadata lacks.
 enum Newest {
     Absent,
-    Read(Box<Ledger>),
+    Read(Box<Manifest>),
     /// From this offset of the tier onward, the manifest has a clone's records, and no fork preserves the tier's own records.
-    Diverged(Box<Ledger>, Offset),
+    Diverged(Box<Manifest>, Offset),
     Corrupt(ObjectId),
 }
 
@@ -74,12 +74,10 @@ pub(super) async fn find_manifest(led: &LedPartition, snapshot: &Snapshot) -> Re
     let is_erased = tier.has_records() && names.iter().all(|name| ObjectName::parse(name).is_none());
     let newest = match &stored {
         Newest::Corrupt(id) => adopt_objects(led, snapshot, *id).await?,
-        Newest::Diverged(ledger, first) => adopt_shared(led, snapshot, ledger, *first).await?,
-        Newest::Read(ledger) if tier.is_outdated => adopt(led, snapshot, ledger).await?,
+        Newest::Diverged(manifest, first) => adopt_shared(led, snapshot, manifest, *first).await?,
+        Newest::Read(manifest) if tier.is_outdated => adopt(led, snapshot, manifest).await?,
         // The log has diverged since then.
-        Newest::Read(ledger) if Some(ledger.manifest.id) > tier.manifest => {
-            ledger.manifest.tier_up_to(tier.end)
-        }
+        Newest::Read(manifest) if Some(manifest.id) > tier.manifest => manifest.tier_up_to(tier.end),
         // Another copy of the cluster has deleted the topic, or has switched its tiering off.
         _ if is_erased && (tier.is_outdated || (snapshot.view.is_padded() && snapshot.is_superseded())) => {
             return begin_anew(led, snapshot).await;
@@ -197,20 +195,20 @@ async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> R
         return Ok(Newest::Absent);
     }
 
-    let newest = match context.store.ledger(&led.prefix, id).await {
+    let newest = match context.store.manifest(&led.prefix, id).await {
         Err(TierError::Corrupt { cause, .. }) if !matches!(cause, FormatError::Version(_)) => {
             return Ok(Newest::Corrupt(id));
         }
         read => read?,
     };
-    if tier.is_switched_off() && newest.annex.deleted_ms.is_some() {
+    if tier.is_switched_off() && newest.extension.deleted_ms.is_some() {
         return Ok(Newest::Absent);
     }
     let displaced = forks::displaced_by(context, &newest, tier).await?;
-    let ledger = Box::new(displaced.unwrap_or(newest));
-    Ok(match ledger.diverges_from(tier) {
-        Some(first) => Newest::Diverged(ledger, first),
-        None => Newest::Read(ledger),
+    let manifest = Box::new(displaced.unwrap_or(newest));
+    Ok(match manifest.diverges_from(tier) {
+        Some(first) => Newest::Diverged(manifest, first),
+        None => Newest::Read(manifest),
     })
 }
 
@@ -219,15 +217,15 @@ async fn read_newest(led: &LedPartition, tier: &Tier, id: Option<ObjectId>) -> R
 async fn adopt_shared(
     led: &LedPartition,
     snapshot: &Snapshot,
-    newest: &Ledger,
+    newest: &Manifest,
     first: Offset,
 ) -> Result<Tier, TierError> {
     let next = snapshot.view.log.start.max(first).min(snapshot.tier.end);
-    if first.max(newest.manifest.start) < next {
+    if first.max(newest.start) < next {
         return Err(TierError::Diverged { first, next });
     }
     adopt_retention(led, newest).await?;
-    Ok(newest.manifest.tier_up_to(next))
+    Ok(newest.tier_up_to(next))
 }
 
 /// Returns the tier of the corrupt manifest `id`, derived from its objects. The owner then rebuilds that manifest like any lost
@@ -240,17 +238,17 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
         return Err(TierError::CorruptNewest(name));
     }
     let (older, found) = while_mounted(context, gather(led)).await?;
-    let Some(mut ledger) = older.rebuilt_as(id, found, tier, clock::wall_ms()) else {
+    let Some(mut manifest) = older.rebuilt_as(id, found, tier, clock::wall_ms()) else {
         return Err(TierError::CorruptNewest(name));
     };
-    ledger.manifest.epochs = while_mounted(context, find_epochs(led, &ledger.manifest)).await?;
+    manifest.epochs = while_mounted(context, find_epochs(led, &manifest)).await?;
 
-    if let Some(first) = ledger.diverges_from(tier) {
+    if let Some(first) = manifest.diverges_from(tier) {
         return Err(TierError::Diverged { first, next: tier.end });
     }
-    let adopted = adopt(led, snapshot, &ledger).await?;
+    let adopted = adopt(led, snapshot, &manifest).await?;
     // Only a readable manifest becomes a fork, so the other records would be garbage.
-    if adopted.end < ledger.manifest.end {
+    if adopted.end < manifest.end {
         return Err(TierError::CorruptNewest(name));
     }
     error!(
@@ -263,12 +261,11 @@ async fn adopt_objects(led: &LedPartition, snapshot: &Snapshot, id: ObjectId) ->
 }
 
 /// Returns the part of `newest` that an outdated tier adopts.
-async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Result<Tier, TierError> {
-    let manifest = &newest.manifest;
+async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Manifest) -> Result<Tier, TierError> {
     adopt_retention(led, newest).await?;
-    if newest.annex.deleted_ms.is_some() {
+    if newest.extension.deleted_ms.is_some() {
         warn!(
-            log = %led.name, start = %manifest.start, end = %manifest.end,
+            log = %led.name, start = %newest.start, end = %newest.end,
             "the topic was deleted or its tiering switched off after the backup: it is recovered with the \
              records that were waiting to be deleted"
         );
@@ -277,14 +274,14 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     // At the first check after a recovery, the store has this cluster's own commits, which take precedence.
     let Snapshot { tier, image, view, .. } = snapshot;
     let is_first_look =
-        !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(manifest.id);
-    if is_first_look && !has_reused_offsets(&view.log, manifest) {
-        return Ok(Tier::of(manifest));
+        !image.tier_owner().has_yielded && snapshot.is_superseded() && tier.manifest != Some(newest.id);
+    if is_first_look && !has_reused_offsets(&view.log, newest) {
+        return Ok(Tier::of(newest));
     }
     // `snapshot` lacks the adopted retention.
     let total = led.snapshot().ok_or(TierError::PartitionUnavailable)?.total;
     let adoption =
-        Adoption::new(tier, manifest, view.log.start..view.log.end).with_retention(total, clock::wall_ms());
+        Adoption::new(tier, newest, view.log.start..view.log.end).with_retention(total, clock::wall_ms());
     let mut answers = BTreeMap::new();
     for offset in adoption.questions() {
         let comparison = forks::compare(&led.context, &view.log, newest, offset).await?;
@@ -292,12 +289,12 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Ledger) -> Resu
     }
     let adopted = adoption.decide(&answers);
     // The store would serve the log's records too, and the writer of a tombstone may delete its objects at any time.
-    let is_deleted_by_clone = newest.annex.deleted_ms.is_some() && image.tier_owner().has_yielded;
+    let is_deleted_by_clone = newest.extension.deleted_ms.is_some() && image.tier_owner().has_yielded;
     let has_local_records = view.stored_start < view.log.end;
     if is_deleted_by_clone && has_local_records && adopted.end > tier.end && !continues(&view.log, &adopted) {
-        return Ok(manifest.tier_up_to(tier.end));
+        return Ok(newest.tier_up_to(tier.end));
     }
-    if adopted.end < manifest.end {
+    if adopted.end < newest.end {
         warn!(
             log = %led.name, from = %adopted.end,
             "a former leader or a clone of this cluster has uploaded records that differ from the local \
@@ -316,7 +313,7 @@ fn has_reused_offsets(log: &LogView, manifest: &Manifest) -> bool {
 }
 
 /// Raises the topic's retention to that of the manifest's writer. The older setting would delete records that the writer has kept.
-async fn adopt_retention(led: &LedPartition, newest: &Ledger) -> Result<(), TierError> {
+async fn adopt_retention(led: &LedPartition, newest: &Manifest) -> Result<(), TierError> {
     // The leader of another partition may have raised it by now.
     let Snapshot { topic, total, config, .. } = led.snapshot().ok_or(TierError::PartitionUnavailable)?;
     let longer = newest.longer_retention(total);

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::tier::{
-    Amendments, EpochSearch, EpochStart, Ledger, Manifest, ObjectEntry, ObjectKind, ObjectName,
-};
+use norn_core::tier::{Amendments, EpochSearch, EpochStart, Manifest, ObjectEntry, ObjectKind, ObjectName};
 
 use super::{
     error::TierError,
@@ -13,17 +11,17 @@ use super::{
     store::{manifest_ids, Store},
 };
 
-/// Returns the newest readable ledger including all forks, and the objects that it does not list.
-pub(super) async fn gather(led: &LedPartition) -> Result<(Ledger, Vec<ObjectEntry>), TierError> {
+/// Returns the newest readable manifest including all forks, and the objects that it does not list.
+pub(super) async fn gather(led: &LedPartition) -> Result<(Manifest, Vec<ObjectEntry>), TierError> {
     let store = &led.context.store;
     let listed = store.listing(&led.prefix).await?;
     let older = store.newest_readable(&led.prefix, manifest_ids(&listed)).await?;
-    let mut older = older.unwrap_or_else(|| Ledger::empty(&led.prefix));
+    let mut older = older.unwrap_or_else(|| Manifest::empty(&led.prefix));
     let forked = forks::discover(&led.context, &older).await?;
     Amendments::default().preserve(forked, &mut older);
 
-    let mut known: BTreeSet<_> = older.manifest.objects.iter().map(|object| object.id).collect();
-    known.extend(older.annex.dropped.iter().map(|dropped| dropped.object.id));
+    let mut known: BTreeSet<_> = older.objects.iter().map(|object| object.id).collect();
+    known.extend(older.extension.dropped.iter().map(|dropped| dropped.object.id));
     let mut found = vec![];
     for object in &listed {
         let Some(ObjectName { id, kind: ObjectKind::Records, .. }) = ObjectName::parse(&object.name) else {

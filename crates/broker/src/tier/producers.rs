@@ -7,7 +7,7 @@ use bytes::Bytes;
 use norn_core::{
     metadata::Image,
     producer::{ProducerTable, Rewind, StoredProducers, Trust},
-    tier::{Ledger, ObjectId},
+    tier::{Manifest, ObjectId},
     Millis,
 };
 use norn_env::{
@@ -45,12 +45,12 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Returns the encoded producer state for the manifest that follows the committed `base` and ends at `end`. Fails only while
 /// the partition itself is unavailable. If records or the state in `base` are unreadable, the result merely omits batches that
 /// no client will retry.
-pub(super) async fn states_at(led: &LedPartition, base: &Ledger, end: Offset) -> Result<Bytes, TierError> {
+pub(super) async fn states_at(led: &LedPartition, base: &Manifest, end: Offset) -> Result<Bytes, TierError> {
     let Snapshot { image, topic, tier, view, .. } = led.snapshot().ok_or(TierError::PartitionUnavailable)?;
     let former = decode(base);
     let is_current = |former: &StoredProducers| former.end() == end && trust(former, &image) == Trust::All;
     if end == tier.end && former.as_ref().is_some_and(is_current) {
-        return Ok(base.annex.producers.clone());
+        return Ok(base.extension.producers.clone());
     }
 
     // Beyond the tier's end, the base may have the records of another clone.
@@ -61,7 +61,7 @@ pub(super) async fn states_at(led: &LedPartition, base: &Ledger, end: Offset) ->
     } else {
         ask(led, |reply| LeaderQuestion::ProducersBefore { start: Offset(i64::MAX), reply }).await?
     };
-    let is_long = live.len() > LONG_PRODUCERS || base.annex.producers.len() > LONG_BYTES;
+    let is_long = live.len() > LONG_PRODUCERS || base.extension.producers.len() > LONG_BYTES;
     let log = &view.log;
 
     let mut rewind =
@@ -109,12 +109,12 @@ async fn read(log: &LogView, offset: Offset, bytes_max: u64) -> Result<Bytes, Re
 
 /// Adjusts the producer state of a restored manifest so that it cannot affect this cluster's producers, which may have the same
 /// ids.
-pub(super) async fn prepare_restore(context: &TierContext, ledger: &mut Ledger) -> Result<(), TierError> {
+pub(super) async fn prepare_restore(context: &TierContext, manifest: &mut Manifest) -> Result<(), TierError> {
     let ttl = context.effective_config.producer_id_expiration(&context.controller.image());
     let ttl_ms = i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX);
-    let states = decode(ledger).map(|states| states.ending_at(ledger.manifest.end));
+    let states = decode(manifest).map(|states| states.ending_at(manifest.end));
     let restored = states.map(|states| states.restored(Millis(clock::wall_ms()), ttl_ms).encode());
-    ledger.annex.producers = restored.unwrap_or_default();
+    manifest.extension.producers = restored.unwrap_or_default();
     Ok(())
 }
 
@@ -171,8 +171,8 @@ async fn load(led: &LedPartition) -> Result<(), TierError> {
 /// Reads the producer state of the committed manifest. Returns `None` if it is unavailable and a retry would not help.
 async fn read_states(led: &LedPartition, id: ObjectId) -> Result<Option<StoredProducers>, TierError> {
     let context = &led.context;
-    let states = match while_mounted(context, context.store.ledger(&led.prefix, id)).await {
-        Ok(ledger) => decode(&ledger),
+    let states = match while_mounted(context, context.store.manifest(&led.prefix, id)).await {
+        Ok(manifest) => decode(&manifest),
         Err(cause) if cause.is_lost_object() => {
             // The manifest is also missing if this is a different store, or if a later commit has replaced it.
             check_marker(context).await?;
@@ -197,8 +197,8 @@ async fn read_states(led: &LedPartition, id: ObjectId) -> Result<Option<StoredPr
 
 /// Decodes the producer state. Returns `None` if the manifest was written below feature level 7, or if this version cannot read
 /// the state.
-fn decode(ledger: &Ledger) -> Option<StoredProducers> {
-    let bytes = &ledger.annex.producers;
+fn decode(manifest: &Manifest) -> Option<StoredProducers> {
+    let bytes = &manifest.extension.producers;
     task::compute(bytes.len() > LONG_BYTES, || StoredProducers::decode(bytes).ok())
 }
 

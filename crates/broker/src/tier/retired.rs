@@ -1,14 +1,14 @@
 //! The folder of a partition that is deleted or no longer tiered. It gets a tombstone, and is purged when the deletion delay
 //! has expired.
 
-use norn_core::tier::{Amendments, Ledger, ObjectId, ObjectName, Prefix};
+use norn_core::tier::{Amendments, Manifest, ObjectId, ObjectName, Prefix};
 use norn_env::{clock, objects::Listed, task};
 
 use super::{
     error::TierError,
     forks,
     probe::while_mounted,
-    store::{delete_as_owner, manifest_ids, names_of, put_ledger, LONG_OBJECTS},
+    store::{delete_as_owner, manifest_ids, names_of, put_manifest, LONG_OBJECTS},
     TierContext,
 };
 
@@ -17,8 +17,8 @@ pub(super) struct RetiredFolder {
     prefix: Prefix,
     /// The listed objects, excluding names that are not Norn's.
     listed: Vec<Listed>,
-    /// The newest readable ledger. It is the only record of the folders that a restore has taken over.
-    ledger: Option<Ledger>,
+    /// The newest readable manifest. It is the only record of the folders that a restore has taken over.
+    manifest: Option<Manifest>,
 }
 
 impl RetiredFolder {
@@ -26,8 +26,8 @@ impl RetiredFolder {
         let read = async move {
             let mut listed = context.store.listing(&prefix).await?;
             listed.retain(|object| ObjectName::parse(&object.name).is_some());
-            let ledger = context.store.newest_readable(&prefix, manifest_ids(&listed)).await?;
-            Ok(RetiredFolder { prefix, listed, ledger })
+            let manifest = context.store.newest_readable(&prefix, manifest_ids(&listed)).await?;
+            Ok(RetiredFolder { prefix, listed, manifest })
         };
         while_mounted(context, read).await
     }
@@ -36,8 +36,8 @@ impl RetiredFolder {
         self.listed.is_empty()
     }
 
-    pub fn ledger(&self) -> Option<&Ledger> {
-        self.ledger.as_ref()
+    pub fn manifest(&self) -> Option<&Manifest> {
+        self.manifest.as_ref()
     }
 
     /// The id of the newest manifest, readable or not.
@@ -47,13 +47,13 @@ impl RetiredFolder {
 
     /// The time in the newest manifest, if that is a tombstone.
     pub fn deleted_ms(&self) -> Option<i64> {
-        self.ledger().filter(|ledger| ledger.manifest.id == self.last_id())?.annex.deleted_ms
+        self.manifest().filter(|manifest| manifest.id == self.last_id())?.extension.deleted_ms
     }
 
     /// The bytes of records that a purge deletes.
     pub fn bytes(&self) -> u64 {
-        match &self.ledger {
-            Some(ledger) => ledger.waiting_bytes(ledger.manifest.end),
+        match &self.manifest {
+            Some(manifest) => manifest.waiting_bytes(manifest.end),
             None => self.listed.iter().map(|object| object.len).sum(),
         }
     }
@@ -63,9 +63,9 @@ impl RetiredFolder {
     pub async fn put_tombstone(self, context: &TierContext, id: ObjectId) -> Result<i64, TierError> {
         let now_ms = clock::wall_ms();
         let store = context.controller.image().tier_store().map(|store| store.id).unwrap_or_default();
-        if let Some(ledger) = self.ledger.filter(|ledger| ledger.manifest.id < id) {
+        if let Some(manifest) = self.manifest.filter(|manifest| manifest.id < id) {
             let start = context.waiting.last_start(&self.prefix);
-            put_ledger(context, &ledger.tombstone(id, store, start, now_ms)).await?;
+            put_manifest(context, &manifest.tombstone(id, store, start, now_ms)).await?;
             context.note_change();
         }
         Ok(now_ms)
@@ -76,11 +76,11 @@ impl RetiredFolder {
         if self.is_empty() {
             return Ok(());
         }
-        let RetiredFolder { prefix, listed, ledger } = self;
-        let ledger = ledger.unwrap_or_else(|| Ledger::empty(&prefix));
-        let former = ledger.manifest.id;
-        let is_emptied = ledger.manifest.objects.is_empty() && ledger.oldest_deletion_ms().is_none();
-        let mut rest = ledger.purged(id);
+        let RetiredFolder { prefix, listed, manifest } = self;
+        let manifest = manifest.unwrap_or_else(|| Manifest::empty(&prefix));
+        let former = manifest.id;
+        let is_emptied = manifest.objects.is_empty() && manifest.oldest_deletion_ms().is_none();
+        let mut rest = manifest.purged(id);
         let mut amendments = Amendments::default();
         if former == ObjectId::default() {
             let forked = forks::discover(context, &rest).await?;
@@ -89,17 +89,17 @@ impl RetiredFolder {
         forks::release_purged(context, &mut rest, &mut amendments).await?;
 
         let mut kept = vec![];
-        let has_forks = !rest.annex.dropped.is_empty();
+        let has_forks = !rest.extension.dropped.is_empty();
         if has_forks && is_emptied {
             kept.push(former);
         } else if has_forks {
-            rest.annex.deleted_ms = Some(rest.annex.deleted_ms.unwrap_or_else(clock::wall_ms));
-            put_ledger(context, &rest).await?;
+            rest.extension.deleted_ms = Some(rest.extension.deleted_ms.unwrap_or_else(clock::wall_ms));
+            put_manifest(context, &rest).await?;
         }
 
-        rest.manifest.id.sequence = u64::MAX;
+        rest.id.sequence = u64::MAX;
         // The partition's own prefix is deleted last, because only its manifests list the other prefixes.
-        for owned in rest.manifest.owned_prefixes() {
+        for owned in rest.owned_prefixes() {
             let names = if owned == prefix {
                 names_of(&listed)
             } else {

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 use norn_core::tier::{
-    verify_chunks, Chunk, Footer, FormatError, Ledger, Manifest, ObjectEntry, ObjectId, ObjectKind,
-    ObjectName, Prefix, MANIFEST_BYTES_MAX,
+    verify_chunks, Chunk, Footer, FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
+    Prefix, MANIFEST_BYTES_MAX,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -86,12 +86,8 @@ impl Store {
     }
 
     pub async fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, TierError> {
-        Ok(self.ledger(prefix, id).await?.manifest)
-    }
-
-    pub async fn ledger(&self, prefix: &Prefix, id: ObjectId) -> Result<Ledger, TierError> {
-        let decode = |bytes: Bytes| match Ledger::decode(&bytes) {
-            Ok(ledger) if ledger.manifest.id != id || ledger.manifest.prefix != *prefix => {
+        let decode = |bytes: Bytes| match Manifest::decode(&bytes) {
+            Ok(manifest) if manifest.id != id || manifest.prefix != *prefix => {
                 Err(FormatError::Invalid("name"))
             }
             decoded => decoded,
@@ -104,11 +100,11 @@ impl Store {
         &self,
         prefix: &Prefix,
         mut ids: Vec<ObjectId>,
-    ) -> Result<Option<Ledger>, TierError> {
+    ) -> Result<Option<Manifest>, TierError> {
         ids.sort_unstable();
         while let Some(id) = ids.pop() {
-            if let Some(ledger) = unless_lost(self.ledger(prefix, id).await)? {
-                return Ok(Some(ledger));
+            if let Some(manifest) = unless_lost(self.manifest(prefix, id).await)? {
+                return Ok(Some(manifest));
             }
         }
         Ok(None)
@@ -224,12 +220,12 @@ fn unless_lost<T>(read: Result<T, TierError>) -> Result<Option<T>, TierError> {
 }
 
 /// Puts a manifest, if this cluster still owns the store.
-pub(super) async fn put_ledger(context: &TierContext, ledger: &Ledger) -> Result<(), TierError> {
-    let name = ledger.manifest.prefix.manifest(ledger.manifest.id);
-    let bytes = task::compute(is_long(ledger), || ledger.encode());
+pub(super) async fn put_manifest(context: &TierContext, manifest: &Manifest) -> Result<(), TierError> {
+    let name = manifest.prefix.manifest(manifest.id);
+    let bytes = task::compute(is_long(manifest), || manifest.encode());
     debug_assert_eq!(
-        Ledger::decode(&bytes).as_ref(),
-        Ok(ledger),
+        Manifest::decode(&bytes).as_ref(),
+        Ok(manifest),
         "a manifest must decode to the value that was encoded"
     );
     context.confirm_owner().await?;
@@ -249,9 +245,9 @@ pub(super) async fn delete_as_owner(context: &TierContext, garbage: &[String]) -
     Ok(true)
 }
 
-/// Returns whether a pass over the ledger would block other tasks for too long.
-pub(super) fn is_long(ledger: &Ledger) -> bool {
-    ledger.manifest.objects.len() + ledger.annex.dropped.len() > LONG_OBJECTS
+/// Returns whether a pass over the manifest would block other tasks for too long.
+pub(super) fn is_long(manifest: &Manifest) -> bool {
+    manifest.objects.len() + manifest.extension.dropped.len() > LONG_OBJECTS
 }
 
 pub(super) fn names_of(listed: &[Listed]) -> Vec<String> {

@@ -162,8 +162,8 @@ async fn origins_of(
                 .and_then(|topic| topic.tier(PartitionIndex(partition)));
             let Some(id) = tier.and_then(|tier| tier.manifest) else { continue };
             let prefix = Prefix { cluster: context.cluster.clone(), topic_id, partition };
-            if let Some(ledger) = context.store.newest_readable(&prefix, vec![id]).await? {
-                origins.extend(ledger.manifest.origins.iter().map(|origin| origin.prefix.topic_id));
+            if let Some(manifest) = context.store.newest_readable(&prefix, vec![id]).await? {
+                origins.extend(manifest.origins.iter().map(|origin| origin.prefix.topic_id));
             }
         }
     }
@@ -181,8 +181,8 @@ async fn is_deleted(context: &TierContext, image: &Image, topic: TopicId) -> Res
     for prefix in prefixes {
         let folder = RetiredFolder::read(context, prefix).await?;
         // A purge that was interrupted leaves objects without a manifest.
-        let Some(ledger) = folder.ledger() else { continue };
-        if folder.deleted_ms().is_none() || ledger.annex.store != store {
+        let Some(manifest) = folder.manifest() else { continue };
+        if folder.deleted_ms().is_none() || manifest.extension.store != store {
             return Ok(false);
         }
         has_tombstone = true;

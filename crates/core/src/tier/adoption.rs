@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::{DropCause, Ledger, Manifest, ObjectEntry, Retention, Span};
+use super::{DropCause, Manifest, ObjectEntry, Retention, Span};
 use crate::metadata::Tier;
 
 /// How the log's batch at one offset relates to that of a manifest.
@@ -122,14 +122,12 @@ impl Manifest {
     pub fn straddler(&self, tier: &Tier) -> Option<&ObjectEntry> {
         self.object_at(tier.end).filter(|object| object.first.max(tier.start) < tier.end)
     }
-}
 
-impl Ledger {
     /// The object with the writer's record at `offset`, even if that awaits its deletion.
     pub fn witness_at(&self, offset: Offset) -> Option<&ObjectEntry> {
-        let deleted = self.annex.dropped.iter().filter(|dropped| dropped.cause == DropCause::Deleted);
+        let deleted = self.extension.dropped.iter().filter(|dropped| dropped.cause == DropCause::Deleted);
         let mut deleted = deleted.map(|dropped| &dropped.object);
-        let listed = self.manifest.object_at(offset);
+        let listed = self.object_at(offset);
         listed.or_else(|| deleted.rfind(|object| (object.first..object.next).contains(&offset)))
     }
 }

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, time::Duration};
 use norn_protocol::types::Offset;
 use uuid::Uuid;
 
-use super::{is_fork, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, ObjectName, Prefix};
+use super::{is_fork, DropCause, Dropped, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName};
 use crate::metadata::Tier;
 
 /// The deletion delay of one partition, evaluated at one moment.
@@ -110,22 +110,23 @@ impl Delay {
     }
 }
 
-impl Ledger {
-    /// A ledger without objects.
-    pub fn empty(prefix: &Prefix) -> Ledger {
-        Manifest::new(prefix.clone(), Offset::ZERO).into()
+impl Manifest {
+    /// Keeps only the dropped objects for which `keep` returns true.
+    pub fn retain_dropped(&mut self, mut keep: impl FnMut(&Manifest, &Dropped) -> bool) {
+        let mut dropped = std::mem::take(&mut self.extension.dropped);
+        dropped.retain(|dropped| keep(self, dropped));
+        self.extension.dropped = dropped;
     }
 
     /// Returns the dropped objects that are only waiting for their deletion delay.
     fn waiting(&self) -> Vec<&Dropped> {
         let forked = self.forked_ids();
-        let is_waiting = |object: &ObjectEntry| {
-            self.manifest.owns(object) && !self.manifest.lists(object) && !forked.contains(&object.id)
-        };
-        self.annex.dropped.iter().filter(|dropped| is_waiting(&dropped.object)).collect()
+        let is_waiting =
+            |object: &ObjectEntry| self.owns(object) && !self.lists(object) && !forked.contains(&object.id);
+        self.extension.dropped.iter().filter(|dropped| is_waiting(&dropped.object)).collect()
     }
 
-    /// The objects that may be deleted by their names, if this ledger has been committed.
+    /// The objects that may be deleted by their names, if this manifest has been committed.
     pub fn due_objects(&self, delay: &Delay) -> Vec<ObjectEntry> {
         let due = self.waiting().into_iter().filter(|dropped| delay.is_due(dropped));
         due.map(|dropped| dropped.object).collect()
@@ -133,9 +134,9 @@ impl Ledger {
 
     /// The owned objects that it still lists, although all their records lie below `start`.
     pub fn trimmed_objects(&self, start: Offset) -> Vec<ObjectEntry> {
-        let trimmed = self.manifest.objects.iter().take_while(|object| object.next <= start);
+        let trimmed = self.objects.iter().take_while(|object| object.next <= start);
         let forked = self.forked_ids();
-        trimmed.filter(|object| self.manifest.owns(object) && !forked.contains(&object.id)).copied().collect()
+        trimmed.filter(|object| self.owns(object) && !forked.contains(&object.id)).copied().collect()
     }
 
     /// The time (Unix ms) of the deletion that is due first.
@@ -153,44 +154,54 @@ impl Ledger {
     pub fn bytes_of(&self, names: &[String]) -> u64 {
         let ids: BTreeSet<_> =
             names.iter().filter_map(|name| ObjectName::parse(name)).map(|name| name.id).collect();
-        let objects = self.annex.dropped.iter().map(|dropped| &dropped.object).chain(&self.manifest.objects);
+        let objects = self.extension.dropped.iter().map(|dropped| &dropped.object).chain(&self.objects);
         objects.filter(|object| ids.contains(&object.id)).map(|object| object.bytes).sum()
     }
 
-    /// Like [`Manifest::garbage_among`], but spares the dropped objects and the manifests with the ids `kept`.
+    /// Selects the names that are garbage forever, if this manifest has been committed. The manifests with the ids `kept` are
+    /// spared. Manifests come first, so that none is left without its objects.
     pub fn garbage_among(&self, names: Vec<String>, kept: &[ObjectId]) -> Vec<String> {
-        let manifest = &self.manifest;
-        let dropped = self.annex.dropped.iter().map(|dropped| &dropped.object);
-        let mut spared: BTreeSet<_> = dropped.clone().map(|object| manifest.name_of(object)).collect();
-        spared.extend(kept.iter().map(|id| manifest.prefix.manifest(*id)));
+        let dropped = self.extension.dropped.iter().map(|dropped| &dropped.object);
+        let mut objects = self.objects.iter().chain(dropped);
+        let mut needed: BTreeSet<_> = objects.clone().map(|object| self.name_of(object)).collect();
+        needed.insert(self.prefix.manifest(self.id));
+        needed.extend(kept.iter().map(|id| self.prefix.manifest(*id)));
 
+        let mut owned = self.owned_prefixes();
         // The objects of a restored fork stay only as long as the fork's manifest.
-        let reads_origins = manifest.objects.iter().chain(dropped).any(|object| object.origin > 0);
-        let is_of_fork =
-            |name: &str| ObjectName::parse(name).is_some_and(|name| is_fork(name.prefix.topic_id));
-        let mut garbage = manifest.garbage_among(names);
-        garbage.retain(|name| !(spared.contains(name) || (reads_origins && is_of_fork(name))));
-        garbage
-    }
-
-    /// The tombstone after this ledger. The records below `start` were deleted earlier, so a plain restore omits them.
-    pub fn tombstone(mut self, id: ObjectId, store: Uuid, start: Offset, now_ms: i64) -> Ledger {
-        assert!(id > self.manifest.id, "a tombstone is the newest manifest");
-        for object in self.manifest.trim(start) {
-            self.annex.dropped.push(Dropped::new(object, now_ms, DropCause::Deleted));
+        if objects.any(|object| object.origin > 0) {
+            owned.retain(|prefix| !is_fork(prefix.topic_id));
         }
-        self.manifest.id = id;
-        self.annex.store = Some(store);
-        self.annex.deleted_ms = Some(now_ms);
+
+        let mut garbage = vec![];
+        for name in names.into_iter().filter(|name| !needed.contains(name)) {
+            let Some(ObjectName { prefix, id, kind }) = ObjectName::parse(&name) else { continue };
+            if owned.contains(&prefix) && (prefix != self.prefix || id.sequence <= self.id.sequence) {
+                garbage.push((kind != ObjectKind::Manifest, name));
+            }
+        }
+        garbage.sort();
+        garbage.into_iter().map(|(_, name)| name).collect()
+    }
+
+    /// The tombstone after this manifest. The records below `start` were deleted earlier, so a plain restore omits them.
+    pub fn tombstone(mut self, id: ObjectId, store: Uuid, start: Offset, now_ms: i64) -> Manifest {
+        assert!(id > self.id, "a tombstone is the newest manifest");
+        for object in self.trim(start) {
+            self.extension.dropped.push(Dropped::new(object, now_ms, DropCause::Deleted));
+        }
+        self.id = id;
+        self.extension.store = Some(store);
+        self.extension.deleted_ms = Some(now_ms);
         self
     }
 
-    /// Returns the ledger that remains after a purge, which lists only the objects of forks. Any other name up to the sequence of
+    /// Returns the manifest that remains after a purge, which lists only the objects of forks. Any other name up to the sequence of
     /// `id` is garbage.
-    pub fn purged(mut self, id: ObjectId) -> Ledger {
-        self.manifest = Manifest { id, ..self.manifest.ending_at(Offset::ZERO) };
-        self.annex.dropped.retain(|dropped| dropped.fork().is_some());
-        self.annex.producers.clear();
-        self
+    pub fn purged(&self, id: ObjectId) -> Manifest {
+        let mut rest = Manifest { id, ..self.ending_at(Offset::ZERO) };
+        rest.extension.dropped.retain(|dropped| dropped.fork().is_some());
+        rest.extension.producers.clear();
+        rest
     }
 }

@@ -2,12 +2,12 @@
 
 use uuid::Uuid;
 
-use super::{Ledger, Retention};
+use super::{Manifest, Retention};
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigSource, Topic, TOPIC_CONFIGS};
 
 const RETENTION_SETTINGS: [&str; 2] = ["retention.ms", "retention.bytes"];
 
-/// The part of a ledger that follows from the metadata alone.
+/// The part of a manifest that follows from the metadata alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Description {
     topic: String,
@@ -49,36 +49,36 @@ impl Description {
     }
 }
 
-impl Ledger {
-    /// Returns the ledger's description, or `None` for a tombstone, which describes no tiered topic.
+impl Manifest {
+    /// Returns the manifest's description, or `None` for a tombstone, which describes no tiered topic.
     pub fn description(&self) -> Option<Description> {
-        if self.annex.deleted_ms.is_some() {
+        if self.extension.deleted_ms.is_some() {
             return None;
         }
         Some(Description {
-            topic: self.manifest.topic.clone(),
-            partitions: self.manifest.partitions,
-            replication_factor: self.manifest.replication_factor,
-            configs: self.manifest.configs.clone(),
-            store: self.annex.store,
-            defaults: self.annex.defaults.clone(),
+            topic: self.topic.clone(),
+            partitions: self.partitions,
+            replication_factor: self.replication_factor,
+            configs: self.configs.clone(),
+            store: self.extension.store,
+            defaults: self.extension.defaults.clone(),
         })
     }
 
     pub fn describe(&mut self, description: Description) {
-        self.manifest.topic = description.topic;
-        self.manifest.partitions = description.partitions;
-        self.manifest.replication_factor = description.replication_factor;
-        self.manifest.configs = description.configs;
-        self.annex.store = description.store;
-        self.annex.defaults = description.defaults;
+        self.topic = description.topic;
+        self.partitions = description.partitions;
+        self.replication_factor = description.replication_factor;
+        self.configs = description.configs;
+        self.extension.store = description.store;
+        self.extension.defaults = description.defaults;
     }
 
     /// The settings with which its writer kept more records than `own` would, each with its value.
     pub fn longer_retention(&self, own: Retention) -> Vec<(&'static str, i64)> {
         let mut longer = vec![];
         for (name, own) in RETENTION_SETTINGS.into_iter().zip([own.ms, own.bytes]) {
-            let text = self.manifest.configs.get(name).or(self.annex.defaults.get(name));
+            let text = self.configs.get(name).or(self.extension.defaults.get(name));
             let Some(stored) = text.and_then(|text| text.parse::<i64>().ok()) else { continue };
             if own.is_some_and(|own| stored < 0 || stored > own) {
                 longer.push((name, stored.max(-1)));

@@ -9,10 +9,10 @@
 
 use norn_protocol::types::Offset;
 
-use super::{Comparison, Ledger, ObjectId};
+use super::{Comparison, Manifest, ObjectId};
 use crate::metadata::Tier;
 
-/// The maximum number of divergences in a ledger. The oldest are dropped first.
+/// The maximum number of divergences in a manifest. The oldest are dropped first.
 const DIVERGENCES_MAX: usize = 1000;
 
 /// The manifests after `after` and up to `last` may have other records from `start` on.
@@ -23,10 +23,10 @@ pub struct Divergence {
     pub(super) start: Offset,
 }
 
-impl Ledger {
+impl Manifest {
     /// The offset from which this log may differ from the manifest or the object `id`, whose records end at `end`.
     pub fn diverges_at(&self, id: ObjectId, end: Offset) -> Option<Offset> {
-        let covering = self.annex.divergences.iter().filter(|known| known.after < id && id <= known.last);
+        let covering = self.extension.divergences.iter().filter(|known| known.after < id && id <= known.last);
         covering.map(|known| known.start).min().filter(|start| *start < end)
     }
 
@@ -36,7 +36,7 @@ impl Ledger {
         tier.has_records().then_some(start.max(tier.start))
     }
 
-    /// Returns the divergences that the next manifest of `tier` must record when it supersedes this ledger.
+    /// Returns the divergences that the next manifest of `tier` must record when it supersedes this manifest.
     ///
     /// `fork_start` is the result of [`Self::fork_start`] for `last` and `has_clones`. Trimmed records need no fork, but a backup of
     /// their writer still expects them.
@@ -47,7 +47,7 @@ impl Ledger {
         last: Comparison,
         has_clones: bool,
     ) -> Vec<Divergence> {
-        let id = self.manifest.id;
+        let id = self.id;
         // A tier that has only a part of this very manifest differs from its predecessors too.
         let after = tier.manifest.filter(|own| *own < id).unwrap_or_default();
         if let Some(start) = tier.manifest.and_then(|own| self.diverges_at(own, tier.end)) {
@@ -56,7 +56,7 @@ impl Ledger {
 
         let differs = last == Comparison::Different || (has_clones && last != Comparison::Same);
         // This may be the uncommitted manifest of a former leader, which had found other divergences.
-        let mut divergences = self.annex.divergences.clone();
+        let mut divergences = self.extension.divergences.clone();
         if differs || fork_start.is_some() {
             divergences.push(Divergence { after, last: id, start: fork_start.unwrap_or(tier.end) });
         }
@@ -90,27 +90,27 @@ mod tests {
         Tier { end: Offset(end), manifest: Some(id(sequence)), ..Tier::default() }
     }
 
-    fn ledger(sequence: u64, divergences: Vec<Divergence>) -> Ledger {
-        let mut ledger =
-            Ledger::empty(&Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 0 });
-        ledger.manifest.id = id(sequence);
-        ledger.annex.divergences = divergences;
-        ledger
+    fn manifest(sequence: u64, divergences: Vec<Divergence>) -> Manifest {
+        let mut manifest =
+            Manifest::empty(&Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 0 });
+        manifest.id = id(sequence);
+        manifest.extension.divergences = divergences;
+        manifest
     }
 
-    /// The ledger 20 of a clone that shares three records with the ledger 10 of its original.
-    fn for_clone() -> Ledger {
-        ledger(20, ledger(10, vec![]).divergences_for(&tier(10, 3), None, Comparison::Different, true))
+    /// The manifest 20 of a clone that shares three records with the manifest 10 of its original.
+    fn for_clone() -> Manifest {
+        manifest(20, manifest(10, vec![]).divergences_for(&tier(10, 3), None, Comparison::Different, true))
     }
 
     /// The tiers are a shared backup, a later backup of the original, the original, and the clone.
-    fn differing(ledger: &Ledger) -> [Option<Offset>; 4] {
-        [tier(5, 3), tier(8, 4), tier(10, 6), tier(15, 6)].map(|tier| ledger.diverges_from(&tier))
+    fn differing(manifest: &Manifest) -> [Option<Offset>; 4] {
+        [tier(5, 3), tier(8, 4), tier(10, 6), tier(15, 6)].map(|tier| manifest.diverges_from(&tier))
     }
 
     #[test]
     fn a_clone_differs_from_its_original_and_from_the_later_backups_of_that() {
-        let stored = Ledger::decode(&for_clone().encode()).unwrap();
+        let stored = Manifest::decode(&for_clone().encode()).unwrap();
         assert_eq!(differing(&stored), [None, Some(Offset(3)), Some(Offset(3)), None]);
     }
 
@@ -118,12 +118,12 @@ mod tests {
     fn an_original_that_returns_differs_only_from_its_clone() {
         let found =
             for_clone().divergences_for(&tier(10, 6), Some(Offset::ZERO), Comparison::Different, true);
-        assert_eq!(differing(&ledger(30, found)), [None, None, None, Some(Offset(3))]);
+        assert_eq!(differing(&manifest(30, found)), [None, None, None, Some(Offset(3))]);
     }
 
     #[test]
     fn a_leader_keeps_what_its_predecessor_has_found_and_not_committed() {
         let found = for_clone().divergences_for(&tier(10, 3), None, Comparison::Same, true);
-        assert_eq!(found, for_clone().annex.divergences);
+        assert_eq!(found, for_clone().extension.divergences);
     }
 }

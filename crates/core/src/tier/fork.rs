@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_protocol::types::{Offset, TopicId};
 use uuid::Uuid;
 
-use super::{Annex, Comparison, DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, Prefix};
+use super::{Comparison, DropCause, Dropped, Manifest, ObjectEntry, ObjectId, Prefix};
 use crate::metadata::Tier;
 
 /// These bytes print as `fork`.
@@ -53,57 +53,57 @@ impl Dropped {
     }
 }
 
-impl Ledger {
+impl Manifest {
     pub(super) fn forked_ids(&self) -> BTreeSet<ObjectId> {
-        let forked = self.annex.dropped.iter().filter(|dropped| dropped.fork().is_some());
+        let forked = self.extension.dropped.iter().filter(|dropped| dropped.fork().is_some());
         forked.map(|dropped| dropped.object.id).collect()
     }
 
     /// The forks whose objects it preserves.
     pub fn forks(&self) -> BTreeSet<TopicId> {
-        self.annex.dropped.iter().filter_map(Dropped::fork).collect()
+        self.extension.dropped.iter().filter_map(Dropped::fork).collect()
     }
 
-    /// The objects that `other` preserves, as entries of this ledger.
-    pub fn forked_in(&self, other: &Ledger) -> Vec<Dropped> {
+    /// The objects that `other` preserves, as entries of this manifest.
+    pub fn forked_in(&self, other: &Manifest) -> Vec<Dropped> {
         let translate = |dropped: &Dropped| {
             dropped.fork()?;
-            Some(Dropped { object: self.manifest.entry_for(&other.manifest, &dropped.object)?, ..*dropped })
+            Some(Dropped { object: self.entry_for(other, &dropped.object)?, ..*dropped })
         };
-        other.annex.dropped.iter().filter_map(translate).collect()
+        other.extension.dropped.iter().filter_map(translate).collect()
     }
 
-    /// The objects that the manifest of a fork needs, as entries of this ledger.
+    /// The objects that the manifest of a fork needs, as entries of this manifest.
     pub fn needed_by(&self, fork: &Manifest, now_ms: i64) -> Vec<Dropped> {
         let cause = DropCause::Forked(fork.prefix.topic_id);
-        let objects = fork.objects.iter().filter_map(|object| self.manifest.entry_for(fork, object));
+        let objects = fork.objects.iter().filter_map(|object| self.entry_for(fork, object));
         objects.map(|object| Dropped::new(object, now_ms, cause)).collect()
     }
 
-    /// The offset from which `other` is a fork of this committed ledger; `None` if it is plain garbage, or preserved already.
+    /// The offset from which `other` is a fork of this committed manifest; `None` if it is plain garbage, or preserved already.
     ///
     /// `log` has the local offsets, and `last` compares the last batch of `other`. A cluster that `has_clones` preserves `other`
     /// when in doubt.
     pub fn fork_start(
         &self,
-        other: &Ledger,
+        other: &Manifest,
         tier: &Tier,
         log: Range<Offset>,
         last: Comparison,
         has_clones: bool,
     ) -> Option<Offset> {
         let preserved = self.forked_ids();
-        let objects = &other.manifest.objects;
+        let objects = &other.objects;
         let newest = objects.last().filter(|object| !preserved.contains(&object.id))?;
 
         // A writer that treated committed records of this tier as a fork has other records in their place.
-        let is_committed = |object: &ObjectEntry| object.next <= tier.end && self.manifest.lists(object);
+        let is_committed = |object: &ObjectEntry| object.next <= tier.end && self.lists(object);
         let is_displaced = |dropped: &Dropped| {
             let object = &dropped.object;
-            dropped.fork().is_some() && is_committed(object) && !other.manifest.lists(object)
+            dropped.fork().is_some() && is_committed(object) && !other.lists(object)
         };
         let is_rival = other
-            .annex
+            .extension
             .dropped
             .iter()
             .any(|dropped| is_displaced(dropped) && !preserved.contains(&dropped.object.id));
@@ -120,17 +120,17 @@ impl Ledger {
         (newest.next > tier.end && (lacks_records || differs)).then_some(tier.end)
     }
 
-    /// The ledger of the fork with its records from `start` on. It owns no object.
-    pub fn to_fork(&self, fork: TopicId, start: Offset) -> Ledger {
+    /// The manifest of the fork with its records from `start` on. It owns no object.
+    pub fn to_fork(&self, fork: TopicId, start: Offset) -> Manifest {
         assert!(is_fork(fork), "a fork has a derived id");
-        let prefix = Prefix { topic_id: fork, ..self.manifest.prefix.clone() };
-        let mut manifest = self.manifest.moved_to(prefix, false);
+        let prefix = Prefix { topic_id: fork, ..self.prefix.clone() };
+        let mut manifest = self.moved_to(prefix, false);
         manifest.trim(start);
-        Ledger { manifest, annex: Annex { deleted_ms: None, dropped: vec![], ..self.annex.clone() } }
+        manifest.extension.deleted_ms = None;
+        manifest.extension.dropped.clear();
+        manifest
     }
-}
 
-impl Manifest {
     /// Whether this manifest of a fork has records that `tier` has committed. The partition's later manifests then have others.
     pub fn is_fork_with(&self, tier: &Tier) -> bool {
         tier.has_records() && self.start < tier.end && tier.end <= self.end && tier.manifest <= Some(self.id)

@@ -13,9 +13,9 @@ use uuid::Uuid;
 use super::{
     claim::Claim,
     envelope::{seal_as, FormatError},
+    extension::{DropCause, Dropped},
     footer::{Chunk, Footer},
     lease::{Lease, LeaseState, OwnerEpoch},
-    ledger::{DropCause, Dropped, Ledger},
     manifest::{EpochStart, Manifest, ObjectEntry},
     name::{ObjectId, ObjectKind, ObjectName, Prefix},
     object::{verify_object, ObjectBuilder},
@@ -47,7 +47,7 @@ const FOOTER_BY_CHUNK: &str = "\
     4e524e46000200000000000000070000000200000000000000ab00000002000000000000000a000000000000000f000000fa0000\
     00000000006300c0ffee000000000000000f0000000000000014000000fa000000000000006300c0ffee00000001000000000000\
     0005000000000000000b0000000000000019000000000000001a000000000000008e5fbd7906";
-const LEDGER: &str = "\
+const EXTENDED_MANIFEST: &str = "\
     4e524e4d0002000000036e6577000000000000000000000000000000010000000300000000000000070000000200000000000000\
     ab000000017400000004000300000001000000016100000001620000000000000065000000000000000a00000000000000140000\
     0001000000036f6c6400000000000000000000000000000001000000030100000001000000000000000700000002000000000000\
@@ -158,26 +158,25 @@ fn a_footer_with_a_list_for_each_chunk_has_its_stored_bytes() {
 }
 
 #[test]
-fn a_ledger_has_its_stored_bytes_and_is_a_plain_manifest_without_an_annex() {
-    let mut ledger = Ledger::decode(&from_hex(MANIFEST)).unwrap();
-    assert_eq!(ledger.encode(), from_hex(MANIFEST));
+fn a_manifest_has_the_stored_bytes_of_version_2_only_with_an_extension() {
+    let mut manifest = Manifest::decode(&from_hex(MANIFEST)).unwrap();
+    assert_eq!(manifest.encode(), from_hex(MANIFEST));
 
     let causes = [DropCause::Deleted, DropCause::Replaced, DropCause::Forked(TopicId(Uuid::from_u128(8)))];
-    ledger.annex.store = Some(Uuid::from_u128(9));
-    ledger.annex.deleted_ms = Some(102);
-    ledger.annex.defaults.insert("c".to_owned(), "d".to_owned());
-    ledger.annex.dropped = causes.map(|cause| Dropped::new(ENTRY, 103, cause)).to_vec();
-    ledger.annex.producers = Bytes::from_static(b"states");
-    let stored = from_hex(LEDGER);
-    assert_eq!(ledger.encode(), stored);
-    assert_eq!(Manifest::decode(&stored), Manifest::decode(&from_hex(MANIFEST)));
-    assert_eq!(Ledger::decode(&stored), Ok(ledger));
+    manifest.extension.store = Some(Uuid::from_u128(9));
+    manifest.extension.deleted_ms = Some(102);
+    manifest.extension.defaults.insert("c".to_owned(), "d".to_owned());
+    manifest.extension.dropped = causes.map(|cause| Dropped::new(ENTRY, 103, cause)).to_vec();
+    manifest.extension.producers = Bytes::from_static(b"states");
+    let stored = from_hex(EXTENDED_MANIFEST);
+    assert_eq!(manifest.encode(), stored);
+    assert_eq!(Manifest::decode(&stored), Ok(manifest));
 }
 
 #[test]
 fn a_later_version_is_not_mistaken_for_corruption() {
     assert_eq!(Footer::decode(&seal_as(b"NRNF", 3, |_| {}), &ENTRY), Err(FormatError::Version(3)));
-    assert_eq!(Ledger::decode(&seal_as(b"NRNM", 3, |_| {})), Err(FormatError::Version(3)));
+    assert_eq!(Manifest::decode(&seal_as(b"NRNM", 3, |_| {})), Err(FormatError::Version(3)));
 }
 
 #[test]

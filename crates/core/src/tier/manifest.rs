@@ -8,13 +8,15 @@ use uuid::Uuid;
 
 use super::{
     envelope::{
-        get_id, get_list, get_offset, get_text, put_id, put_list, put_text, require, seal, FormatError,
+        get_id, get_list, get_offset, get_text, open_up_to, put_id, put_list, put_text, require, seal,
+        seal_as, FormatError,
     },
-    ledger::Ledger,
+    extension::Extension,
     name::{ObjectId, Prefix},
 };
 
-pub(super) const MAGIC: &[u8; 4] = b"NRNM";
+const MAGIC: &[u8; 4] = b"NRNM";
+const VERSION_WITH_EXTENSION: u16 = 2;
 
 /// The longest manifest that is read. It lists almost four million objects.
 pub const MANIFEST_BYTES_MAX: u64 = 256 << 20;
@@ -85,6 +87,7 @@ pub struct Manifest {
     pub objects: Vec<ObjectEntry>,
     /// Both epochs and offsets rise.
     pub epochs: Vec<EpochStart>,
+    pub extension: Extension,
 }
 
 impl Manifest {
@@ -103,7 +106,13 @@ impl Manifest {
             origins: vec![],
             objects: vec![],
             epochs: vec![],
+            extension: Extension::default(),
         }
+    }
+
+    /// A manifest without objects that starts at offset 0.
+    pub fn empty(prefix: &Prefix) -> Manifest {
+        Manifest::new(prefix.clone(), Offset::ZERO)
     }
 
     /// Appends an object, with the epochs of its batches.
@@ -141,6 +150,9 @@ impl Manifest {
         }
         for object in &mut moved.objects {
             object.origin += 1;
+        }
+        for dropped in &mut moved.extension.dropped {
+            dropped.object.origin += 1;
         }
         moved
     }
@@ -183,11 +195,18 @@ impl Manifest {
         self.epochs.last().map(|last| last.epoch)
     }
 
+    /// Encodes version 1 if the extension is empty, and version 2 otherwise.
     pub fn encode(&self) -> Bytes {
-        seal(MAGIC, |out| self.put_fields(out))
+        if self.extension == Extension::default() {
+            return seal(MAGIC, |out| self.put_fields(out));
+        }
+        seal_as(MAGIC, VERSION_WITH_EXTENSION, |out| {
+            self.put_fields(out);
+            self.extension.put(out);
+        })
     }
 
-    pub(super) fn put_fields(&self, out: &mut Vec<u8>) {
+    fn put_fields(&self, out: &mut Vec<u8>) {
         put_prefix(out, &self.prefix);
         put_id(out, self.id);
         put_text(out, &self.topic);
@@ -211,12 +230,22 @@ impl Manifest {
         });
     }
 
-    /// Decodes either version, and leaves out the annex of a [`Ledger`].
+    /// Decodes either version.
     pub fn decode(bytes: &[u8]) -> Result<Manifest, FormatError> {
-        Ledger::decode(bytes).map(|ledger| ledger.manifest)
+        let (version, mut fields) = open_up_to(MAGIC, VERSION_WITH_EXTENSION, bytes)?;
+        let mut manifest = Manifest::get_fields(&mut fields)?;
+        if version == VERSION_WITH_EXTENSION {
+            manifest.extension = Extension::get(&mut fields)?;
+        }
+        require(fields.is_empty(), "end")?;
+
+        let mut dropped = manifest.extension.dropped.iter();
+        let has_folders = dropped.all(|dropped| dropped.object.origin as usize <= manifest.origins.len());
+        require(has_folders, "dropped object")?;
+        Ok(manifest)
     }
 
-    pub(super) fn get_fields(fields: &mut &[u8]) -> Result<Manifest, FormatError> {
+    fn get_fields(fields: &mut &[u8]) -> Result<Manifest, FormatError> {
         let manifest = Manifest {
             prefix: get_prefix(fields)?,
             id: get_id(fields)?,
@@ -236,6 +265,7 @@ impl Manifest {
             epochs: get_list(fields, |input| {
                 Ok(EpochStart { epoch: LeaderEpoch(input.try_get_i32()?), start: get_offset(input)? })
             })?,
+            extension: Extension::default(),
         };
         let Manifest { start, end, origins, objects, epochs, .. } = &manifest;
         require(start <= end, "end")?;

@@ -2,7 +2,7 @@
 //!
 //! | subject | modules |
 //! | --- | --- |
-//! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `ledger`, `lease` |
+//! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `extension`, `lease` |
 //! | which clone of a cluster may write | `ownership`, `candidacy`, `claim` |
 //! | where a listing of leases begins | `generations` |
 //! | the manifests of other writers | `adoption`, `fork`, `divergence` |
@@ -22,6 +22,7 @@ mod deletion;
 mod description;
 mod divergence;
 mod envelope;
+mod extension;
 mod footer;
 mod fork;
 #[cfg(test)]
@@ -31,9 +32,6 @@ pub mod groups;
 #[cfg(test)]
 mod histories;
 mod lease;
-mod ledger;
-#[cfg(test)]
-mod ledger_tests;
 mod manifest;
 mod merge;
 mod merge_plan;
@@ -46,6 +44,8 @@ mod restore;
 pub mod restoring;
 mod retention;
 mod revision;
+#[cfg(test)]
+mod revision_tests;
 #[cfg(test)]
 mod rule_tests;
 mod salvage;
@@ -62,12 +62,12 @@ pub use deletion::{Delay, Retirement};
 pub use description::Description;
 pub use divergence::Divergence;
 pub use envelope::FormatError;
+pub use extension::{DropCause, Dropped, Extension};
 pub use footer::{Chunk, Footer};
 pub use fork::{fork_id, is_fork, is_fork_of};
 pub use lease::{
     closed_name, marker_name, reopened_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch,
 };
-pub use ledger::{Annex, DropCause, Dropped, Ledger};
 pub use manifest::{EpochStart, Manifest, ObjectEntry, Origin, MANIFEST_BYTES_MAX};
 pub use merge::merge_objects;
 pub use merge_plan::MergeLimits;

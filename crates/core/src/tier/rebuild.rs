@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use norn_protocol::{batch::BatchIter, types::Offset};
 
 use super::{
-    envelope::require, DropCause, Dropped, EpochStart, Footer, FormatError, Ledger, Manifest, ObjectEntry,
-    ObjectId,
+    envelope::require, DropCause, Dropped, EpochStart, Footer, FormatError, Manifest, ObjectEntry, ObjectId,
 };
 use crate::metadata::Tier;
 
@@ -45,7 +44,7 @@ impl ObjectEntry {
     }
 }
 
-impl Ledger {
+impl Manifest {
     /// The same as [`Self::rebuilt`] for the manifest `id`, which is later than the tier's, so that only the objects tell its offsets.
     ///
     /// Returns `None` if the objects have a gap, or end before the tiered records do.
@@ -55,19 +54,19 @@ impl Ledger {
         found: Vec<ObjectEntry>,
         tier: &Tier,
         now_ms: i64,
-    ) -> Option<Ledger> {
+    ) -> Option<Manifest> {
         assert!(Some(id) > tier.manifest, "a rebuilt manifest must be newer than the committed one");
-        let objects = found.iter().filter(|object| object.id < id).chain(&self.manifest.objects);
+        let objects = found.iter().filter(|object| object.id < id).chain(&self.objects);
         let first = objects.clone().map(|object| object.first).min()?;
         let end = objects.map(|object| object.next).max().filter(|end| *end >= tier.end)?;
-        let start = first.max(tier.start).max(self.manifest.start);
+        let start = first.max(tier.start).max(self.start);
         let later = Tier { start, end, manifest: Some(id), ..*tier };
-        let mut ledger = self.rebuilt(found, &later, end, now_ms)?;
-        ledger.manifest.id = id;
-        Some(ledger)
+        let mut manifest = self.rebuilt(found, &later, end, now_ms)?;
+        manifest.id = id;
+        Some(manifest)
     }
 
-    /// The tier's records from this older ledger and from `found`, up to their first gap. All other objects are dropped.
+    /// The tier's records from this older manifest and from `found`, up to their first gap. All other objects are dropped.
     ///
     /// `None` unless the disks have the rest. The result lacks its id, its description and its epochs.
     pub fn rebuilt(
@@ -76,11 +75,10 @@ impl Ledger {
         tier: &Tier,
         local_start: Offset,
         now_ms: i64,
-    ) -> Option<Ledger> {
+    ) -> Option<Manifest> {
         let forked = self.forked_ids();
-        let Ledger { manifest: older, annex } = self;
         let candidates: BTreeMap<_, _> =
-            found.iter().chain(&older.objects).map(|object| (object.id, *object)).collect();
+            found.iter().chain(&self.objects).map(|object| (object.id, *object)).collect();
         let mut chosen: BTreeMap<Offset, ObjectEntry> = BTreeMap::new();
         for object in candidates.values().rev() {
             let is_tiered = tier.start < object.next && object.next <= tier.end;
@@ -92,11 +90,8 @@ impl Ledger {
             }
         }
 
-        let mut manifest = Manifest {
-            origins: older.origins,
-            written_ms: now_ms,
-            ..Manifest::new(older.prefix, tier.start)
-        };
+        let mut manifest =
+            Manifest { origins: self.origins, written_ms: now_ms, ..Manifest::new(self.prefix, tier.start) };
         for object in chosen.into_values() {
             if object.first > manifest.end {
                 break;
@@ -108,15 +103,14 @@ impl Ledger {
             return None;
         }
 
-        let mut dropped = annex.dropped;
+        let mut dropped = self.extension.dropped;
         for object in candidates.into_values().filter(|object| !manifest.lists(object)) {
             let cause = if object.next <= tier.start { DropCause::Deleted } else { DropCause::Replaced };
             dropped.push(Dropped::new(object, now_ms, cause));
         }
-        let mut ledger = Ledger::from(manifest);
-        ledger.annex.dropped = dropped;
-        ledger.annex.divergences = annex.divergences;
-        Some(ledger)
+        manifest.extension.dropped = dropped;
+        manifest.extension.divergences = self.extension.divergences;
+        Some(manifest)
     }
 }
 

@@ -128,10 +128,12 @@ impl Manifest {
     /// Its sequence is therefore below those of all leaders.
     pub fn restored(&self, prefix: Prefix, takes_over: bool) -> Manifest {
         let epoch = self.id.epoch.max(self.last_epoch().unwrap_or_default()).max(LeaderEpoch(0));
-        Manifest {
-            id: ObjectId { sequence: 1, epoch, nonce: self.id.nonce },
-            ..self.moved_to(prefix, takes_over)
-        }
+        let mut restored = self.moved_to(prefix, takes_over);
+        restored.id = ObjectId { sequence: 1, epoch, nonce: self.id.nonce };
+        restored.extension.deleted_ms = None;
+        // The divergences refer to manifest ids of the old folder.
+        restored.extension.divergences.clear();
+        restored
     }
 }
 
@@ -187,9 +189,9 @@ mod tests {
                 manifest.objects.iter().map(|object| manifest.name_of(object)).collect::<Vec<_>>(),
                 names
             );
-            assert!(manifest.garbage_among(names.clone()).is_empty());
+            assert!(manifest.garbage_among(names.clone(), &[]).is_empty());
             manifest.trim(manifest.end);
-            assert_eq!(manifest.garbage_among(names.clone()), names[owned_from..]);
+            assert_eq!(manifest.garbage_among(names.clone(), &[]), names[owned_from..]);
         }
     }
 

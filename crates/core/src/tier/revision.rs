@@ -1,5 +1,4 @@
-//! Builds the next ledger (extended manifest) of a partition, from the committed one and the leader's uploads, amendments and
-//! retention.
+//! Builds the next manifest of a partition, from the committed one and the leader's uploads, amendments and retention.
 
 mod invariants;
 
@@ -8,12 +7,12 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_protocol::types::{Offset, TopicId};
 
 use super::{
-    divergence::add_divergences, Delay, Description, Divergence, DropCause, Dropped, Ledger, Manifest,
+    divergence::add_divergences, Delay, Description, Divergence, DropCause, Dropped, Extension, Manifest,
     ObjectEntry, ObjectId, Retention, Span, Uploads,
 };
 use crate::metadata::Tier;
 
-/// A leader's changes to the objects of one committed ledger. They become invalid once another ledger is committed.
+/// A leader's changes to the objects of one committed manifest. They become invalid once another manifest is committed.
 #[derive(Debug, Default)]
 pub struct Amendments {
     replacements: Vec<Replacement>,
@@ -52,9 +51,9 @@ impl Amendments {
         self.replacements.push(Replacement { offsets, objects: new });
     }
 
-    /// Records that forks need these objects, and adds them to `ledger`.
-    pub fn preserve(&mut self, forked: Vec<Dropped>, ledger: &mut Ledger) {
-        let known = forked_keys(ledger);
+    /// Records that forks need these objects, and adds them to `manifest`.
+    pub fn preserve(&mut self, forked: Vec<Dropped>, manifest: &mut Manifest) {
+        let known = forked_keys(manifest);
         for dropped in forked {
             let fork = dropped.fork().expect("only a fork preserves objects");
             if !known.contains(&(fork, dropped.object.id)) {
@@ -62,7 +61,7 @@ impl Amendments {
                 self.forked.push(dropped);
             }
         }
-        self.apply(ledger);
+        self.apply(manifest);
     }
 
     /// Records that these manifests belong to other logs.
@@ -71,37 +70,38 @@ impl Amendments {
     }
 
     /// Records that the manifest of this fork is gone, so that its objects are garbage.
-    pub fn release(&mut self, fork: TopicId, ledger: &mut Ledger) {
+    pub fn release(&mut self, fork: TopicId, manifest: &mut Manifest) {
         self.forked.retain(|dropped| dropped.fork() != Some(fork));
         self.purged_forks.insert(fork);
-        self.apply(ledger);
+        self.apply(manifest);
     }
 
     /// Records that these objects are deleted.
-    pub fn forget(&mut self, objects: &[ObjectEntry], ledger: &mut Ledger) {
+    pub fn forget(&mut self, objects: &[ObjectEntry], manifest: &mut Manifest) {
         self.deleted.extend(objects.iter().map(|object| object.id));
-        self.apply(ledger);
+        self.apply(manifest);
     }
 
-    /// Updates the committed ledger for the decisions before the next one. Replacements count only once they are committed.
-    pub fn apply(&self, ledger: &mut Ledger) {
-        add_divergences(&mut ledger.annex.divergences, &self.divergences);
-        let mut known = forked_keys(ledger);
+    /// Updates the committed manifest for the decisions before the next one. Replacements count only once they are committed.
+    pub fn apply(&self, manifest: &mut Manifest) {
+        add_divergences(&mut manifest.extension.divergences, &self.divergences);
+        let mut known = forked_keys(manifest);
         for dropped in &self.forked {
             if dropped.fork().is_some_and(|fork| known.insert((fork, dropped.object.id))) {
-                ledger.annex.dropped.push(*dropped);
+                manifest.extension.dropped.push(*dropped);
             }
         }
-        ledger.annex.dropped.retain(|dropped| match dropped.fork() {
+        manifest.extension.dropped.retain(|dropped| match dropped.fork() {
             Some(fork) => !self.purged_forks.contains(&fork),
             None => !self.deleted.contains(&dropped.object.id),
         });
-        ledger.manifest.objects.retain(|object| !self.deleted.contains(&object.id));
+        manifest.objects.retain(|object| !self.deleted.contains(&object.id));
     }
 }
 
-fn forked_keys(ledger: &Ledger) -> BTreeSet<(TopicId, ObjectId)> {
-    ledger.annex.dropped.iter().filter_map(|dropped| Some((dropped.fork()?, dropped.object.id))).collect()
+fn forked_keys(manifest: &Manifest) -> BTreeSet<(TopicId, ObjectId)> {
+    let dropped = manifest.extension.dropped.iter();
+    dropped.filter_map(|dropped| Some((dropped.fork()?, dropped.object.id))).collect()
 }
 
 fn offsets_of(objects: &[ObjectEntry]) -> Range<Offset> {
@@ -110,10 +110,10 @@ fn offsets_of(objects: &[ObjectEntry]) -> Range<Offset> {
     first.first..last.next
 }
 
-/// The next ledger while it is being made.
+/// The next manifest while it is being made.
 #[derive(Debug)]
 pub struct Revision<'a> {
-    base: &'a Ledger,
+    base: &'a Manifest,
     tier: Tier,
     next: Manifest,
     /// The objects that are new since the base, and may have expired already.
@@ -121,20 +121,20 @@ pub struct Revision<'a> {
 }
 
 impl<'a> Revision<'a> {
-    /// Starts a revision. `base` is the tier's ledger after [`Amendments::apply`], or the newest readable one if the tier has
-    /// neither a ledger nor records. Returns `None` while an object that straddles the tier's end awaits its replacement.
+    /// Starts a revision. `base` is the tier's manifest after [`Amendments::apply`], or the newest readable one if the tier has
+    /// neither a manifest nor records. Returns `None` while an object that straddles the tier's end awaits its replacement.
     pub fn begin(
-        base: &'a Ledger,
+        base: &'a Manifest,
         uploads: &Uploads,
         amendments: &Amendments,
         tier: &Tier,
         local_start: Offset,
     ) -> Option<Revision<'a>> {
         assert!(
-            !tier.has_records() || tier.manifest == Some(base.manifest.id),
+            !tier.has_records() || tier.manifest == Some(base.id),
             "a revision must be based on the committed manifest"
         );
-        let mut amended = base.manifest.clone();
+        let mut amended = base.clone();
         let mut added = vec![];
         for Replacement { offsets, objects } in &amendments.replacements {
             let from = amended.objects.partition_point(|object| object.next <= offsets.start);
@@ -162,23 +162,23 @@ impl<'a> Revision<'a> {
         }
     }
 
-    /// Returns the ledger, and the names that may be its garbage.
-    pub fn finish(self, id: ObjectId, description: Description, delay: &Delay) -> (Ledger, Vec<String>) {
+    /// Returns the manifest, and the names that may be its garbage.
+    pub fn finish(self, id: ObjectId, description: Description, delay: &Delay) -> (Manifest, Vec<String>) {
         let Revision { base, tier, next, added } = self;
         assert!(next.end.max(tier.start) >= tier.end, "a manifest keeps all tiered offsets");
         assert!(next.objects.is_sorted_by(|one, later| one.next <= later.first), "objects never overlap");
 
-        let is_continued = tier.manifest == Some(base.manifest.id);
-        let deleted_ms = if is_continued { None } else { base.annex.deleted_ms };
-        let mut departed = base.annex.dropped.clone();
-        for object in base.manifest.objects.iter().chain(&added).filter(|object| !next.lists(object)) {
+        let is_continued = tier.manifest == Some(base.id);
+        let deleted_ms = if is_continued { None } else { base.extension.deleted_ms };
+        let mut departed = base.extension.dropped.clone();
+        for object in base.objects.iter().chain(&added).filter(|object| !next.lists(object)) {
             let is_deleted = !is_continued || object.next <= next.start;
             let cause = if is_deleted { DropCause::Deleted } else { DropCause::Replaced };
             departed.push(Dropped::new(*object, deleted_ms.unwrap_or(delay.now_ms()), cause));
         }
 
-        let mut ledger = Ledger::from(Manifest { id, written_ms: delay.now_ms(), ..next });
-        let manifest = &ledger.manifest;
+        let mut manifest =
+            Manifest { id, written_ms: delay.now_ms(), extension: Extension::default(), ..next };
         let mut names: Vec<_> = tier.manifest.iter().map(|id| manifest.prefix.manifest(*id)).collect();
         let mut seen = base.forked_ids();
         for dropped in departed {
@@ -188,15 +188,15 @@ impl<'a> Revision<'a> {
                 continue;
             }
             match delay.entry_for(dropped) {
-                Some(entry) => ledger.annex.dropped.push(entry),
+                Some(entry) => manifest.extension.dropped.push(entry),
                 None => names.push(manifest.name_of(object)),
             }
         }
-        ledger.annex.divergences.clone_from(&base.annex.divergences);
-        ledger.describe(description);
+        manifest.extension.divergences.clone_from(&base.extension.divergences);
+        manifest.describe(description);
         if cfg!(debug_assertions) {
-            invariants::check_succession(base, &tier, &ledger, &names);
+            invariants::check_succession(base, &tier, &manifest, &names);
         }
-        (ledger, names)
+        (manifest, names)
     }
 }

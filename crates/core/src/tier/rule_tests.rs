@@ -122,7 +122,7 @@ impl World {
                 self.store.insert(base.prefix.manifest(id), Some(Manifest::decode(&next.encode()).unwrap()));
             }
             _ => {
-                for name in base.garbage_among(self.store.keys().cloned()) {
+                for name in base.garbage_among(self.store.keys().cloned().collect(), &[]) {
                     self.store.remove(&name);
                 }
             }
@@ -184,16 +184,16 @@ fn objects_of_a_restores_origin_are_garbage_only_if_it_was_taken_over() {
     manifest.add(entry(kept, Offset(5), Offset(9)), &[]);
 
     let foreign = format!("{}/notes.txt", origin.folder());
-    let names = [
+    let names = vec![
         origin.records(kept),
         origin.records(expired),
         origin.manifest(kept),
         prefix("other").records(expired),
         foreign,
     ];
-    assert!(manifest.moved_to(prefix("new"), false).garbage_among(names.clone()).is_empty());
+    assert!(manifest.moved_to(prefix("new"), false).garbage_among(names.clone(), &[]).is_empty());
     assert_eq!(
-        manifest.moved_to(prefix("new"), true).garbage_among(names),
+        manifest.moved_to(prefix("new"), true).garbage_among(names, &[]),
         [origin.manifest(kept), origin.records(expired)]
     );
 }

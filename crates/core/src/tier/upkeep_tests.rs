@@ -10,7 +10,7 @@ use norn_protocol::{
 use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
 
 use super::{
-    ledger_tests::{entry, id, prefix},
+    revision_tests::{entry, id, prefix},
     *,
 };
 use crate::{metadata::Tier, producer::Aborted};

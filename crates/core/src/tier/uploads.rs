@@ -3,11 +3,11 @@
 //! Each put has its own sequence, whose upper half is the leader epoch. So the newest manifest has the highest sequence, whatever
 //! a deposed leader still writes. An older object that a committed manifest omits is never listed by a later one.
 
-use std::{collections::BTreeSet, ops::Range};
+use std::ops::Range;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::{EpochStart, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix};
+use super::{EpochStart, Manifest, ObjectEntry, ObjectId, Prefix};
 use crate::metadata::Tier;
 
 /// The objects that the leader of one epoch has put since its last manifest.
@@ -135,22 +135,5 @@ impl Manifest {
         let taken_over =
             self.origins.iter().filter(|origin| origin.is_owned).map(|origin| origin.prefix.clone());
         taken_over.chain([self.prefix.clone()]).collect()
-    }
-
-    /// Selects the names that are garbage forever, if this manifest has been committed. Manifests come first, so that none is
-    /// left without its objects.
-    pub fn garbage_among(&self, names: impl IntoIterator<Item = String>) -> Vec<String> {
-        let mut needed: BTreeSet<_> = self.objects.iter().map(|object| self.name_of(object)).collect();
-        needed.insert(self.prefix.manifest(self.id));
-        let owned = self.owned_prefixes();
-        let mut garbage = vec![];
-        for name in names.into_iter().filter(|name| !needed.contains(name)) {
-            let Some(ObjectName { prefix, id, kind }) = ObjectName::parse(&name) else { continue };
-            if owned.contains(&prefix) && (prefix != self.prefix || id.sequence <= self.id.sequence) {
-                garbage.push((kind != ObjectKind::Manifest, name));
-            }
-        }
-        garbage.sort();
-        garbage.into_iter().map(|(_, name)| name).collect()
     }
 }

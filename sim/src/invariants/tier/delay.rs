@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::Ledger;
+use norn_core::tier::Manifest;
 
 /// The known times of a committed object, in Unix ms.
 struct Committed {
@@ -24,25 +24,25 @@ impl Delays {
         Self { delay_ms, objects: BTreeMap::new() }
     }
 
-    pub fn committed(&mut self, ledger: &Ledger, slowest_clock_ms: i64) {
-        if self.delay_ms == 0 || ledger.annex.store.is_none() {
+    pub fn committed(&mut self, manifest: &Manifest, slowest_clock_ms: i64) {
+        if self.delay_ms == 0 || manifest.extension.store.is_none() {
             return;
         }
-        for entry in &ledger.manifest.objects {
+        for entry in &manifest.objects {
             let committed = Committed { since_ms: slowest_clock_ms, dropped_ms: None };
-            self.objects.entry(ledger.manifest.name_of(entry)).or_insert(committed);
+            self.objects.entry(manifest.name_of(entry)).or_insert(committed);
         }
     }
 
     /// Records a manifest that a broker is uploading. Unless a clock has jumped, its deletion times cannot precede the commit.
-    pub fn written(&mut self, ledger: &Ledger, has_clock_jumped: bool) {
-        let Ledger { manifest, annex, .. } = ledger;
+    pub fn written(&mut self, manifest: &Manifest, has_clock_jumped: bool) {
+        let extension = &manifest.extension;
         let mut listed: Vec<_> =
-            annex.dropped.iter().map(|dropped| (dropped.object, dropped.at_ms)).collect();
-        if let Some(deleted_ms) = annex.deleted_ms {
+            extension.dropped.iter().map(|dropped| (dropped.object, dropped.at_ms)).collect();
+        if let Some(deleted_ms) = extension.deleted_ms {
             listed.extend(manifest.objects.iter().map(|entry| (*entry, deleted_ms)));
             // The tombstone's time applies to the whole folder, even if a faster clock timestamped an earlier deletion.
-            listed.extend(annex.dropped.iter().map(|dropped| (dropped.object, deleted_ms)));
+            listed.extend(extension.dropped.iter().map(|dropped| (dropped.object, deleted_ms)));
         }
 
         for (entry, stated_ms) in listed {

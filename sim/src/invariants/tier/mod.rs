@@ -25,7 +25,7 @@ use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, TierOwner, Topic};
 use norn_core::producer::{ProducerTable, StoredProducers, Trust};
 use norn_core::replica::EpochEnd;
-use norn_core::tier::{Ledger, Manifest, ObjectKind, ObjectName, Prefix};
+use norn_core::tier::{Manifest, ObjectKind, ObjectName, Prefix};
 use norn_env::sim::objects::{Change, ChangeKind};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
@@ -40,7 +40,7 @@ use crate::faults::injector::FaultLog;
 use crate::faults::Unclean;
 use crate::report::Finding;
 use crate::world::tier::times::slowest_clock_ms;
-use crate::world::tier::{ledger, newest_manifest, prefix, store};
+use crate::world::tier::{manifest, newest_manifest, prefix, store};
 use crate::world::BrokerHost;
 
 const COMPLETE: &str = "tier-complete";
@@ -166,9 +166,9 @@ impl TierCheck {
                     let mut stored = partition.check_store(topic, &prefix(image, topic, index), faults);
                     let name =
                         partition.committed.as_ref().map(|manifest| manifest.prefix.manifest(manifest.id));
-                    if let Some(Ok(ledger)) = name.as_deref().map(ledger) {
-                        self.requests.delays.committed(&ledger, slowest_clock_ms(&faults.host_keys));
-                        stored = stored.and(partition.check_annex(topic, &ledger, faults));
+                    if let Some(Ok(manifest)) = name.as_deref().map(manifest) {
+                        self.requests.delays.committed(&manifest, slowest_clock_ms(&faults.host_keys));
+                        stored = stored.and(partition.check_extension(topic, &manifest, faults));
                     }
                     let with_name = |finding| in_partition(format_args!("{}-{index}", topic.name), finding);
                     let committed = moved.and(stored).map_err(with_name);
@@ -274,14 +274,14 @@ impl PartitionTier {
     }
 
     /// Checks that a committed manifest names its store, and has the producers of its batches.
-    fn check_annex(&self, topic: &Topic, ledger: &Ledger, faults: &FaultLog) -> Checked {
-        let Ledger { manifest, annex, .. } = ledger;
+    fn check_extension(&self, topic: &Topic, manifest: &Manifest, faults: &FaultLog) -> Checked {
+        let extension = &manifest.extension;
         let id = manifest.id;
-        if self.was_unguarded && annex.producers.is_empty() {
+        if self.was_unguarded && extension.producers.is_empty() {
             return Ok(());
         }
-        ensure(annex.store.is_some(), COMPLETE, || format!("manifest {id} has no store id"))?;
-        let producers = StoredProducers::decode(&annex.producers).map_err(|error| {
+        ensure(extension.store.is_some(), COMPLETE, || format!("manifest {id} has no store id"))?;
+        let producers = StoredProducers::decode(&extension.producers).map_err(|error| {
             Finding::new(COMPLETE, format!("cannot decode the producer state in manifest {id}: {error}"))
         })?;
         ensure(producers.end() == manifest.end, COMPLETE, || {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use norn_core::metadata::{FeatureLevel, Image};
-use norn_core::tier::{is_fork, Claim, Lease, Ledger, ObjectKind, ObjectName};
+use norn_core::tier::{is_fork, Claim, Lease, Manifest, ObjectKind, ObjectName};
 use norn_env::sim::objects::RequestedChange;
 use norn_env::sim::{node, world};
 
@@ -64,12 +64,12 @@ impl RequestCheck {
         if ObjectName::parse(name).is_none_or(|object| object.kind != ObjectKind::Manifest) {
             return Ok(());
         }
-        let ledger =
-            Ledger::decode(content).map_err(|error| Finding::new(COMPLETE, format!("{name}: {error}")))?;
-        self.delays.written(&ledger, faults.any(&["clock-jump"]));
+        let manifest =
+            Manifest::decode(content).map_err(|error| Finding::new(COMPLETE, format!("{name}: {error}")))?;
+        self.delays.written(&manifest, faults.any(&["clock-jump"]));
 
         // No clone of this cluster ever becomes the owner, so only lost records can make its log diverge from a manifest.
-        let is_explained = !is_fork(ledger.manifest.prefix.topic_id)
+        let is_explained = !is_fork(manifest.prefix.topic_id)
             || may_have_lost_records(faults, |topic, _| !topic.starts_with("__"));
         ensure(is_explained, COMPLETE, || {
             format!("{name} forks the remote log, although no fault lost any records")

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_core::metadata::{FeatureLevel, StoreReach, Tier, TierOwner};
-use norn_core::tier::{Delay, Ledger};
+use norn_core::metadata::{StoreReach, Tier, TierOwner};
+use norn_core::tier::{Delay, Manifest};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
@@ -12,7 +12,7 @@ use super::ledger::{Lag, SLACK};
 use super::storage::{due_deletion, Limits};
 use super::survey::{Replica, Survey};
 use crate::world::tier::times::Times;
-use crate::world::tier::{ledger, prefix, store};
+use crate::world::tier::{manifest, prefix, store};
 use crate::world::BrokerHost;
 
 /// Follows the tiers of one cluster.
@@ -30,7 +30,7 @@ pub struct Tiers {
 /// Follows one due object of a partition at a time, which is enough to see that deletions go on.
 #[derive(Default)]
 struct Deletions {
-    committed: Option<Ledger>,
+    committed: Option<Manifest>,
     awaited: Option<String>,
     /// Changes whenever another object is awaited.
     serial: i64,
@@ -139,16 +139,16 @@ impl Deletions {
 
         let Some(id) = tier.manifest else { return false };
         let mut replaced = None;
-        let known = self.committed.as_ref().map(|known| known.manifest.id);
+        let known = self.committed.as_ref().map(|known| known.id);
         if known != Some(id) {
             let prefix = prefix(&survey.image, leader.topic, leader.id.1);
             replaced = known.map(|known| prefix.manifest(known));
-            self.committed = ledger(&prefix.manifest(id)).ok();
+            self.committed = manifest(&prefix.manifest(id)).ok();
         }
 
         let Some(committed) = &self.committed else { return false };
         let due = committed.due_objects(&Delay::new(wait, None, leader.wall_ms()));
-        let mut names = due.iter().map(|object| committed.manifest.name_of(object)).chain(replaced);
+        let mut names = due.iter().map(|object| committed.name_of(object)).chain(replaced);
         self.awaited = names.find(|name| store.contains(name));
         self.serial += 1;
         self.awaited.is_some()

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
 use norn_core::tier::candidacy::is_endpoints_name;
-use norn_core::tier::{is_fork, Claim, DropCause, Ledger, ObjectKind, ObjectName, OwnerEpoch, Prefix};
+use norn_core::tier::{is_fork, Claim, DropCause, Manifest, ObjectKind, ObjectName, OwnerEpoch, Prefix};
 use norn_protocol::types::TopicId;
 
-use super::{ledger, newest_manifest};
+use super::{manifest, newest_manifest};
 
 /// The current fencing token of a cluster below feature level 7, and the tokens that brokers are replacing.
 const CLAIMS_MAX: usize = 3;
@@ -30,11 +30,11 @@ pub(super) struct Leftovers<'a> {
 
 impl Leftovers<'_> {
     /// The objects that a partition has dropped, and may keep.
-    pub fn waiting(&self, ledger: &Ledger) -> Vec<String> {
-        let kept = ledger.annex.dropped.iter().filter(|dropped| {
+    pub fn waiting(&self, manifest: &Manifest) -> Vec<String> {
+        let kept = manifest.extension.dropped.iter().filter(|dropped| {
             matches!(dropped.cause, DropCause::Forked(_)) || dropped.at_ms > self.waits_after_ms
         });
-        kept.map(|dropped| ledger.manifest.name_of(&dropped.object)).collect()
+        kept.map(|dropped| manifest.name_of(&dropped.object)).collect()
     }
 
     /// Checks the objects that no tiered partition needs, and the deleted topics of the metadata.
@@ -51,18 +51,17 @@ impl Leftovers<'_> {
                 continue;
             }
 
-            let stored = ledger(&name)?;
-            let manifest = &stored.manifest;
+            let stored = manifest(&name)?;
             if is_fork(topic) {
                 names.remove(&name);
                 // The manifest from which the fork was made has the same id, and stays for its writer.
-                if let Some(origin) = manifest.origins.first() {
-                    names.remove(&origin.prefix.manifest(manifest.id));
+                if let Some(origin) = stored.origins.first() {
+                    names.remove(&origin.prefix.manifest(stored.id));
                 }
-                for entry in &manifest.objects {
-                    names.remove(&manifest.name_of(entry));
+                for entry in &stored.objects {
+                    names.remove(&stored.name_of(entry));
                 }
-            } else if stored.annex.deleted_ms.is_some_and(|at_ms| at_ms > self.waits_after_ms) {
+            } else if stored.extension.deleted_ms.is_some_and(|at_ms| at_ms > self.waits_after_ms) {
                 waiting.insert(topic);
             } else if keeps_only_forks(&stored) && newest_manifest(&object.prefix).as_ref() == Some(&name) {
                 names.remove(&name);
@@ -135,7 +134,7 @@ impl Leftovers<'_> {
 }
 
 /// Whether this is the tombstone that a purge leaves while forks need objects of the partition.
-fn keeps_only_forks(ledger: &Ledger) -> bool {
-    let is_emptied = ledger.manifest.objects.is_empty() && ledger.oldest_deletion_ms().is_none();
-    is_emptied && ledger.annex.deleted_ms.is_some() && !ledger.forks().is_empty()
+fn keeps_only_forks(manifest: &Manifest) -> bool {
+    let is_emptied = manifest.objects.is_empty() && manifest.oldest_deletion_ms().is_none();
+    is_emptied && manifest.extension.deleted_ms.is_some() && !manifest.forks().is_empty()
 }

@@ -49,7 +49,7 @@ use norn_broker::{
 use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
 use norn_core::group::Coordinator;
 use norn_core::metadata::{Image, Topic};
-use norn_core::tier::{Ledger, Manifest, ObjectId, Prefix};
+use norn_core::tier::{Manifest, ObjectId, Prefix};
 use norn_env::clock;
 use norn_env::sim::objects::{Change, ObjectFaults, RequestedChange};
 use norn_env::sim::{node, ObjectsCtl};
@@ -172,12 +172,8 @@ pub fn prefix(image: &Image, topic: &Topic, index: PartitionIndex) -> Prefix {
 }
 
 pub fn manifest(name: &str) -> Result<Manifest, String> {
-    ledger(name).map(|ledger| ledger.manifest)
-}
-
-pub fn ledger(name: &str) -> Result<Ledger, String> {
     let bytes = store().get(name).ok_or_else(|| format!("the store lacks {name}"))?;
-    Ledger::decode(&bytes).map_err(|error| format!("{name}: {error}"))
+    Manifest::decode(&bytes).map_err(|error| format!("{name}: {error}"))
 }
 
 /// The name of the manifest that a restore would take.

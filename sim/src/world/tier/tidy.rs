@@ -8,7 +8,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use norn_core::metadata::{Image, Tier, Topic};
-use norn_core::tier::{Ledger, Manifest};
+use norn_core::tier::Manifest;
 use norn_env::clock;
 use norn_env::sim::ClockCtl;
 use norn_protocol::batch::verify_crc;
@@ -16,7 +16,7 @@ use norn_protocol::types::PartitionIndex;
 
 use super::leftovers::Leftovers;
 use super::times::{slowest_clock_ms, Times};
-use super::{is_of_store, ledger, newest_manifest, prefix, store};
+use super::{is_of_store, manifest, newest_manifest, prefix, store};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::DELETE_DELAY_MS_MAX;
@@ -81,12 +81,11 @@ impl Survey<'_> {
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
             for (index, tier) in topic.tiers() {
                 let checked = self.partition(topic, index, &tier);
-                let newest = checked.map_err(|finding| Finding {
+                let manifest = checked.map_err(|finding| Finding {
                     detail: format!("{}-{index}: {}", topic.name, finding.detail),
                     ..finding
                 })?;
-                let manifest = &newest.manifest;
-                needed.extend(self.leftovers.waiting(&newest));
+                needed.extend(self.leftovers.waiting(&manifest));
                 needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
                 if let Some(id) = tier.manifest {
                     needed.insert(manifest.prefix.manifest(id));
@@ -103,7 +102,7 @@ impl Survey<'_> {
     }
 
     /// Checks one partition, and returns its newest manifest.
-    fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Ledger, Finding> {
+    fn partition(&self, topic: &Topic, index: PartitionIndex, tier: &Tier) -> Result<Manifest, Finding> {
         if tier.is_outdated {
             return Err(Finding::new(TIDY, "the partition's remote log is still marked as outdated"));
         }
@@ -149,12 +148,11 @@ impl Survey<'_> {
 
         let newest =
             newest_manifest(&prefix(self.image, topic, index)).ok_or("the store has no manifest".to_owned());
-        let whole =
-            newest.and_then(|name| ledger(&name)).map_err(|detail| Finding::new("tier-restore", detail))?;
-        if whole.annex.deleted_ms.is_some() {
+        let newest =
+            newest.and_then(|name| manifest(&name)).map_err(|detail| Finding::new("tier-restore", detail))?;
+        if newest.extension.deleted_ms.is_some() {
             return Err(Finding::new("tier-restore", "the newest manifest is a tombstone"));
         }
-        let newest = &whole.manifest;
         let stored = (&*newest.topic, newest.partitions, newest.start..newest.end, &newest.configs);
         let known = (&*topic.name, topic.partition_count(), tier.start..tier.end, &topic.configs);
         if stored != known {
@@ -165,10 +163,10 @@ impl Survey<'_> {
         }
 
         let leader_ms = self.began_ms + ClockCtl::current().error_ms(leader.key);
-        if let Some(detail) = expired(topic, newest, leader_ms) {
+        if let Some(detail) = expired(topic, &newest, leader_ms) {
             return Err(Finding::new(TIDY, detail));
         }
-        Ok(whole)
+        Ok(newest)
     }
 }
 

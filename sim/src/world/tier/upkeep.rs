@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use norn_core::metadata::{FeatureLevel, Image, Tier};
-use norn_core::tier::{cluster_folder, Ledger, MergeLimits, ObjectName, Retention};
+use norn_core::tier::{cluster_folder, Manifest, MergeLimits, ObjectName, Retention};
 use norn_env::clock;
 
 use super::times::Times;
-use super::{ledger, prefix, store, UNKNOWN_TOPIC};
+use super::{manifest, prefix, store, UNKNOWN_TOPIC};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::replicas::AGREED_WITHIN;
@@ -93,9 +93,10 @@ fn check_led(host: &BrokerHost, image: &Image, must_merge: bool) -> Result<Vec<(
                 continue;
             };
 
-            let committed = ledger(&prefix(image, topic, index).manifest(id))?;
+            let committed = manifest(&prefix(image, topic, index).manifest(id))?;
             is_waiting_known &= committed.forks().is_empty();
-            waiting_bytes += committed.annex.dropped.iter().map(|dropped| dropped.object.bytes).sum::<u64>();
+            waiting_bytes +=
+                committed.extension.dropped.iter().map(|dropped| dropped.object.bytes).sum::<u64>();
             if merges && has_due_merge(&committed, &tier, object_bytes) {
                 return Err(format!("the small objects of {}-{index} were not merged", topic.name));
             }
@@ -115,13 +116,13 @@ fn object_bytes_max(setting: impl Fn(&str) -> Option<String>) -> u64 {
     limits.into_iter().filter_map(|name| setting(name)?.parse::<u64>().ok()).min().unwrap_or(u64::MAX)
 }
 
-fn has_due_merge(committed: &Ledger, tier: &Tier, object_bytes: u64) -> bool {
+fn has_due_merge(committed: &Manifest, tier: &Tier, object_bytes: u64) -> bool {
     let limit = |name: &str| {
-        let value = committed.manifest.configs.get(name).or(committed.annex.defaults.get(name))?;
+        let value = committed.configs.get(name).or(committed.extension.defaults.get(name))?;
         value.parse::<i64>().ok().filter(|limit| *limit >= 0)
     };
     let retention = Retention { ms: limit("retention.ms"), bytes: limit("retention.bytes") };
-    let plan = MergeLimits::new(object_bytes, retention).plan(&committed.manifest, tier, |_| false, 0);
+    let plan = MergeLimits::new(object_bytes, retention).plan(committed, tier, |_| false, 0);
     plan.iter().any(|sources| sources.len() >= MERGED_MIN)
 }
 
@@ -153,11 +154,11 @@ mod tests {
     #[test]
     fn eight_small_objects_are_due_unless_retention_needs_them_apart() {
         let mut committed =
-            Ledger::empty(&Prefix { cluster: "c".into(), topic_id: UNKNOWN_TOPIC, partition: 0 });
-        let is_due = |committed: &Ledger| has_due_merge(committed, &Tier::of(&committed.manifest), 4096);
+            Manifest::empty(&Prefix { cluster: "c".into(), topic_id: UNKNOWN_TOPIC, partition: 0 });
+        let is_due = |committed: &Manifest| has_due_merge(committed, &Tier::of(committed), 4096);
         for _ in 0..MERGED_MIN {
             assert!(!is_due(&committed));
-            let first = committed.manifest.end;
+            let first = committed.end;
             let entry = ObjectEntry {
                 id: ObjectId::default(),
                 origin: 0,
@@ -168,11 +169,11 @@ mod tests {
                 max_timestamp: 1,
                 copied_ms: 0,
             };
-            committed.manifest.add(entry, &[]);
+            committed.add(entry, &[]);
         }
         assert!(is_due(&committed));
 
-        committed.annex.defaults.insert("retention.bytes".to_owned(), "1000".to_owned());
+        committed.extension.defaults.insert("retention.bytes".to_owned(), "1000".to_owned());
         assert!(!is_due(&committed));
     }
 

@@ -8,7 +8,7 @@ use norn_core::{
         api::{Claims, Entry, Source, TopicState, PAGE},
         cluster_folder, cluster_of_folder, is_fork, newest_manifest,
         restoring::{unfinished_name, Taken, TopicSurvey},
-        store_folder, topic_folder, Claim, Lease, LeaseState, Ledger, ObjectKind, ObjectName, Prefix,
+        store_folder, topic_folder, Claim, Lease, LeaseState, Manifest, ObjectKind, ObjectName, Prefix,
     },
 };
 use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
@@ -233,8 +233,8 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
     let mut survey = TopicSurvey::default();
     if is_brief && !partitions.is_empty() {
         match newest(store, prefix_of(source, partitions[0])).await {
-            Ok(Some(ledger)) => {
-                survey.add(&ledger);
+            Ok(Some(manifest)) => {
+                survey.add(&manifest);
                 return Ok(survey);
             }
             Ok(None) => {
@@ -253,8 +253,8 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
         }
     };
     let mut unreadable = None;
-    let add = |read: Result<Option<Ledger>, TierError>| match read {
-        Ok(Some(ledger)) => survey.add(&ledger),
+    let add = |read: Result<Option<Manifest>, TierError>| match read {
+        Ok(Some(manifest)) => survey.add(&manifest),
         Ok(None) => {}
         Err(error) => unreadable = Some(error),
     };
@@ -265,8 +265,8 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
     }
 }
 
-/// Returns the newest ledger (the manifest with its writer-only fields) of a partition.
-pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Ledger>, TierError> {
+/// Returns the newest manifest of a partition.
+pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Manifest>, TierError> {
     let mut outcome = Ok(None);
     for _ in 0..LISTINGS_MAX {
         let names = store.list(&prefix.folder()).await?;
@@ -274,7 +274,7 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Ledge
             None if names.is_empty() => return Ok(None),
             // A listing is not atomic, so it may miss both the old manifest and the new one.
             None => Ok(None),
-            Some(id) => match store.ledger(&prefix, id).await {
+            Some(id) => match store.manifest(&prefix, id).await {
                 Err(error) if error.is_lost_object() => Err(error),
                 read => return read.map(Some),
             },
@@ -283,12 +283,12 @@ pub(super) async fn newest(store: &Store, prefix: Prefix) -> Result<Option<Ledge
     outcome
 }
 
-/// The committed ledger of a partition of this cluster, if it has one.
-pub(super) async fn committed(context: &TierContext, prefix: Prefix) -> Result<Option<Ledger>, TierError> {
+/// The committed manifest of a partition of this cluster, if it has one.
+pub(super) async fn committed(context: &TierContext, prefix: Prefix) -> Result<Option<Manifest>, TierError> {
     let index = PartitionIndex(prefix.partition);
     let manifest = || context.controller.image().topic(prefix.topic_id)?.tier(index)?.manifest;
     while let Some(id) = manifest() {
-        match context.store.ledger(&prefix, id).await {
+        match context.store.manifest(&prefix, id).await {
             Err(error) if error.is_lost_object() => {
                 context.controller.catch_up().await;
                 if manifest() == Some(id) {

@@ -162,8 +162,8 @@ impl Creation<'_> {
                 "the topic lost objects while the command was running: repeat the command".to_owned(),
             ));
         }
-        let old = Box::pin(stored.into_ledger(&context.store)).await?;
-        if old.manifest.partitions > self.topic.partitions {
+        let old = Box::pin(stored.into_manifest(&context.store)).await?;
+        if old.partitions > self.topic.partitions {
             return Err(refusal(
                 "the topic gained partitions while the command was running: repeat the command".to_owned(),
             ));
@@ -172,31 +172,31 @@ impl Creation<'_> {
         let prefix = Prefix { cluster: context.cluster.clone(), topic_id: self.topic.id, partition };
         let mut new = old.restored(prefix, self.owns);
         drop(old);
-        new.manifest.id.nonce = attempt.0;
-        new.manifest.written_ms = clock::wall_ms();
-        new.manifest.topic = self.topic.name.clone();
-        new.manifest.partitions = self.topic.partitions;
-        new.manifest.replication_factor = self.topic.replication_factor;
-        new.manifest.configs = self.configs.clone();
+        new.id.nonce = attempt.0;
+        new.written_ms = clock::wall_ms();
+        new.topic = self.topic.name.clone();
+        new.partitions = self.topic.partitions;
+        new.replication_factor = self.topic.replication_factor;
+        new.configs = self.configs.clone();
         // A hole may precede the first object, and the revived records must end where that hole begins.
-        Box::pin(revival::fill(context, &mut new.manifest, holes)).await?;
+        Box::pin(revival::fill(context, &mut new, holes)).await?;
         if self.with_deleted {
             Box::pin(revival::revive(context, &mut new)).await?;
         }
 
-        new.annex.store = Some(catalog::own_store(context));
-        new.annex.dropped.retain(|dropped| new.manifest.owns(&dropped.object));
+        new.extension.store = Some(catalog::own_store(context));
+        new.retain_dropped(|manifest, dropped| manifest.owns(&dropped.object));
         prepare_restore(context, &mut new).await?;
         context.confirm_owner().await?;
-        let name = new.manifest.prefix.manifest(new.manifest.id);
+        let name = new.prefix.manifest(new.id);
         put_while_mounted(context, &name, vec![new.encode()]).await?;
         // A manifest is uploaded before the copies. Otherwise a purge would not find the copies of an interrupted restore.
         if self.copies {
-            uncopied = Box::pin(revival::copy(context, &mut new.manifest)).await?;
+            uncopied = Box::pin(revival::copy(context, &mut new)).await?;
             context.confirm_owner().await?;
             put_while_mounted(context, &name, vec![new.encode()]).await?;
         }
-        Ok((Tier::of(&new.manifest), uncopied))
+        Ok((Tier::of(&new), uncopied))
     }
 
     async fn complete(&self) -> Result<(), Failure> {

@@ -68,8 +68,8 @@ pub(super) async fn withdraw(
     Ok(())
 }
 
-/// Closes the folder of the cluster that wrote the topic, unless that is this cluster. A manifest without the extension fields
-/// (annex) does not say which of the clusters with its cluster id wrote it.
+/// Closes the folder of the cluster that wrote the topic, unless that is this cluster. A manifest without an extension
+/// does not say which of the clusters with its cluster id wrote it.
 pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), TierError> {
     if found.is_own {
         return Ok(());

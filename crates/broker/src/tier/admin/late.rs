@@ -5,7 +5,7 @@
 use norn_core::{
     controller::Failure,
     metadata::{Tier, Topic},
-    tier::{api::Source, restoring::LateTakeOver, Ledger, TierChange, TierCommit, Uploads},
+    tier::{api::Source, restoring::LateTakeOver, Manifest, TierChange, TierCommit, Uploads},
 };
 use norn_env::{clock, rand};
 use norn_protocol::types::{PartitionIndex, TopicId};
@@ -29,8 +29,8 @@ enum Step {
     Nothing,
     /// The source's objects are left without an owner.
     Leave,
-    /// Commit this ledger. It still has the id of the manifest that it is based on.
-    Commit(Box<Ledger>),
+    /// Commit this manifest. It still has the id of the manifest that it is based on.
+    Commit(Box<Manifest>),
 }
 
 /// Whether a topic of this cluster was restored from this folder.
@@ -43,8 +43,8 @@ pub(super) async fn descends(
     let Some(partition) = partitions.into_iter().min() else { return Ok(false) };
     let folder = catalog::prefix_of(source, partition);
     let own = catalog::prefix_of(&catalog::own_source(context, topic), partition);
-    let ledger = catalog::committed(context, own).await?;
-    Ok(ledger.is_some_and(|ledger| ledger.manifest.origins.iter().any(|origin| origin.prefix == folder)))
+    let manifest = catalog::committed(context, own).await?;
+    Ok(manifest.is_some_and(|manifest| manifest.origins.iter().any(|origin| origin.prefix == folder)))
 }
 
 /// Takes the source's objects over. Returns a warning if the take-over is incomplete.
@@ -92,7 +92,7 @@ async fn next_step(
     let folder = catalog::prefix_of(source, partition);
     let own = catalog::prefix_of(&catalog::own_source(context, topic), partition);
     let own = while_mounted(context, catalog::committed(context, own)).await?;
-    let origins = own.as_ref().map(|ledger| ledger.manifest.origins.as_slice()).unwrap_or_default();
+    let origins = own.as_ref().map(|manifest| manifest.origins.as_slice()).unwrap_or_default();
     if origins.iter().any(|origin| origin.prefix == folder && origin.is_owned) {
         return Ok(Step::Nothing);
     }
@@ -103,10 +103,10 @@ async fn next_step(
     let Some(theirs) = while_mounted(context, Box::pin(stored::read(&context.store, &folder))).await? else {
         return Ok(Step::Leave);
     };
-    let theirs = Box::pin(theirs.into_ledger(&context.store)).await?;
+    let theirs = Box::pin(theirs.into_manifest(&context.store)).await?;
     let decision = match own {
         Some(own) if is_direct => own.taking_over(&theirs, clock::wall_ms()),
-        _ if theirs.manifest.objects.is_empty() => return Ok(Step::Nothing),
+        _ if theirs.objects.is_empty() => return Ok(Step::Nothing),
         _ => LateTakeOver::Diverged,
     };
     match decision {
@@ -135,9 +135,9 @@ async fn adopt(
     Err(refusal(format!("partition {partition} has no leader, or keeps changing: repeat the command")))
 }
 
-/// Returns whether the ledger is known to be committed.
-async fn commit(context: &TierContext, mut next: Ledger) -> Result<bool, TierError> {
-    let prefix = next.manifest.prefix.clone();
+/// Returns whether the manifest is known to be committed.
+async fn commit(context: &TierContext, mut next: Manifest) -> Result<bool, TierError> {
+    let prefix = next.prefix.clone();
     let index = PartitionIndex(prefix.partition);
     let current = || {
         let image = context.controller.image();
@@ -145,20 +145,20 @@ async fn commit(context: &TierContext, mut next: Ledger) -> Result<bool, TierErr
         Some((topic.tier(index)?, topic.partition(index)?.leader_epoch))
     };
     let Some((tier, leader_epoch)) = current() else { return Ok(false) };
-    if tier.manifest != Some(next.manifest.id) || tier.end < next.manifest.end {
+    if tier.manifest != Some(next.id) || tier.end < next.end {
         return Ok(false);
     }
 
     let mut uploads = Uploads::new(leader_epoch);
     uploads.follow(&tier, tier.start);
     let id = uploads.next_id(rand::u64());
-    next.manifest.id = id;
-    next.manifest.written_ms = clock::wall_ms();
+    next.id = id;
+    next.written_ms = clock::wall_ms();
     context.confirm_owner().await?;
     put_while_mounted(context, &prefix.manifest(id), vec![next.encode()]).await?;
 
     // The leader then uploads a manifest of its own, which supersedes any that it has uploaded in the meantime.
-    let written = Tier { is_trimmed: true, ..Tier::of(&next.manifest) };
+    let written = Tier { is_trimmed: true, ..Tier::of(&next) };
     let change = TierChange::Manifest { base: tier.manifest, written };
     let generation = tier.generation;
     let commit = TierCommit { topic: prefix.topic_id, partition: index, leader_epoch, generation, change };

@@ -83,7 +83,7 @@ pub(super) async fn purge(
 async fn is_emptied(context: &TierContext, source: &Source) -> Result<bool, TierError> {
     for partition in while_mounted(context, catalog::partitions(&context.store, source)).await? {
         let folder = RetiredFolder::read(context, catalog::prefix_of(source, partition)).await?;
-        let has_forks = folder.ledger().is_some_and(|ledger| !ledger.forks().is_empty());
+        let has_forks = folder.manifest().is_some_and(|manifest| !manifest.forks().is_empty());
         let is_purged = folder.is_empty() || (has_forks && folder.bytes() == 0);
         if !is_purged {
             return Ok(false);
@@ -200,8 +200,7 @@ async fn check_parent_is_whole(context: &TierContext, image: &Image, found: &Fou
 
 /// The name of the first object that a partition owns and the store lacks.
 async fn first_missing(context: &TierContext, prefix: &Prefix) -> Result<Option<String>, TierError> {
-    let Some(ledger) = catalog::committed(context, prefix.clone()).await? else { return Ok(None) };
-    let manifest = ledger.manifest;
+    let Some(manifest) = catalog::committed(context, prefix.clone()).await? else { return Ok(None) };
     let mut stored = BTreeSet::new();
     for owned in manifest.owned_prefixes() {
         stored.extend(context.store.list(&owned.folder()).await?);

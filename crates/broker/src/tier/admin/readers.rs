@@ -67,7 +67,7 @@ impl Readers {
     ) -> Result<Vec<TopicId>, TierError> {
         let prefix = catalog::prefix_of(&catalog::own_source(context, topic), partition);
         let manifest = match catalog::committed(context, prefix).await {
-            Ok(Some(ledger)) => ledger.manifest,
+            Ok(Some(manifest)) => manifest,
             Err(error) if !error.is_lost_object() => return Err(error),
             // One topic's lost manifest must not stop the restore of all others.
             _ => return Ok(vec![]),

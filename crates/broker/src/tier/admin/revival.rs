@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_core::{
     controller::Failure,
     producer::Aborted,
-    tier::{merge_objects, BuiltObject, Ledger, Manifest, ObjectBuilder, ObjectEntry, ObjectId},
+    tier::{merge_objects, BuiltObject, Manifest, ObjectBuilder, ObjectEntry, ObjectId},
 };
 use norn_env::{objects::StoreErrorKind, task};
 use norn_protocol::{
@@ -59,14 +59,13 @@ impl Uncopied {
     }
 }
 
-/// Lowers the start offset of a restored ledger as far as the store has records. Where no existing object fits, it uploads a
+/// Lowers the start offset of a restored manifest as far as the store has records. Where no existing object fits, it uploads a
 /// new one.
-pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result<(), Failure> {
-    forget_missing(context, ledger).await?;
+pub(super) async fn revive(context: &TierContext, manifest: &mut Manifest) -> Result<(), Failure> {
+    forget_missing(context, manifest).await?;
     let mut objects = vec![];
-    let mut id = unused_id(&ledger.manifest);
-    for revival in ledger.revivals() {
-        let manifest = &ledger.manifest;
+    let mut id = unused_id(manifest);
+    for revival in manifest.revivals() {
         if let Some(whole) = revival.object.filter(|object| object.next == revival.offsets.end) {
             objects.push(whole);
             continue;
@@ -82,7 +81,7 @@ pub(super) async fn revive(context: &TierContext, ledger: &mut Ledger) -> Result
         objects.push(built.entry);
         id.nonce += 1;
     }
-    ledger.revive(objects);
+    manifest.revive(objects);
     Ok(())
 }
 
@@ -144,17 +143,16 @@ pub(super) async fn copy(context: &TierContext, manifest: &mut Manifest) -> Resu
     Ok(uncopied)
 }
 
-/// Removes the objects that the ledger still lists although its leader has since deleted them.
-async fn forget_missing(context: &TierContext, ledger: &mut Ledger) -> Result<(), TierError> {
-    if ledger.annex.dropped.is_empty() {
+/// Removes the objects that the manifest still lists although its leader has since deleted them.
+async fn forget_missing(context: &TierContext, manifest: &mut Manifest) -> Result<(), TierError> {
+    if manifest.extension.dropped.is_empty() {
         return Ok(());
     }
     let mut stored = BTreeSet::new();
-    for origin in &ledger.manifest.origins {
+    for origin in &manifest.origins {
         stored.extend(while_mounted(context, context.store.list(&origin.prefix.folder())).await?);
     }
-    let manifest = &ledger.manifest;
-    ledger.annex.dropped.retain(|dropped| stored.contains(&manifest.name_of(&dropped.object)));
+    manifest.retain_dropped(|manifest, dropped| stored.contains(&manifest.name_of(&dropped.object)));
     Ok(())
 }
 

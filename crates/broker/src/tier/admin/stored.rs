@@ -9,7 +9,7 @@ use norn_core::{
     controller::Failure,
     metadata::Image,
     tier::{
-        is_fork, restoring::TopicSurvey, DropCause, Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName,
+        is_fork, restoring::TopicSurvey, DropCause, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
         Prefix,
     },
 };
@@ -33,16 +33,16 @@ const NAMED_MAX: usize = 5;
 
 /// The stored data of one partition, as a restore would recover it.
 pub(super) struct StoredPartition {
-    /// The partition's ledger. It lacks the leader epochs of the added objects until [`Self::into_ledger`] reads them.
-    pub ledger: Ledger,
+    /// The partition's manifest. It lacks the leader epochs of the added objects until [`Self::into_manifest`] reads them.
+    pub manifest: Manifest,
     pub has_manifest: bool,
     /// The ranges of missing offsets around the added objects.
     pub holes: Vec<Range<Offset>>,
-    /// The number of objects at the ledger's end that no manifest lists.
+    /// The number of objects that were appended to the stored manifest.
     added: usize,
     /// The offsets of listed objects that the store lacks.
     absent: Vec<Range<Offset>>,
-    /// The offsets of deleted objects that the ledger listed, and that the store lacks.
+    /// The offsets of deleted objects that the manifest listed, and that the store lacks.
     absent_deleted: Vec<Range<Offset>>,
     /// Whether an unlisted object has a corrupt footer, so that its offsets are unknown.
     has_unreadable: bool,
@@ -83,18 +83,18 @@ pub(super) async fn read(store: &Store, prefix: &Prefix) -> Result<Option<Stored
 async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartition>, TierError> {
     let newest = catalog::newest(store, prefix.clone()).await?;
     let has_manifest = newest.is_some();
-    let mut ledger = newest.unwrap_or_else(|| Ledger::empty(prefix));
+    let mut manifest = newest.unwrap_or_else(|| Manifest::empty(prefix));
     // A listing that is taken after the manifest was read includes all of the manifest's objects.
     let listed = store.listing(prefix).await?;
-    let names = owned_names(store, &ledger, &listed).await?;
+    let names = owned_names(store, &manifest, &listed).await?;
 
     let mut unlisted = vec![];
-    let known = ledger.own_ids();
+    let known = manifest.own_ids();
     for object in listed {
         let Some(ObjectName { id, kind: ObjectKind::Records, .. }) = ObjectName::parse(&object.name) else {
             continue;
         };
-        if !known.contains(&id) && (!has_manifest || ledger.may_be_continued_by(id)) {
+        if !known.contains(&id) && (!has_manifest || manifest.may_be_continued_by(id)) {
             unlisted.push((object, id));
         }
     }
@@ -117,26 +117,29 @@ async fn read_once(store: &Store, prefix: &Prefix) -> Result<Option<StoredPartit
     concurrent::run(unlisted, FOOTERS_AT_ONCE, read_footer, note).await?;
 
     if has_manifest {
-        retain_corrupt(store, &ledger, &mut unreadable).await?;
+        retain_corrupt(store, &manifest, &mut unreadable).await?;
     }
     let has_unreadable = !unreadable.is_empty();
 
-    let listed_end = ledger.manifest.end;
-    let absent_deleted = forget_absent_deleted(&mut ledger, &names);
-    let absent_ids: BTreeSet<_> = absent_objects(&ledger, &names).iter().map(|object| object.id).collect();
-    let mut holes = ledger.replace_listed(&found, |object| absent_ids.contains(&object.id), clock::wall_ms());
-    holes.extend(ledger.append_unlisted(found));
+    let listed_end = manifest.end;
+    let absent_deleted = forget_absent_deleted(&mut manifest, &names);
+    let absent_ids: BTreeSet<_> = absent_objects(&manifest, &names).iter().map(|object| object.id).collect();
+    let mut holes =
+        manifest.replace_listed(&found, |object| absent_ids.contains(&object.id), clock::wall_ms());
+    holes.extend(manifest.append_unlisted(found));
 
-    let manifest = &ledger.manifest;
     let added = manifest.objects_from(listed_end).len();
     let still_absent = manifest.objects.iter().filter(|object| absent_ids.contains(&object.id));
     let absent = still_absent.map(|object| object.first.max(manifest.start)..object.next).collect();
-    Ok(Some(StoredPartition { ledger, has_manifest, holes, added, absent, absent_deleted, has_unreadable }))
+    Ok(Some(StoredPartition { manifest, has_manifest, holes, added, absent, absent_deleted, has_unreadable }))
 }
 
 /// Keeps only those unreadable objects that may have records beyond the manifest's.
-async fn retain_corrupt(store: &Store, ledger: &Ledger, ids: &mut Vec<ObjectId>) -> Result<(), TierError> {
-    let manifest = &ledger.manifest;
+async fn retain_corrupt(
+    store: &Store,
+    manifest: &Manifest,
+    ids: &mut Vec<ObjectId>,
+) -> Result<(), TierError> {
     // The unlisted objects of a tombstone include the garbage of its last leader.
     let last_listed = manifest.objects.iter().map(|object| object.id).max();
     ids.retain(|id| Some(*id) > last_listed);
@@ -153,11 +156,11 @@ async fn retain_corrupt(store: &Store, ledger: &Ledger, ids: &mut Vec<ObjectId>)
 /// Returns the names in the folders that the partition owns. `listed` is the listing of its own folder.
 async fn owned_names(
     store: &Store,
-    ledger: &Ledger,
+    manifest: &Manifest,
     listed: &[Listed],
 ) -> Result<BTreeSet<String>, TierError> {
     let mut names: BTreeSet<String> = listed.iter().map(|object| object.name.clone()).collect();
-    for origin in &ledger.manifest.origins {
+    for origin in &manifest.origins {
         if origin.is_owned {
             names.extend(store.list(&origin.prefix.folder()).await?);
         }
@@ -167,18 +170,16 @@ async fn owned_names(
 
 /// Returns the missing objects, checking only those that the partition owns. Any other object may have been replaced by its
 /// owner, and readers follow such replacements.
-fn absent_objects(ledger: &Ledger, names: &BTreeSet<String>) -> Vec<ObjectEntry> {
-    let manifest = &ledger.manifest;
+fn absent_objects(manifest: &Manifest, names: &BTreeSet<String>) -> Vec<ObjectEntry> {
     let is_absent =
         |object: &ObjectEntry| manifest.owns(object) && !names.contains(&manifest.name_of(object));
     manifest.objects_from(manifest.start).iter().copied().filter(is_absent).collect()
 }
 
-/// Removes the deleted objects that the store no longer has from the ledger, and returns their offsets.
-fn forget_absent_deleted(ledger: &mut Ledger, names: &BTreeSet<String>) -> Vec<Range<Offset>> {
-    let manifest = &ledger.manifest;
+/// Removes the deleted objects that the store no longer has from the manifest, and returns their offsets.
+fn forget_absent_deleted(manifest: &mut Manifest, names: &BTreeSet<String>) -> Vec<Range<Offset>> {
     let mut absent = vec![];
-    ledger.annex.dropped.retain(|dropped| {
+    manifest.retain_dropped(|manifest, dropped| {
         let object = &dropped.object;
         let is_checked = dropped.cause == DropCause::Deleted && manifest.owns(object);
         let is_absent = is_checked && !names.contains(&manifest.name_of(object));
@@ -196,19 +197,18 @@ fn count_of(offsets: &Range<Offset>) -> u64 {
 
 impl StoredPartition {
     /// Reads the leader epochs of the added objects from their batches.
-    pub async fn into_ledger(self, store: &Store) -> Result<Ledger, TierError> {
-        let mut ledger = self.ledger;
-        let manifest = &ledger.manifest;
+    pub async fn into_manifest(self, store: &Store) -> Result<Manifest, TierError> {
+        let mut manifest = self.manifest;
         let added = &manifest.objects[manifest.objects.len() - self.added..];
-        let epochs = epochs_of(store, manifest, added).await?;
-        ledger.append_epochs(epochs);
-        Ok(ledger)
+        let epochs = epochs_of(store, &manifest, added).await?;
+        manifest.append_epochs(epochs);
+        Ok(manifest)
     }
 
-    /// Returns the gaps that no entry of the ledger covers. `image` has the offsets that could not be uploaded before the topic
+    /// Returns the gaps that no entry of the manifest covers. `image` has the offsets that could not be uploaded before the topic
     /// was deleted.
     pub fn gaps(&self, image: &Image) -> Vec<Gap> {
-        let manifest = &self.ledger.manifest;
+        let manifest = &self.manifest;
         let partition = manifest.prefix.partition;
         let mut gaps = vec![];
         for hole in &self.holes {
@@ -279,9 +279,9 @@ impl StoredRecords {
     }
 
     fn add(&mut self, image: &Image, found: &Found, stored: &StoredPartition, with_deleted: bool) {
-        let manifest = &stored.ledger.manifest;
+        let manifest = &stored.manifest;
         let partition = manifest.prefix.partition;
-        self.survey.add(&stored.ledger);
+        self.survey.add(manifest);
         self.gaps.extend(stored.gaps(image));
         for offsets in &stored.absent {
             let offsets = Some(offsets.clone());
@@ -308,8 +308,8 @@ impl StoredRecords {
     /// Counts the deleted offsets that a restore skips. Those that were never uploaded are no gap: the store has lost nothing,
     /// and most trims of a busy topic include some.
     fn add_deleted(&mut self, stored: &StoredPartition) {
-        let partition = stored.ledger.manifest.prefix.partition;
-        for revival in stored.ledger.revivals() {
+        let partition = stored.manifest.prefix.partition;
+        for revival in stored.manifest.revivals() {
             let mut offsets = revival.offsets;
             // A hole before the first object is already counted.
             if let Some(hole) = stored.holes.first() {

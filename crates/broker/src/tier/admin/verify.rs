@@ -138,7 +138,7 @@ async fn newer_manifests(context: &TierContext, manifest: &Manifest) -> Result<V
         }
         match catalog::newest(&context.store, origin.prefix.clone()).await {
             Err(error) if error.is_lost_object() => {}
-            read => newer.extend(read?.map(|ledger| ledger.manifest)),
+            read => newer.extend(read?),
         }
     }
     Ok(newer)
@@ -171,11 +171,10 @@ async fn current_manifest(context: &TierContext, prefix: &Prefix) -> Result<Opti
             problems
                 .push(format!("{} has no manifest: a restore rebuilds it from the objects", prefix.folder()));
         }
-        return Ok(Some(Current { manifest: stored.ledger.manifest, problems }));
+        return Ok(Some(Current { manifest: stored.manifest, problems }));
     };
-    let ledger = catalog::committed(context, prefix.clone()).await?;
-    let mut manifest =
-        ledger.map_or_else(|| Manifest::new(prefix.clone(), tier.start), |ledger| ledger.manifest);
+    let committed = catalog::committed(context, prefix.clone()).await?;
+    let mut manifest = committed.unwrap_or_else(|| Manifest::new(prefix.clone(), tier.start));
     manifest.trim(tier.start);
     Ok(Some(Current { manifest, problems: vec![] }))
 }

@@ -3,7 +3,7 @@
 use norn_core::{
     metadata::Tier,
     tier::{
-        Amendments, BuiltObject, Description, Ledger, MergeLimits, ObjectEntry, ObjectId, PutSize, Uploads,
+        Amendments, BuiltObject, Description, Manifest, MergeLimits, ObjectEntry, ObjectId, PutSize, Uploads,
     },
 };
 use norn_env::{clock, objects::StoreErrorKind, rand, task};
@@ -53,7 +53,7 @@ pub(super) struct Base {
     pub garbage: Vec<String>,
 }
 
-/// The facts that an idle partition needs to tell when it has work. Keeping the whole ledger would take too much memory.
+/// The facts that an idle partition needs to tell when it has work. Keeping the whole manifest would take too much memory.
 pub(super) struct Summary {
     /// The description in the committed manifest, or `None` if a new manifest is needed in any case.
     pub description: Option<Description>,
@@ -109,41 +109,40 @@ impl<'a> Draft<'a> {
         self.uploads.next_id(rand::u64())
     }
 
-    /// Reads the ledger on which the next one is based. The caller must hold a permit, and `snapshot` must be the draft's
+    /// Reads the manifest on which the next one is based. The caller must hold a permit, and `snapshot` must be the draft's
     /// latest.
-    pub async fn ledger(&mut self, snapshot: &Snapshot) -> Result<Ledger, TierError> {
-        let mut ledger = self.recovery.read(self.led, snapshot, &mut self.uploads).await?;
-        self.base.amendments.apply(&mut ledger);
-        self.summarise(snapshot, &ledger);
-        Ok(ledger)
+    pub async fn manifest(&mut self, snapshot: &Snapshot) -> Result<Manifest, TierError> {
+        let mut manifest = self.recovery.read(self.led, snapshot, &mut self.uploads).await?;
+        self.base.amendments.apply(&mut manifest);
+        self.summarise(snapshot, &manifest);
+        Ok(manifest)
     }
 
-    pub fn summarise(&mut self, snapshot: &Snapshot, ledger: &Ledger) {
+    pub fn summarise(&mut self, snapshot: &Snapshot, manifest: &Manifest) {
         let tier = &snapshot.tier;
-        let manifest = &ledger.manifest;
         let is_exact = tier.manifest == Some(manifest.id) && tier.end == manifest.end;
-        task::compute(is_long(ledger), || {
+        task::compute(is_long(manifest), || {
             self.led.proofs.lock().retain(manifest.objects_within(tier.start..tier.end));
-            self.waiting.set(ledger.waiting_bytes(if tier.has_records() {
+            self.waiting.set(manifest.waiting_bytes(if tier.has_records() {
                 tier.start
             } else {
                 manifest.end
             }));
             self.base.summary = Some(Summary {
-                description: if is_exact { ledger.description() } else { None },
+                description: if is_exact { manifest.description() } else { None },
                 oldest_deletion_ms: if tier.manifest == Some(manifest.id) {
-                    ledger.oldest_deletion_ms()
+                    manifest.oldest_deletion_ms()
                 } else {
                     None
                 },
                 has_straddler: manifest.straddler(tier).is_some(),
-                has_merges: !self.merges(snapshot, ledger).is_empty(),
+                has_merges: !self.merges(snapshot, manifest).is_empty(),
             });
         });
     }
 
     /// Returns the source objects of each merge that is due.
-    pub fn merges<'l>(&self, snapshot: &Snapshot, ledger: &'l Ledger) -> Vec<&'l [ObjectEntry]> {
+    pub fn merges<'m>(&self, snapshot: &Snapshot, manifest: &'m Manifest) -> Vec<&'m [ObjectEntry]> {
         let context = &self.led.context;
         // Without deletions, a merge would only take more space.
         if !(context.may_delete() && snapshot.config.copies) {
@@ -151,7 +150,7 @@ impl<'a> Draft<'a> {
         }
         let proofs = self.led.proofs.lock();
         let limits = MergeLimits::new(self.put_size.bytes(), snapshot.total);
-        limits.plan(&ledger.manifest, &snapshot.tier, |id| proofs.is_corrupt(id), clock::wall_ms())
+        limits.plan(manifest, &snapshot.tier, |id| proofs.is_corrupt(id), clock::wall_ms())
     }
 
     /// Uploads an object with records, within the broker's rate limit. The caller must not hold a permit.
@@ -174,25 +173,25 @@ impl<'a> Draft<'a> {
         Ok(())
     }
 
-    /// Starts the next draft after `ledger` was committed. `names` are the objects that may now be garbage.
-    pub fn committed(&mut self, ledger: &Ledger, names: Vec<String>) {
+    /// Starts the next draft after `manifest` was committed. `names` are the objects that may now be garbage.
+    pub fn committed(&mut self, manifest: &Manifest, names: Vec<String>) {
         let former = std::mem::take(&mut self.base);
         self.uploads.committed();
         self.needs_listing |= former.has_orphans || former.rival.is_some();
         self.base = Base {
             generation: former.generation,
-            manifest: Some(ledger.manifest.id),
+            manifest: Some(manifest.id),
             is_inspected: former.is_inspected,
-            garbage: task::compute(is_long(ledger), || ledger.garbage_among(names, &former.kept)),
+            garbage: task::compute(is_long(manifest), || manifest.garbage_among(names, &former.kept)),
             kept: former.kept,
             ..Base::default()
         };
         // A failure prevented the sweeper from deleting the previous garbage.
         self.needs_listing |= !former.garbage.is_empty();
 
-        let snapshot = self.snapshot().filter(|snapshot| snapshot.tier.manifest == Some(ledger.manifest.id));
+        let snapshot = self.snapshot().filter(|snapshot| snapshot.tier.manifest == Some(manifest.id));
         if let Some(snapshot) = snapshot {
-            self.summarise(&snapshot, ledger);
+            self.summarise(&snapshot, manifest);
         }
     }
 }

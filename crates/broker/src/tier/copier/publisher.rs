@@ -2,7 +2,7 @@
 
 use norn_core::{
     metadata::{ConfigLayers, ConfigMap, Tier},
-    tier::{Description, Ledger, Revision, TierChange},
+    tier::{Description, Manifest, Revision, TierChange},
 };
 use norn_env::{clock, rand, task};
 use tracing::debug;
@@ -12,7 +12,7 @@ use crate::tier::{
     error::TierError,
     led::{spans_from, LedPartition, Snapshot},
     producers::states_at,
-    store::{is_long, put_ledger},
+    store::{is_long, put_manifest},
 };
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ impl Publisher {
         let _permit = led.context.permits.acquire(1).await;
         let Some((snapshot, description)) = self.due(draft) else { return Ok(false) };
         let tier = snapshot.tier;
-        let base = draft.ledger(&snapshot).await?;
+        let base = draft.manifest(&snapshot).await?;
         let log = &snapshot.view.log;
         let Some(mut revision) =
             Revision::begin(&base, &draft.uploads, &draft.base.amendments, &tier, log.start)
@@ -58,9 +58,9 @@ impl Publisher {
         };
         let (mut next, names) =
             task::compute(is_long(&base), || revision.finish(id, description, &led.delay(&tier)));
-        next.annex.producers = states_at(led, &base, next.manifest.end).await?;
+        next.extension.producers = states_at(led, &base, next.end).await?;
 
-        let put = put_ledger(&led.context, &next).await;
+        let put = put_manifest(&led.context, &next).await;
         draft.base.is_blocked = put.is_err();
         put.inspect_err(|_| draft.needs_listing = true)?;
         norn_env::sometimes!("tier manifest put");
@@ -74,10 +74,10 @@ impl Publisher {
         }
 
         norn_env::sometimes!("tier manifest committed");
-        debug!(log = %led.name, start = %next.manifest.start, end = %next.manifest.end, "manifest committed");
+        debug!(log = %led.name, start = %next.start, end = %next.end, "manifest committed");
         led.context.note_change();
         // Without the former manifest, only a listing shows what this one has replaced.
-        draft.needs_listing |= tier.manifest != Some(base.manifest.id);
+        draft.needs_listing |= tier.manifest != Some(base.id);
         draft.waiting.add_garbage(task::compute(is_long(&base), || base.bytes_of(&names)));
         draft.committed(&next, names);
         if cfg!(debug_assertions) {
@@ -132,13 +132,13 @@ impl Publisher {
     }
 }
 
-/// Returns whether the controller has accepted the ledger.
-async fn commit(led: &LedPartition, tier: &Tier, next: &Ledger) -> bool {
+/// Returns whether the controller has accepted the manifest.
+async fn commit(led: &LedPartition, tier: &Tier, next: &Manifest) -> bool {
     if let Some(delay) = norn_env::fail_point!("tier commit is late") {
         clock::idle_for(delay).await;
     }
-    let written = Tier::of(&next.manifest);
-    let change = if next.manifest.id.epoch > led.epoch {
+    let written = Tier::of(next);
+    let change = if next.id.epoch > led.epoch {
         // This manifest supersedes that of a clone, and only a `Found` commit raises the leader epoch above the clone's.
         TierChange::Found { newest: written, is_continued: true }
     } else {

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use norn_core::{
     metadata::Tier,
-    tier::{FormatError, Ledger, TierChange, Uploads},
+    tier::{FormatError, Manifest, TierChange, Uploads},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -19,7 +19,7 @@ use crate::tier::{
     footers::{find_epochs, gather},
     led::{LedPartition, Snapshot},
     probe::{check_marker, while_mounted},
-    store::{manifest_ids, put_ledger},
+    store::{manifest_ids, put_manifest},
 };
 
 /// A rebuild reads all footers. A failed rebuild is retried after this multiple of its duration, or of the manifest interval.
@@ -31,14 +31,14 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
-    /// Returns the tier's ledger. A tier without records may have no ledger. It then gets the newest readable one, with all
+    /// Returns the tier's manifest. A tier without records may have none. It then gets the newest readable one, with all
     /// objects dropped.
     pub async fn read(
         &mut self,
         led: &LedPartition,
         snapshot: &Snapshot,
         uploads: &mut Uploads,
-    ) -> Result<Ledger, TierError> {
+    ) -> Result<Manifest, TierError> {
         let tier = &snapshot.tier;
         let cause = match while_mounted(&led.context, read_base(led, tier)).await {
             Err(cause @ TierError::Corrupt { cause: FormatError::Version(_), .. }) => return Err(cause),
@@ -69,38 +69,38 @@ impl Recovery {
     }
 }
 
-async fn read_base(led: &LedPartition, tier: &Tier) -> Result<Ledger, TierError> {
+async fn read_base(led: &LedPartition, tier: &Tier) -> Result<Manifest, TierError> {
     let store = &led.context.store;
     match tier.manifest {
-        Some(id) => match store.ledger(&led.prefix, id).await {
+        Some(id) => match store.manifest(&led.prefix, id).await {
             Err(error) if error.is_lost_object() && !tier.has_records() => {}
             read => return read,
         },
-        None if tier.generation == 0 => return Ok(Ledger::empty(&led.prefix)),
+        None if tier.generation == 0 => return Ok(Manifest::empty(&led.prefix)),
         None => {}
     }
     let ids = manifest_ids(&store.listing(&led.prefix).await?);
     let newest = store.newest_readable(&led.prefix, ids).await?;
-    Ok(newest.unwrap_or_else(|| Ledger::empty(&led.prefix)))
+    Ok(newest.unwrap_or_else(|| Manifest::empty(&led.prefix)))
 }
 
 /// Commits a manifest of the remaining objects, if those objects and the local disks together have all records of the tier.
 async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Result<(), TierError> {
     let context = &led.context;
     check_marker(context).await?;
-    let Some(mut ledger) = while_mounted(context, assemble(led, tier)).await? else { return Ok(()) };
+    let Some(mut manifest) = while_mounted(context, assemble(led, tier)).await? else { return Ok(()) };
     let Some(snapshot) = led.snapshot() else { return Ok(()) };
-    ledger.manifest.id = uploads.next_id(rand::u64());
-    ledger.describe(Publisher::default().describe(led, &snapshot));
+    manifest.id = uploads.next_id(rand::u64());
+    manifest.describe(Publisher::default().describe(led, &snapshot));
 
     // Setting `is_trimmed` triggers another manifest, which includes the producer state.
-    let newest = Tier { is_trimmed: true, ..Tier::of(&ledger.manifest) };
+    let newest = Tier { is_trimmed: true, ..Tier::of(&manifest) };
     let log = &snapshot.view.log;
     let has_same_end = newest.end < tier.end || newest.end_epoch == tier.end_epoch;
     if !has_same_end || newest.end < log.start.min(tier.end) || !continues(log, &newest) {
         return Ok(());
     }
-    put_ledger(context, &ledger).await?;
+    put_manifest(context, &manifest).await?;
     warn!(log = %led.name, start = %newest.start, end = %newest.end, "rebuilt the lost manifest from the objects in the remote storage");
     context.note_change();
     // Only `Found` may lower the tier's end, but it also begins another leader epoch.
@@ -113,15 +113,17 @@ async fn rebuild(led: &LedPartition, tier: &Tier, uploads: &mut Uploads) -> Resu
     Ok(())
 }
 
-async fn assemble(led: &LedPartition, tier: &Tier) -> Result<Option<Ledger>, TierError> {
+async fn assemble(led: &LedPartition, tier: &Tier) -> Result<Option<Manifest>, TierError> {
     let (older, found) = gather(led).await?;
-    if Some(older.manifest.id) == tier.manifest {
+    if Some(older.id) == tier.manifest {
         // The manifest has been restored in the meantime.
         return Ok(None);
     }
 
     let Some(local_start) = led.snapshot().map(|snapshot| snapshot.view.log.start) else { return Ok(None) };
-    let Some(mut ledger) = older.rebuilt(found, tier, local_start, clock::wall_ms()) else { return Ok(None) };
-    ledger.manifest.epochs = find_epochs(led, &ledger.manifest).await?;
-    Ok(Some(ledger))
+    let Some(mut manifest) = older.rebuilt(found, tier, local_start, clock::wall_ms()) else {
+        return Ok(None);
+    };
+    manifest.epochs = find_epochs(led, &manifest).await?;
+    Ok(Some(manifest))
 }

@@ -53,33 +53,32 @@ impl Replacer {
 
         let permit = context.permits.acquire(1).await;
         let Some(snapshot) = draft.owned_snapshot() else { return Ok(()) };
-        let ledger = draft.ledger(&snapshot).await?;
+        let manifest = draft.manifest(&snapshot).await?;
         drop(permit);
-        let manifest = &ledger.manifest;
         let tier = snapshot.tier;
         // A new leader knows the outcomes of transactions only once its high watermark has caught up.
         let stable = snapshot.view.last_stable.max(snapshot.view.log.start).min(tier.end);
         let mut repairs = manifest.objects_within(tier.start..tier.end).to_vec();
         repairs.retain(|object| object.next <= stable && led.proofs.lock().is_suspect(object.id));
         let merges = if may_merge {
-            task::compute(is_long(&ledger), || draft.merges(&snapshot, &ledger))
+            task::compute(is_long(&manifest), || draft.merges(&snapshot, &manifest))
         } else {
             vec![]
         };
         drop(snapshot);
 
         if let Some(straddler) = manifest.straddler(&tier) {
-            return self.repair(draft, manifest, straddler, &tier).await;
+            return self.repair(draft, &manifest, straddler, &tier).await;
         }
         let ends_at = clock::now() + context.manifest_interval() / 2;
         for object in &repairs {
-            self.repair(draft, manifest, object, &tier).await?;
+            self.repair(draft, &manifest, object, &tier).await?;
             if ends_at <= clock::now() {
                 return Ok(());
             }
         }
         for sources in merges {
-            merge(draft, manifest, sources, &tier).await?;
+            merge(draft, &manifest, sources, &tier).await?;
             if ends_at <= clock::now() {
                 break;
             }

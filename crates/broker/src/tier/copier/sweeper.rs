@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use norn_core::{
     metadata::Tier,
-    tier::{Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix},
+    tier::{Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -60,13 +60,13 @@ impl Sweeper {
             draft.waiting.clear_garbage();
         }
         if self.is_due(draft, &tier) {
-            let mut ledger = draft.ledger(&snapshot).await?;
-            let listed = self.list(draft, &snapshot, &mut ledger).await;
+            let mut manifest = draft.manifest(&snapshot).await?;
+            let listed = self.list(draft, &snapshot, &mut manifest).await;
             if cfg!(debug_assertions) && listed.is_ok() {
                 invariants::check_listed(draft, &tier, self.list_at);
             }
-            let expired = self.delete_due(draft, &tier, &mut ledger).await;
-            draft.summarise(&snapshot, &ledger);
+            let expired = self.delete_due(draft, &tier, &mut manifest).await;
+            draft.summarise(&snapshot, &manifest);
             listed.and(expired)?;
         }
         deleted?;
@@ -93,22 +93,22 @@ impl Sweeper {
         &mut self,
         draft: &mut Draft<'_>,
         tier: &Tier,
-        ledger: &mut Ledger,
+        manifest: &mut Manifest,
     ) -> Result<(), TierError> {
         let led = draft.led;
-        if tier.manifest != Some(ledger.manifest.id) || !draft.base.is_inspected {
+        if tier.manifest != Some(manifest.id) || !draft.base.is_inspected {
             return Ok(());
         }
         let delay = led.delay(tier);
-        let mut due = ledger.due_objects(&delay);
+        let mut due = manifest.due_objects(&delay);
         if draft.base.is_blocked {
             // A restore would find these objects missing until the next manifest. They are therefore deleted first only if the
             // store has no space for that manifest.
-            due.extend(ledger.trimmed_objects(delay.purged_below()));
+            due.extend(manifest.trimmed_objects(delay.purged_below()));
         }
-        let names: Vec<_> = due.iter().map(|object| ledger.manifest.name_of(object)).collect();
+        let names: Vec<_> = due.iter().map(|object| manifest.name_of(object)).collect();
         if led.delete(tier, &names).await? {
-            draft.base.amendments.forget(&due, ledger);
+            draft.base.amendments.forget(&due, manifest);
             self.purged_below = delay.purged_below();
         }
         Ok(())
@@ -119,7 +119,7 @@ impl Sweeper {
         &mut self,
         draft: &mut Draft<'_>,
         snapshot: &Snapshot,
-        ledger: &mut Ledger,
+        manifest: &mut Manifest,
     ) -> Result<(), TierError> {
         if !self.is_listing_due(draft) {
             return Ok(());
@@ -139,19 +139,19 @@ impl Sweeper {
         if foreign.is_some() && !led.still_leads(&snapshot.tier).await? {
             return Ok(());
         }
-        inspect(draft, snapshot, ledger, manifests).await?;
+        inspect(draft, snapshot, manifest, manifests).await?;
         draft.base.is_inspected = true;
         draft.base.has_orphans = later.iter().any(|name| draft.uploads.passes_over(name.id));
 
         self.lost = None;
-        if snapshot.tier.manifest == Some(ledger.manifest.id) {
-            for prefix in ledger.manifest.owned_prefixes() {
+        if snapshot.tier.manifest == Some(manifest.id) {
+            for prefix in manifest.owned_prefixes() {
                 if prefix != led.prefix {
                     let listed = while_mounted(context, context.store.listing(&prefix)).await?;
-                    self.sweep(draft, snapshot, ledger, &prefix, &listed).await?;
+                    self.sweep(draft, snapshot, manifest, &prefix, &listed).await?;
                 }
             }
-            self.sweep(draft, snapshot, ledger, &led.prefix, &own).await?;
+            self.sweep(draft, snapshot, manifest, &led.prefix, &own).await?;
             draft.waiting.clear_garbage();
         }
         if let Some(id) = foreign.filter(|id| Some(*id) > draft.base.rival) {
@@ -167,18 +167,18 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Compares one folder with the committed ledger.
+    /// Compares one folder with the committed manifest.
     async fn sweep(
         &mut self,
         draft: &Draft<'_>,
         snapshot: &Snapshot,
-        ledger: &Ledger,
+        manifest: &Manifest,
         prefix: &Prefix,
         listed: &[Listed],
     ) -> Result<(), TierError> {
         let garbage = task::compute(listed.len() > LONG_OBJECTS, || {
-            self.note_missing(draft.led, snapshot, ledger, prefix, listed);
-            ledger.garbage_among(names_of(listed), &draft.base.kept)
+            self.note_missing(draft.led, snapshot, manifest, prefix, listed);
+            manifest.garbage_among(names_of(listed), &draft.base.kept)
         });
         draft.led.delete(&snapshot.tier, &garbage).await.map(drop)
     }
@@ -187,11 +187,10 @@ impl Sweeper {
         &mut self,
         led: &LedPartition,
         snapshot: &Snapshot,
-        ledger: &Ledger,
+        manifest: &Manifest,
         prefix: &Prefix,
         listed: &[Listed],
     ) {
-        let manifest = &ledger.manifest;
         let tiered = manifest.objects_within(snapshot.tier.start..snapshot.tier.end);
         for object in tiered.iter().filter(|object| manifest.prefix_of(object) == prefix) {
             let name = manifest.name_of(object);
@@ -226,7 +225,7 @@ impl Sweeper {
 async fn inspect(
     draft: &mut Draft<'_>,
     snapshot: &Snapshot,
-    ledger: &mut Ledger,
+    manifest: &mut Manifest,
     later: Vec<ObjectId>,
 ) -> Result<(), TierError> {
     let led = draft.led;
@@ -236,22 +235,22 @@ async fn inspect(
     if let Some(rival) = while_mounted(context, context.store.newest_readable(&led.prefix, later)).await? {
         // The records from before tiering was switched off were deleted on purpose.
         if !tier.is_switched_off() {
-            let forked = forks::preserve(led, snapshot, ledger, &rival, &mut base.amendments).await?;
-            base.amendments.preserve(forked, ledger);
+            let forked = forks::preserve(led, snapshot, manifest, &rival, &mut base.amendments).await?;
+            base.amendments.preserve(forked, manifest);
         }
         // This must come last, because these entries show whether the rival's writer has displaced records of this tier.
-        base.amendments.preserve(ledger.forked_in(&rival), ledger);
-        base.rival = Some(rival.manifest.id);
+        base.amendments.preserve(manifest.forked_in(&rival), manifest);
+        base.rival = Some(rival.id);
     }
 
     let forked = match tier.manifest {
-        Some(id) if id != ledger.manifest.id => forks::discover(context, ledger).await?,
-        Some(_) if ledger.manifest.end > tier.end => {
-            forks::preserve(led, snapshot, ledger, ledger, &mut base.amendments).await?
+        Some(id) if id != manifest.id => forks::discover(context, manifest).await?,
+        Some(_) if manifest.end > tier.end => {
+            forks::preserve(led, snapshot, manifest, manifest, &mut base.amendments).await?
         }
         _ => vec![],
     };
-    base.amendments.preserve(forked, ledger);
-    base.kept = forks::release_purged(context, ledger, &mut base.amendments).await?;
+    base.amendments.preserve(forked, manifest);
+    base.kept = forks::release_purged(context, manifest, &mut base.amendments).await?;
     Ok(())
 }

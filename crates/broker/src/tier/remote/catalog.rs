@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use norn_core::{
     metadata::Tier,
-    tier::{Chunk, Manifest, ObjectEntry, Prefix},
+    tier::{Chunk, Extension, Manifest, ObjectEntry, Prefix},
 };
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -71,6 +71,8 @@ impl Catalog {
         manifest.end = manifest.end.min(tier.end);
         manifest.objects.retain(|object| object.first < tier.end);
         manifest.epochs.retain(|epoch| epoch.start < tier.end);
+        // The extension would take memory in the cache, and no read needs it.
+        manifest.extension = Extension::default();
         Catalog { manifest, newest_ms: None, replacements: vec![] }
     }
 

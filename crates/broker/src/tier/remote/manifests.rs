@@ -10,7 +10,9 @@ use std::{
 
 use norn_core::{
     metadata::Tier,
-    tier::{FormatError, Ledger, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX},
+    tier::{
+        FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+    },
 };
 use norn_env::task;
 use norn_protocol::types::Offset;
@@ -89,7 +91,7 @@ impl ManifestReader<'_> {
     pub async fn catalog(&mut self, misses: &[Miss]) -> Result<Catalog, LoadError> {
         let committed = self.committed;
         let (has_forks, mut catalog) = match self.manifest(&committed.prefix, committed.manifest).await {
-            Ok(ledger) => (!ledger.forks().is_empty(), Catalog::committed(ledger.manifest, &committed.tier)),
+            Ok(manifest) => (!manifest.forks().is_empty(), Catalog::committed(manifest, &committed.tier)),
             Err(error) if error.is_lost_object() => (false, self.substitute().await.ok_or(error)?),
             Err(error) => return Err(error),
         };
@@ -111,7 +113,7 @@ impl ManifestReader<'_> {
         if newest.diverges_from(&committed.tier).is_some() {
             return None;
         }
-        Catalog::substitute(newest.manifest, &committed.tier)
+        Catalog::substitute(newest, &committed.tier)
     }
 
     /// Finds the replacements of all objects that have `failed` or are absent, so that a long history needs only one search.
@@ -158,7 +160,7 @@ impl ManifestReader<'_> {
                     if newest.diverges_at(id, missing.next.min(manifest.end)).is_some() {
                         continue;
                     }
-                    let places = catalog.find_in(&newest.manifest, missing);
+                    let places = catalog.find_in(&newest, missing);
                     if !places.is_empty() {
                         found.insert(missing.first, places);
                     }
@@ -187,7 +189,7 @@ impl ManifestReader<'_> {
                 if missing.id > *id || !is_shared {
                     continue;
                 }
-                let places = catalog.find_in(&rival.manifest, missing);
+                let places = catalog.find_in(&rival, missing);
                 if !places.is_empty() && places.iter().all(|place| listing.records.contains(&place.entry.id))
                 {
                     found.insert(missing.first, places);
@@ -218,7 +220,7 @@ impl ManifestReader<'_> {
     }
 
     /// The newest manifest of a folder, unless it is no later than the committed one.
-    async fn newest(&mut self, prefix: &Prefix, listing: &Listing) -> Option<Ledger> {
+    async fn newest(&mut self, prefix: &Prefix, listing: &Listing) -> Option<Manifest> {
         let id = *listing.manifests.last()?;
         if *prefix == self.committed.prefix && id <= self.committed.manifest {
             return None;
@@ -227,7 +229,7 @@ impl ManifestReader<'_> {
         read.inspect_err(|error| debug!(%error, "cannot search for replacement objects")).ok()
     }
 
-    async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Ledger, LoadError> {
+    async fn manifest(&mut self, prefix: &Prefix, id: ObjectId) -> Result<Manifest, LoadError> {
         self.cost.requests += 1;
         let name = prefix.manifest(id);
         let deadline = self.objects.deadline_for(self.committed.manifest_bytes());
@@ -235,8 +237,8 @@ impl ManifestReader<'_> {
         self.cost.bytes += bytes.len() as u64;
 
         let is_long = bytes.len() > CHECKED_HERE_MAX;
-        let check = move || match Ledger::decode(&bytes) {
-            Ok(ledger) if ledger.manifest.prefix.manifest(ledger.manifest.id) == name => Ok(ledger),
+        let check = move || match Manifest::decode(&bytes) {
+            Ok(manifest) if manifest.prefix.manifest(manifest.id) == name => Ok(manifest),
             Ok(_) => Err(LoadError::invalid(name, FormatError::Invalid("name"), &bytes)),
             Err(cause) => Err(LoadError::invalid(name, cause, &bytes)),
         };
@@ -248,6 +250,7 @@ impl ManifestReader<'_> {
     }
 }
 
-fn forked_objects(ledger: &Ledger) -> impl Iterator<Item = &ObjectEntry> {
-    ledger.annex.dropped.iter().filter(|dropped| dropped.fork().is_some()).map(|dropped| &dropped.object)
+fn forked_objects(manifest: &Manifest) -> impl Iterator<Item = &ObjectEntry> {
+    let forked = manifest.extension.dropped.iter().filter(|dropped| dropped.fork().is_some());
+    forked.map(|dropped| &dropped.object)
 }

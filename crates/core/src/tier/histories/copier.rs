@@ -11,7 +11,7 @@ use super::{
 use crate::{
     metadata::{ConfigMap, Tier},
     tier::{
-        fork_id, Adoption, Amendments, Comparison, Delay, Description, Dropped, EpochStart, Ledger,
+        fork_id, Adoption, Amendments, Comparison, Delay, Description, Dropped, EpochStart, Manifest,
         ObjectEntry, ObjectId, Prefix, Revision, TierChange, Uploads,
     },
 };
@@ -36,14 +36,14 @@ impl Copier {
         self.uploads.follow(&tier, disk.log.start);
         let mut amendments = Amendments::default();
         let rival = inspect(disk, store, &mut base, &mut amendments);
-        if tier.manifest == Some(base.manifest.id) {
+        if tier.manifest == Some(base.id) {
             sweep(store, &base);
         }
 
-        if let Some(straddler) = base.manifest.straddler(&tier) {
+        if let Some(straddler) = base.straddler(&tier) {
             let offsets = straddler.first.max(tier.start)..tier.end;
-            let records = read(&offsets, |offset| store.record(&base.manifest, straddler, offset));
-            let shorter = self.put(store, &base.manifest.prefix, offsets, records);
+            let records = read(&offsets, |offset| store.record(&base, straddler, offset));
+            let shorter = self.put(store, &base.prefix, offsets, records);
             amendments.replace(&[*straddler], vec![shorter], &tier);
         }
         self.upload(disk, store);
@@ -59,8 +59,8 @@ impl Copier {
         };
         let description = Description::default().with_cluster(disk.metadata.store().id, ConfigMap::new());
         let (next, _) = revision.finish(id, description, &Delay::new(Duration::ZERO, None, store.next_ms()));
-        let written = Tier::of(&next.manifest);
-        store.put_ledger(next);
+        let written = Tier::of(&next);
+        store.put_manifest(next);
         if id.epoch > self.epoch {
             Some(TierChange::Found { newest: written, is_continued: true })
         } else {
@@ -111,18 +111,18 @@ fn read(offsets: &Range<Offset>, record: impl Fn(Offset) -> Option<Record>) -> V
         .collect()
 }
 
-/// The ledger from which the next one is made. A clone may have deleted the committed one.
-fn read_base(disk: &mut Disk, store: &mut Store) -> Ledger {
+/// The manifest from which the next one is made. A clone may have deleted the committed one.
+fn read_base(disk: &mut Disk, store: &mut Store) -> Manifest {
     let tier = disk.metadata.tier();
     let prefix = &disk.metadata.prefix;
-    if let Some(ledger) = tier.manifest.and_then(|id| store.ledger(prefix, id)) {
-        return ledger;
+    if let Some(manifest) = tier.manifest.and_then(|id| store.manifest(prefix, id)) {
+        return manifest;
     }
     if tier.manifest.is_none() && tier.generation == 0 {
-        return Ledger::empty(prefix);
+        return Manifest::empty(prefix);
     }
     if !tier.has_records() {
-        return store.newest(prefix).unwrap_or_else(|| Ledger::empty(prefix));
+        return store.newest(prefix).unwrap_or_else(|| Manifest::empty(prefix));
     }
 
     if tier.start >= disk.log.start {
@@ -145,13 +145,13 @@ fn read_base(disk: &mut Disk, store: &mut Store) -> Ledger {
 pub fn find(disk: &mut Disk, store: &mut Store) {
     let tier = disk.metadata.tier();
     let newest = match read_newest(disk, store) {
-        Some(ledger) if tier.is_outdated => {
-            let adoption = Adoption::new(&tier, &ledger.manifest, disk.log.clone());
-            let answers =
-                adoption.questions().into_iter().map(|offset| (offset, disk.compare(store, &ledger, offset)));
+        Some(manifest) if tier.is_outdated => {
+            let adoption = Adoption::new(&tier, &manifest, disk.log.clone());
+            let questions = adoption.questions().into_iter();
+            let answers = questions.map(|offset| (offset, disk.compare(store, &manifest, offset)));
             adoption.decide(&answers.collect())
         }
-        Some(ledger) if Some(ledger.manifest.id) > tier.manifest => ledger.manifest.tier_up_to(tier.end),
+        Some(manifest) if Some(manifest.id) > tier.manifest => manifest.tier_up_to(tier.end),
         _ if tier.is_outdated => tier,
         _ => return,
     };
@@ -165,61 +165,61 @@ pub fn find(disk: &mut Disk, store: &mut Store) {
     disk.log.start = disk.log.start.max(newest.start);
 }
 
-fn read_newest(disk: &Disk, store: &Store) -> Option<Ledger> {
+fn read_newest(disk: &Disk, store: &Store) -> Option<Manifest> {
     let tier = disk.metadata.tier();
     let prefix = &disk.metadata.prefix;
-    let newest = store.newest(prefix).filter(|newest| Some(newest.manifest.id) >= tier.manifest)?;
-    if Some(newest.manifest.id) == tier.manifest {
+    let newest = store.newest(prefix).filter(|newest| Some(newest.id) >= tier.manifest)?;
+    if Some(newest.id) == tier.manifest {
         return Some(newest);
     }
     let forks = forks_of(store, &newest);
-    let own = forks.iter().map(|fork| &fork.manifest).filter(|fork| fork.is_fork_with(&tier));
+    let own = forks.iter().filter(|fork| fork.is_fork_with(&tier));
     let Some(fork) = own.min_by_key(|fork| fork.id) else { return Some(newest) };
-    let Some(mut displaced) = store.ledger(prefix, fork.id) else { return Some(newest) };
-    displaced.manifest.trim(fork.start.min(newest.manifest.start));
+    let Some(mut displaced) = store.manifest(prefix, fork.id) else { return Some(newest) };
+    displaced.trim(fork.start.min(newest.start));
     Some(displaced)
 }
 
-fn forks_of(store: &Store, ledger: &Ledger) -> Vec<Ledger> {
-    let read = |topic_id| store.newest(&Prefix { topic_id, ..ledger.manifest.prefix.clone() });
-    ledger.forks().into_iter().filter_map(read).collect()
+fn forks_of(store: &Store, manifest: &Manifest) -> Vec<Manifest> {
+    let read = |topic_id| store.newest(&Prefix { topic_id, ..manifest.prefix.clone() });
+    manifest.forks().into_iter().filter_map(read).collect()
 }
 
 /// Preserves the forks. Returns the manifest that the next one must outrank.
 fn inspect(
     disk: &Disk,
     store: &mut Store,
-    base: &mut Ledger,
+    base: &mut Manifest,
     amendments: &mut Amendments,
 ) -> Option<ObjectId> {
     let tier = disk.metadata.tier();
-    let rival = store.newest(&disk.metadata.prefix).filter(|rival| Some(rival.manifest.id) > tier.manifest);
+    let rival = store.newest(&disk.metadata.prefix).filter(|rival| Some(rival.id) > tier.manifest);
     if let Some(rival) = &rival {
         amendments.preserve(fork(disk, store, base, rival), base);
         amendments.preserve(base.forked_in(rival), base);
     }
-    if tier.manifest == Some(base.manifest.id) && base.manifest.end > tier.end {
+    if tier.manifest == Some(base.id) && base.end > tier.end {
         amendments.preserve(fork(disk, store, base, base), base);
     }
-    rival.map(|rival| rival.manifest.id)
+    rival.map(|rival| rival.id)
 }
 
-fn fork(disk: &Disk, store: &mut Store, own: &Ledger, other: &Ledger) -> Vec<Dropped> {
+fn fork(disk: &Disk, store: &mut Store, own: &Manifest, other: &Manifest) -> Vec<Dropped> {
     let tier = disk.metadata.tier();
-    let end = other.manifest.end;
+    let end = other.end;
     let last = if end > tier.end { disk.compare(store, other, end.plus(-1)) } else { Comparison::Same };
     let has_clones = disk.metadata.store().is_inherited;
     let Some(start) = own.fork_start(other, &tier, disk.log.clone(), last, has_clones) else { return vec![] };
-    let fork = other.to_fork(fork_id(own.manifest.prefix.topic_id, store.dice.next()), start);
-    let needed = own.needed_by(&fork.manifest, store.next_ms());
-    store.put_ledger(fork);
+    let fork = other.to_fork(fork_id(own.prefix.topic_id, store.dice.next()), start);
+    let needed = own.needed_by(&fork, store.next_ms());
+    store.put_manifest(fork);
     store.seen.insert("fork");
     needed
 }
 
-fn sweep(store: &mut Store, committed: &Ledger) {
-    let kept: Vec<_> = forks_of(store, committed).iter().map(|fork| fork.manifest.id).collect();
-    for prefix in committed.manifest.owned_prefixes() {
+fn sweep(store: &mut Store, committed: &Manifest) {
+    let kept: Vec<_> = forks_of(store, committed).iter().map(|fork| fork.id).collect();
+    for prefix in committed.owned_prefixes() {
         let garbage = committed.garbage_among(store.list(&prefix.folder()), &kept);
         store.delete(&garbage);
     }

@@ -13,7 +13,7 @@ use super::{
     metadata::Metadata,
     store::{Access, Record, Store},
 };
-use crate::tier::{Comparison, Ledger, TierChange};
+use crate::tier::{Comparison, Manifest, TierChange};
 
 /// What all owners have deleted on purpose.
 #[derive(Default)]
@@ -43,10 +43,9 @@ impl Disk {
         self.log.contains(&offset).then(|| self.records[&offset])
     }
 
-    pub fn compare(&self, store: &Store, other: &Ledger, offset: Offset) -> Comparison {
+    pub fn compare(&self, store: &Store, other: &Manifest, offset: Offset) -> Comparison {
         let own = self.local(offset);
-        let stored =
-            other.witness_at(offset).and_then(|object| store.record(&other.manifest, object, offset));
+        let stored = other.witness_at(offset).and_then(|object| store.record(other, object, offset));
         match own.zip(stored) {
             Some((own, stored)) if own == stored => Comparison::Same,
             Some(_) => Comparison::Different,
@@ -78,8 +77,8 @@ impl Disk {
         if !tier.has_records() {
             return;
         }
-        let ledger = store.ledger(&self.metadata.prefix, tier.manifest.unwrap());
-        let manifest = ledger.expect("the owner's manifest exists").manifest;
+        let manifest = store.manifest(&self.metadata.prefix, tier.manifest.unwrap());
+        let manifest = manifest.expect("the owner's manifest exists");
         for offset in (tier.start.0..tier.end.0).map(Offset) {
             let stored =
                 manifest.object_at(offset).and_then(|object| store.record(&manifest, object, offset));

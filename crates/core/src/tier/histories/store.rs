@@ -9,7 +9,7 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::{
     replica::histories::dice::Dice,
-    tier::{newest_manifest, Ledger, Manifest, ObjectEntry, ObjectId, Prefix},
+    tier::{newest_manifest, Manifest, ObjectEntry, ObjectId, Prefix},
 };
 
 /// The time between two checks of the store.
@@ -26,7 +26,7 @@ pub struct Record {
 pub enum Object {
     Empty,
     Nonce(u64),
-    Ledger(Box<Ledger>),
+    Manifest(Box<Manifest>),
     Records(Vec<Record>),
 }
 
@@ -72,9 +72,8 @@ impl Store {
         self.objects.insert(name, Object::Empty);
     }
 
-    pub fn put_ledger(&mut self, ledger: Ledger) {
-        self.objects
-            .insert(ledger.manifest.prefix.manifest(ledger.manifest.id), Object::Ledger(ledger.into()));
+    pub fn put_manifest(&mut self, manifest: Manifest) {
+        self.objects.insert(manifest.prefix.manifest(manifest.id), Object::Manifest(manifest.into()));
     }
 
     pub fn delete(&mut self, names: &[String]) {
@@ -85,13 +84,13 @@ impl Store {
         }
     }
 
-    pub fn ledger(&self, prefix: &Prefix, id: ObjectId) -> Option<Ledger> {
-        let Object::Ledger(ledger) = self.objects.get(&prefix.manifest(id))? else { return None };
-        Some(Ledger::clone(ledger))
+    pub fn manifest(&self, prefix: &Prefix, id: ObjectId) -> Option<Manifest> {
+        let Object::Manifest(manifest) = self.objects.get(&prefix.manifest(id))? else { return None };
+        Some(Manifest::clone(manifest))
     }
 
-    pub fn newest(&self, prefix: &Prefix) -> Option<Ledger> {
-        self.ledger(prefix, newest_manifest(&self.list(&prefix.folder()))?)
+    pub fn newest(&self, prefix: &Prefix) -> Option<Manifest> {
+        self.manifest(prefix, newest_manifest(&self.list(&prefix.folder()))?)
     }
 
     pub fn record(&self, manifest: &Manifest, object: &ObjectEntry, offset: Offset) -> Option<Record> {

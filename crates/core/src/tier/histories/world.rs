@@ -144,8 +144,8 @@ impl World {
         self.store.delete(&[marker_name(folder)]);
 
         let restored = newest.restored(prefix("successor", 8), true);
-        self.add_cluster(Metadata::new(restored.manifest.prefix.clone(), Tier::of(&restored.manifest)));
-        self.store.put_ledger(restored);
+        self.add_cluster(Metadata::new(restored.prefix.clone(), Tier::of(&restored)));
+        self.store.put_manifest(restored);
         self.store.seen.insert("take-over");
         self.is_taken_over = true;
         if self.store.dice.one_in(2) {

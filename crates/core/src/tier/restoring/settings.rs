@@ -1,4 +1,4 @@
-//! Summarizes the ledgers of a topic, and adapts its settings to the cluster that restores it.
+//! Summarizes the manifests of a topic, and adapts its settings to the cluster that restores it.
 //!
 //! The old cluster's defaults become settings of the topic. Norn's own default applies where a default of the
 //! new cluster conflicts with tiering, rejects more records, or allows unclean elections. With too few
@@ -16,7 +16,7 @@ use crate::{
     },
     tier::{
         api::{Source, TopicRestore},
-        Ledger, Retention, Span, StoredTopic,
+        Manifest, Retention, Span, StoredTopic,
     },
 };
 
@@ -30,13 +30,13 @@ const MIN_IN_SYNC: &str = "min.insync.replicas";
 const COPIED_BYTES_MAX: u64 = 4 << 30;
 const COPIED_OBJECTS_MAX: usize = 4096;
 
-/// The description of a topic according to the newest ledgers of its partitions.
+/// The description of a topic according to the newest manifests of its partitions.
 #[derive(Clone, Debug, Default)]
 pub struct TopicSurvey {
     pub topic: StoredTopic,
     /// The store id of the cluster that wrote them; `None` below feature level 7.
     pub store: Option<Uuid>,
-    /// Whether the latest ledger is a tombstone.
+    /// Whether the latest manifest is a tombstone.
     pub is_deleted: bool,
     /// Whether a leader has put one of them, which proves that the topic has existed.
     pub was_led: bool,
@@ -55,17 +55,17 @@ pub struct TopicSurvey {
 
 impl TopicSurvey {
     /// Counts one more partition.
-    pub fn add(&mut self, ledger: &Ledger) {
-        let Ledger { manifest, annex } = ledger;
+    pub fn add(&mut self, manifest: &Manifest) {
+        let extension = &manifest.extension;
         let is_latest = self.topic.manifests == 0 || manifest.written_ms > self.topic.written_ms;
         if is_latest {
-            self.is_deleted = annex.deleted_ms.is_some();
+            self.is_deleted = extension.deleted_ms.is_some();
         }
-        if !annex.defaults.is_empty() && (is_latest || self.defaults.is_empty()) {
-            self.defaults = annex.defaults.clone();
+        if !extension.defaults.is_empty() && (is_latest || self.defaults.is_empty()) {
+            self.defaults = extension.defaults.clone();
         }
         self.topic.add(manifest);
-        self.store = self.store.or(annex.store);
+        self.store = self.store.or(extension.store);
         self.was_led |= !manifest.is_of_restore();
 
         if let Some(origin) = manifest.origins.first() {
@@ -77,9 +77,9 @@ impl TopicSurvey {
 
         let oldest_ms = manifest.objects.first().map(|object| Span::of(object).newest_ms);
         self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
-        let revivals = ledger.revivals();
+        let revivals = manifest.revivals();
         self.objects_max = self.objects_max.max(manifest.objects.len() + revivals.len());
-        let first = revivals.last().map_or(ledger.first_listed(), |oldest| oldest.offsets.start);
+        let first = revivals.last().map_or(manifest.first_listed(), |oldest| oldest.offsets.start);
         let offsets = manifest.start.0.abs_diff(first.min(manifest.start).0);
         self.revivable_offsets = self.revivable_offsets.saturating_add(offsets);
         for object in revivals.iter().filter_map(|revival| revival.object) {
@@ -265,7 +265,7 @@ impl TopicSurvey {
     }
 }
 
-/// Whether the `present` value rejects or loses records that Norn's default keeps. Ledgers always have the retention, and compaction
+/// Whether the `present` value rejects or loses records that Norn's default keeps. Manifests always have the retention, and compaction
 /// counts as a conflict.
 fn is_harmful(name: &str, default: &str, present: &str) -> bool {
     if name == UNCLEAN_ELECTIONS {

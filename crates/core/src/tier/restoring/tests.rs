@@ -1,4 +1,4 @@
-//! The settings and the ledgers of restored topics.
+//! The settings and the manifests of restored topics.
 
 use std::{collections::BTreeSet, ops::Range};
 
@@ -11,7 +11,7 @@ use crate::{
     metadata::{ConfigLayers, ConfigMap, TIERED_SETTING},
     tier::{
         api::{Restore, Source, TopicRestore},
-        DropCause, Dropped, Ledger, Manifest, ObjectEntry, ObjectId, Prefix,
+        DropCause, Dropped, Manifest, ObjectEntry, ObjectId, Prefix,
     },
 };
 
@@ -32,18 +32,18 @@ fn object(offsets: Range<i64>) -> ObjectEntry {
     }
 }
 
-/// The ledger of the old cluster, with an object between each two of these offsets.
-fn old(bounds: &[i64]) -> Ledger {
-    let mut ledger = Ledger::from(Manifest::new(prefix("old"), Offset(bounds[0])));
+/// The manifest of the old cluster, with an object between each two of these offsets.
+fn old(bounds: &[i64]) -> Manifest {
+    let mut manifest = Manifest::new(prefix("old"), Offset(bounds[0]));
     for pair in bounds.windows(2) {
-        ledger.manifest.add(object(pair[0]..pair[1]), &[]);
+        manifest.add(object(pair[0]..pair[1]), &[]);
     }
-    ledger
+    manifest
 }
 
-fn names(ledger: &Ledger) -> BTreeSet<String> {
-    let dropped = ledger.annex.dropped.iter().map(|dropped| &dropped.object);
-    ledger.manifest.objects.iter().chain(dropped).map(|object| ledger.manifest.name_of(object)).collect()
+fn names(manifest: &Manifest) -> BTreeSet<String> {
+    let dropped = manifest.extension.dropped.iter().map(|dropped| &dropped.object);
+    manifest.objects.iter().chain(dropped).map(|object| manifest.name_of(object)).collect()
 }
 
 fn is_gapless(manifest: &Manifest) -> bool {
@@ -58,27 +58,27 @@ proptest! {
         deleted in prop::collection::vec((0..30_i64, 1..10_i64), 0..6),
     ) {
         let mut source = old(&[25, 40]);
-        source.annex.deleted_ms = Some(1);
+        source.extension.deleted_ms = Some(1);
         for (first, len) in &deleted {
-            source.annex.dropped.push(Dropped::new(object(*first..first + len), 0, DropCause::Deleted));
+            source.extension.dropped.push(Dropped::new(object(*first..first + len), 0, DropCause::Deleted));
         }
-        let mut ledger = source.restored(prefix("new"), true);
-        prop_assert_eq!(ledger.annex.deleted_ms, None);
+        let mut manifest = source.restored(prefix("new"), true);
+        prop_assert_eq!(manifest.extension.deleted_ms, None);
 
         let mut objects = vec![];
-        for Revival { offsets, object: found } in ledger.revivals() {
+        for Revival { offsets, object: found } in manifest.revivals() {
             let whole = found.filter(|found| found.next == offsets.end);
             let is_stored = deleted.iter().any(|(first, len)| *first < offsets.end.0 && offsets.start.0 < first + len);
             prop_assert_eq!(found.is_some(), is_stored);
             objects.push(whole.unwrap_or_else(|| object(offsets.start.0..offsets.end.0)));
         }
-        ledger.revive(objects);
+        manifest.revive(objects);
 
         let lowest = deleted.iter().fold(25, |lowest: i64, (first, _)| lowest.min(*first));
-        prop_assert_eq!(ledger.manifest.start, Offset(lowest));
-        prop_assert!(is_gapless(&ledger.manifest) && names(&ledger).is_superset(&names(&source)));
-        prop_assert!(ledger.annex.dropped.iter().all(|dropped| !ledger.manifest.objects.contains(&dropped.object)));
-        prop_assert_eq!(Ledger::decode(&ledger.encode()), Ok(ledger));
+        prop_assert_eq!(manifest.start, Offset(lowest));
+        prop_assert!(is_gapless(&manifest) && names(&manifest).is_superset(&names(&source)));
+        prop_assert!(manifest.extension.dropped.iter().all(|dropped| !manifest.objects.contains(&dropped.object)));
+        prop_assert_eq!(Manifest::decode(&manifest.encode()), Ok(manifest));
     }
 
     #[test]
@@ -88,20 +88,20 @@ proptest! {
         start in 0..50_i64,
     ) {
         let mut drill = old(&[0, 10, 20, 30]).restored(prefix("new"), false);
-        drill.manifest.add(object(30..50), &[]);
-        drill.manifest.trim(Offset(start));
+        drill.add(object(30..50), &[]);
+        drill.trim(Offset(start));
         // The source has trimmed, merged, and perhaps appended since.
         let source = old(&[kept, vec![end]].concat());
 
         match drill.taking_over(&source, 0) {
             LateTakeOver::Owns(next) => {
                 prop_assert_eq!(end, 30);
-                prop_assert!(is_gapless(&next.manifest) && next.manifest.origins[0].is_owned);
+                prop_assert!(is_gapless(&next) && next.origins[0].is_owned);
                 prop_assert!(names(&next).is_superset(&names(&source)));
-                for entry in source.manifest.objects_from(Offset(start)) {
-                    prop_assert_eq!(next.manifest.object_at(entry.first).map(|found| found.id), Some(entry.id));
+                for entry in source.objects_from(Offset(start)) {
+                    prop_assert_eq!(next.object_at(entry.first).map(|found| found.id), Some(entry.id));
                 }
-                prop_assert_eq!(Ledger::decode(&next.encode()), Ok(*next));
+                prop_assert_eq!(Manifest::decode(&next.encode()), Ok(*next));
             }
             LateTakeOver::Leaves => prop_assert!(start >= end),
             LateTakeOver::Diverged => prop_assert_eq!(end, 35),
@@ -115,12 +115,12 @@ fn map(pairs: &[(&str, &str)]) -> ConfigMap {
 
 /// The settings of a topic with one replica, which had these defaults and is restored by a broker with this file.
 fn fitted(defaults: &[(&str, &str)], file: &[(&str, &str)], is_home: bool) -> ConfigMap {
-    let mut ledger = old(&[0, 1]);
-    ledger.manifest.replication_factor = 1;
-    ledger.annex.defaults = map(defaults);
-    ledger.annex.store = (!defaults.is_empty()).then_some(Uuid::from_u128(1));
+    let mut manifest = old(&[0, 1]);
+    manifest.replication_factor = 1;
+    manifest.extension.defaults = map(defaults);
+    manifest.extension.store = (!defaults.is_empty()).then_some(Uuid::from_u128(1));
     let mut survey = TopicSurvey::default();
-    survey.add(&ledger);
+    survey.add(&manifest);
 
     let asked = TopicRestore::from(Restore {
         source: Source { cluster: "old".to_owned(), topic_id: TopicId::NONE },

@@ -1,4 +1,4 @@
-//! Adds the objects that no manifest lists to the ledger from which a partition is restored.
+//! Adds the objects that no manifest lists to the one from which a partition is restored.
 //!
 //! Each object has only stable records, whether or not it was committed. Of the objects with one offset, the one with the highest id
 //! counts, as in `rebuild`.
@@ -16,27 +16,27 @@ use std::{
 use norn_protocol::types::Offset;
 
 use crate::tier::merge::overlapping;
-use crate::tier::{DropCause, Dropped, EpochStart, Ledger, Manifest, ObjectEntry, ObjectId};
+use crate::tier::{DropCause, Dropped, EpochStart, Manifest, ObjectEntry, ObjectId};
 
-impl Ledger {
-    /// The listed and the dropped objects in the ledger's own folder.
+impl Manifest {
+    /// The listed and the dropped objects in the manifest's own folder.
     pub fn own_ids(&self) -> BTreeSet<ObjectId> {
-        let dropped = self.annex.dropped.iter().map(|dropped| &dropped.object);
-        let objects = self.manifest.objects.iter().chain(dropped);
+        let dropped = self.extension.dropped.iter().map(|dropped| &dropped.object);
+        let objects = self.objects.iter().chain(dropped);
         objects.filter(|object| object.origin == 0).map(|object| object.id).collect()
     }
 
-    /// Whether an object that the ledger does not name may have later records of its log. Any earlier upload is garbage.
+    /// Whether an object that the manifest does not name may have later records of its log. Any earlier upload is garbage.
     pub fn may_be_continued_by(&self, id: ObjectId) -> bool {
         // A tombstone (the manifest that marks the topic as deleted) has a higher id than the last leader's uploads, even those
         // that it does not list. So only the leader epochs are compared.
         //
         // A purge deletes the topic's records for good, but leaves an empty tombstone if it must keep diverged records of a clone
         // (see `fork`). A tombstone with forks may be of that kind, so no object is added to it.
-        if self.annex.deleted_ms.is_some() {
-            return self.forks().is_empty() && id.epoch >= self.manifest.id.epoch;
+        if self.extension.deleted_ms.is_some() {
+            return self.forks().is_empty() && id.epoch >= self.id.epoch;
         }
-        id > self.manifest.id
+        id > self.id
     }
 
     /// Replaces listed objects with the later objects into which a leader has merged or repaired them. Returns the offsets that
@@ -50,70 +50,68 @@ impl Ledger {
         is_absent: impl Fn(&ObjectEntry) -> bool,
         now_ms: i64,
     ) -> Vec<Range<Offset>> {
-        let manifest = &mut self.manifest;
-        let chosen = replacements(manifest, found, &is_absent);
+        let chosen = replacements(self, found, &is_absent);
         let is_needed = |new: &ObjectEntry| {
-            new.next > manifest.end || manifest.objects_within(new.first..new.next).iter().any(&is_absent)
+            new.next > self.end || self.objects_within(new.first..new.next).iter().any(&is_absent)
         };
         if !chosen.iter().any(is_needed) {
             return vec![];
         }
 
         let mut holes = vec![];
-        for old in std::mem::take(&mut manifest.objects) {
+        for old in std::mem::take(&mut self.objects) {
             if overlapping(&chosen, old.first..old.next).is_empty() {
-                manifest.objects.push(old);
+                self.objects.push(old);
                 continue;
             }
-            holes.extend(uncovered(&chosen, &old, manifest.start));
+            holes.extend(uncovered(&chosen, &old, self.start));
             if !is_absent(&old) {
-                self.annex.dropped.push(Dropped::new(old, now_ms, DropCause::Replaced));
+                self.extension.dropped.push(Dropped::new(old, now_ms, DropCause::Replaced));
             }
         }
         for new in chosen {
-            manifest.id.epoch = manifest.id.epoch.max(new.id.epoch);
-            manifest.objects.push(new);
-            if new.next > manifest.end {
+            self.id.epoch = self.id.epoch.max(new.id.epoch);
+            self.objects.push(new);
+            if new.next > self.end {
                 // The caller reads the epochs of this object from its batches, as for an appended one.
-                manifest.epochs.retain(|epoch| epoch.start < new.first);
-                manifest.end = new.next;
-                self.annex.producers.clear();
+                self.epochs.retain(|epoch| epoch.start < new.first);
+                self.end = new.next;
+                self.extension.producers.clear();
             }
         }
-        manifest.objects.sort_by_key(|object| object.first);
+        self.objects.sort_by_key(|object| object.first);
         holes
     }
 
     /// Appends the objects beyond the end, and returns the offsets that are missing before and between them.
     ///
-    /// A ledger that no manifest describes begins with the first object.
+    /// If the folder has no manifest, the log begins with the first object.
     pub fn append_unlisted(&mut self, mut found: Vec<ObjectEntry>) -> Vec<Range<Offset>> {
-        let manifest = &mut self.manifest;
-        found.retain(|object| object.first >= manifest.end);
+        found.retain(|object| object.first >= self.end);
         let chosen = latest(found);
 
-        if manifest.id == ObjectId::default() {
-            manifest.trim(chosen.first().map_or(Offset::ZERO, |object| object.first));
+        if self.id == ObjectId::default() {
+            self.trim(chosen.first().map_or(Offset::ZERO, |object| object.first));
         }
         if !chosen.is_empty() {
             // The stored producer state belongs to the old end offset.
-            self.annex.producers.clear();
+            self.extension.producers.clear();
         }
         let mut holes = vec![];
         for object in chosen {
-            if manifest.end < object.first {
-                holes.push(manifest.end..object.first);
+            if self.end < object.first {
+                holes.push(self.end..object.first);
             }
-            manifest.add(object, &[]);
+            self.add(object, &[]);
             // The leaders of the restored partition begin above this epoch.
-            manifest.id.epoch = manifest.id.epoch.max(object.id.epoch);
+            self.id.epoch = self.id.epoch.max(object.id.epoch);
         }
         holes
     }
 
     /// Adds the leader epochs of the appended objects.
     pub fn append_epochs(&mut self, epochs: Vec<EpochStart>) {
-        let known = &mut self.manifest.epochs;
+        let known = &mut self.epochs;
         for next in epochs {
             if known.last().is_none_or(|last| last.epoch < next.epoch && last.start < next.start) {
                 known.push(next);
@@ -200,50 +198,50 @@ mod tests {
         }
     }
 
-    fn empty() -> Ledger {
-        Ledger::empty(&Prefix { cluster: "c".into(), topic_id: TopicId::default(), partition: 0 })
+    fn empty() -> Manifest {
+        Manifest::empty(&Prefix { cluster: "c".into(), topic_id: TopicId::default(), partition: 0 })
     }
 
-    fn sequences(ledger: &Ledger) -> Vec<u64> {
-        ledger.manifest.objects.iter().map(|object| object.id.sequence).collect()
+    fn sequences(manifest: &Manifest) -> Vec<u64> {
+        manifest.objects.iter().map(|object| object.id.sequence).collect()
     }
 
     #[test]
     fn without_a_manifest_the_latest_object_of_each_offset_counts_and_holes_are_returned() {
-        let mut ledger = empty();
+        let mut manifest = empty();
         let merged = object(4, 10..30);
         let found = vec![object(1, 10..20), object(2, 20..30), object(3, 30..40), merged, object(6, 45..50)];
-        assert_eq!(ledger.append_unlisted(found), vec![Offset(40)..Offset(45)]);
-        assert_eq!(sequences(&ledger), [4, 3, 6]);
-        assert_eq!((ledger.manifest.start, ledger.manifest.end), (Offset(10), Offset(50)));
-        assert_eq!(ledger.manifest.id.epoch, LeaderEpoch(3));
+        assert_eq!(manifest.append_unlisted(found), vec![Offset(40)..Offset(45)]);
+        assert_eq!(sequences(&manifest), [4, 3, 6]);
+        assert_eq!((manifest.start, manifest.end), (Offset(10), Offset(50)));
+        assert_eq!(manifest.id.epoch, LeaderEpoch(3));
     }
 
     #[test]
     fn a_manifest_keeps_its_objects_and_gains_only_later_offsets() {
-        let mut ledger = empty();
-        ledger.manifest.add(object(2, 0..10), &[]);
-        ledger.manifest.id = id(3);
-        assert!(ledger.may_be_continued_by(id(4)) && !ledger.may_be_continued_by(id(1)));
-        assert!(ledger.clone().tombstone(id(99), Uuid::nil(), Offset::ZERO, 1).may_be_continued_by(id(4)));
+        let mut manifest = empty();
+        manifest.add(object(2, 0..10), &[]);
+        manifest.id = id(3);
+        assert!(manifest.may_be_continued_by(id(4)) && !manifest.may_be_continued_by(id(1)));
+        assert!(manifest.clone().tombstone(id(99), Uuid::nil(), Offset::ZERO, 1).may_be_continued_by(id(4)));
 
         let found = vec![object(4, 10..15), object(5, 10..20), object(6, 0..10)];
-        assert!(ledger.append_unlisted(found).is_empty());
-        assert_eq!(sequences(&ledger), [2, 5]);
+        assert!(manifest.append_unlisted(found).is_empty());
+        assert_eq!(sequences(&manifest), [2, 5]);
     }
 
     /// Adds `found` to a manifest with the objects 2 and 3, which have the offsets 0..10 and 10..20. Returns the resulting
     /// objects and holes.
     fn complete(found: &[ObjectEntry], absent: &[u64]) -> (Vec<u64>, Vec<Range<Offset>>) {
-        let mut ledger = empty();
-        ledger.manifest.add(object(2, 0..10), &[]);
-        ledger.manifest.add(object(3, 10..20), &[]);
-        ledger.manifest.id = id(4);
+        let mut manifest = empty();
+        manifest.add(object(2, 0..10), &[]);
+        manifest.add(object(3, 10..20), &[]);
+        manifest.id = id(4);
 
-        let mut holes = ledger.replace_listed(found, |old| absent.contains(&old.id.sequence), 0);
-        holes.extend(ledger.append_unlisted(found.to_vec()));
-        assert_eq!(Ledger::decode(&ledger.encode()).as_ref(), Ok(&ledger));
-        (sequences(&ledger), holes)
+        let mut holes = manifest.replace_listed(found, |old| absent.contains(&old.id.sequence), 0);
+        holes.extend(manifest.append_unlisted(found.to_vec()));
+        assert_eq!(Manifest::decode(&manifest.encode()).as_ref(), Ok(&manifest));
+        (sequences(&manifest), holes)
     }
 
     #[test]

@@ -1,35 +1,34 @@
-//! Invariants that relate a ledger to its successor. Only debug builds check them.
+//! Invariants that relate a manifest to its successor. Only debug builds check them.
 
 use std::collections::BTreeSet;
 
 use crate::metadata::Tier;
-use crate::tier::{DropCause, Ledger, ObjectEntry};
+use crate::tier::{DropCause, Manifest, ObjectEntry};
 
 const CHECKED_OBJECTS_MAX: usize = 64;
 
-/// Checks the ledger that follows `base`, and the names that may be its garbage.
-pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbage: &[String]) {
-    let manifest = &next.manifest;
-    let start = manifest.start;
+/// Checks the manifest that follows `base`, and the names that may be its garbage.
+pub(super) fn check_succession(base: &Manifest, tier: &Tier, next: &Manifest, garbage: &[String]) {
+    let start = next.start;
     assert!(start >= tier.start, "a manifest must not start below the log start offset");
     assert!(
-        manifest.objects.first().is_none_or(|first| first.next > start),
+        next.objects.first().is_none_or(|first| first.next > start),
         "a manifest must not list an object below its start offset"
     );
     assert!(
-        manifest.epochs.get(1).is_none_or(|second| second.start > start),
+        next.epochs.get(1).is_none_or(|second| second.start > start),
         "a manifest must not list a leader epoch that ends below its start offset"
     );
     assert_eq!(
-        next.annex.divergences, base.annex.divergences,
+        next.extension.divergences, base.extension.divergences,
         "a revision must keep all recorded divergences"
     );
-    if base.manifest.objects.len() + base.annex.dropped.len() > CHECKED_OBJECTS_MAX {
+    if base.objects.len() + base.extension.dropped.len() > CHECKED_OBJECTS_MAX {
         return;
     }
 
     let kept: BTreeSet<_> = all_objects(next).map(|object| object.id).collect();
-    for object in all_objects(base).filter(|object| manifest.owns(object) && !kept.contains(&object.id)) {
+    for object in all_objects(base).filter(|object| next.owns(object) && !kept.contains(&object.id)) {
         let id = object.id.to_string();
         assert!(
             garbage.iter().any(|name| name.contains(&id)),
@@ -37,14 +36,14 @@ pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbag
         );
     }
 
-    let is_continued = tier.manifest == Some(base.manifest.id);
+    let is_continued = tier.manifest == Some(base.id);
     let mut waiting = BTreeSet::new();
-    for dropped in next.annex.dropped.iter().filter(|dropped| dropped.fork().is_none()) {
+    for dropped in next.extension.dropped.iter().filter(|dropped| dropped.fork().is_none()) {
         let object = &dropped.object;
         assert!(waiting.insert(object.id), "an object must not await deletion twice: {dropped:?}");
-        assert!(manifest.owns(object), "only an owned object awaits its deletion: {dropped:?}");
-        assert!(!manifest.lists(object), "no listed object awaits its deletion: {dropped:?}");
-        if base.annex.dropped.iter().all(|earlier| earlier.object.id != object.id) {
+        assert!(next.owns(object), "only an owned object awaits its deletion: {dropped:?}");
+        assert!(!next.lists(object), "no listed object awaits its deletion: {dropped:?}");
+        if base.extension.dropped.iter().all(|earlier| earlier.object.id != object.id) {
             assert_eq!(
                 dropped.cause == DropCause::Replaced,
                 is_continued && start < object.next,
@@ -54,6 +53,6 @@ pub(super) fn check_succession(base: &Ledger, tier: &Tier, next: &Ledger, garbag
     }
 }
 
-fn all_objects(ledger: &Ledger) -> impl Iterator<Item = &ObjectEntry> {
-    ledger.annex.dropped.iter().map(|dropped| &dropped.object).chain(&ledger.manifest.objects)
+fn all_objects(manifest: &Manifest) -> impl Iterator<Item = &ObjectEntry> {
+    manifest.extension.dropped.iter().map(|dropped| &dropped.object).chain(&manifest.objects)
 }

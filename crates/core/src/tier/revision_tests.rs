@@ -1,4 +1,4 @@
-//! Ledgers in random histories of one owner, and the decisions about the manifests of other writers.
+//! Manifests in random histories of one owner, and the decisions about the manifests of other writers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,15 +38,15 @@ pub(super) fn entry(id: ObjectId, offsets: Range<i64>) -> ObjectEntry {
     }
 }
 
-/// A ledger whose objects have these sequences and ends.
-fn ledger(sequence: u64, objects: &[(u64, i64)]) -> Ledger {
+/// A manifest whose objects have these sequences and ends.
+fn manifest(sequence: u64, objects: &[(u64, i64)]) -> Manifest {
     let mut manifest =
         Manifest { id: id(sequence), written_ms: 1000, ..Manifest::new(prefix(), Offset::ZERO) };
     for &(sequence, next) in objects {
         let object = entry(id(sequence), manifest.end.0..next);
         manifest.add(object, &[EpochStart { epoch: LeaderEpoch(0), start: object.first }]);
     }
-    manifest.into()
+    manifest
 }
 
 fn delay_at(now_ms: i64, purged_ms: Option<i64>) -> Delay {
@@ -89,7 +89,7 @@ struct World {
     uploads: Uploads,
     amendments: Amendments,
     /// Objects with records have no value.
-    store: BTreeMap<String, Option<Ledger>>,
+    store: BTreeMap<String, Option<Manifest>>,
     /// The last time at which readers needed each object.
     needed_ms: BTreeMap<String, i64>,
 }
@@ -108,12 +108,12 @@ impl World {
         }
     }
 
-    fn base(&self) -> Ledger {
+    fn base(&self) -> Manifest {
         let stored = match self.tier.manifest {
             Some(id) => self.store[&prefix().manifest(id)].as_ref(),
-            None => self.store.values().flatten().max_by_key(|ledger| ledger.manifest.id),
+            None => self.store.values().flatten().max_by_key(|manifest| manifest.id),
         };
-        let mut base = stored.cloned().unwrap_or_else(|| Ledger::empty(&prefix()));
+        let mut base = stored.cloned().unwrap_or_else(|| Manifest::empty(&prefix()));
         self.amendments.apply(&mut base);
         base
     }
@@ -145,7 +145,7 @@ impl World {
             }
         }
 
-        let manifest = self.base().manifest;
+        let manifest = self.base();
         for offset in self.tier.start.0..self.tier.end.0 {
             let name =
                 manifest.name_of(manifest.object_at(Offset(offset)).expect("each offset has an object"));
@@ -161,7 +161,7 @@ impl World {
     }
 
     fn merge(&mut self) {
-        let manifest = self.base().manifest;
+        let manifest = self.base();
         let &[.., one, other] = manifest.objects_within(self.tier.start..self.tier.end) else { return };
         if !self.amendments.has_replacements() {
             let merged = self.put(one.first.max(self.tier.start).0..other.next.0);
@@ -175,9 +175,9 @@ impl World {
             Revision::begin(&base, &self.uploads, &self.amendments, &self.tier, Offset::ZERO).unwrap();
         let (next, names) =
             revision.finish(self.uploads.next_id(0), description(), &delay_at(self.now_ms, self.purged_ms));
-        self.store.insert(prefix().manifest(next.manifest.id), Some(Ledger::decode(&next.encode()).unwrap()));
+        self.store.insert(prefix().manifest(next.id), Some(Manifest::decode(&next.encode()).unwrap()));
         if is_committed {
-            let change = TierChange::Manifest { base: self.tier.manifest, written: Tier::of(&next.manifest) };
+            let change = TierChange::Manifest { base: self.tier.manifest, written: Tier::of(&next) };
             self.tier = committed(&self.tier, change).unwrap();
             self.uploads.committed();
             self.amendments = Amendments::default();
@@ -193,7 +193,7 @@ impl World {
         let garbage = base.garbage_among(self.store.keys().cloned().collect(), &[]);
         self.delete(garbage);
         let due = base.due_objects(&delay_at(self.now_ms, self.purged_ms));
-        self.delete(due.iter().map(|object| base.manifest.name_of(object)).collect());
+        self.delete(due.iter().map(|object| base.name_of(object)).collect());
         self.amendments.forget(&due, &mut base);
     }
 
@@ -231,8 +231,8 @@ proptest! {
             world.step(step);
         }
         let last = world.base();
-        prop_assert!(last.annex.dropped.is_empty());
-        prop_assert_eq!(world.store.len(), last.manifest.objects.len() + 1);
+        prop_assert!(last.extension.dropped.is_empty());
+        prop_assert_eq!(world.store.len(), last.objects.len() + 1);
     }
 
     /// The log and the manifest have the same records below `parted`.
@@ -240,8 +240,8 @@ proptest! {
     fn an_adoption_replaces_no_local_record_and_takes_all_of_the_same_history(
         tiered in 1..6_i64, untiered in 0..4_i64, stored in 1..12_i64, parted in 0..12_i64,
     ) {
-        let tier = Tier::of(&ledger(2, &[(1, tiered)]).manifest).outdated();
-        let newest = ledger(4, &[(3, stored)]).manifest;
+        let tier = Tier::of(&manifest(2, &[(1, tiered)])).outdated();
+        let newest = manifest(4, &[(3, stored)]);
         let log_end = tiered + untiered;
         let adoption = Adoption::new(&tier, &newest, Offset::ZERO..Offset(log_end));
         let answer = |offset: Offset| (offset, if offset.0 < parted { Comparison::Same } else { Comparison::Different });
@@ -253,8 +253,8 @@ proptest! {
 
 #[test]
 fn records_that_cannot_be_compared_yield_only_if_they_are_older_than_the_others() {
-    let tier = Tier::of(&ledger(2, &[(1, 3)]).manifest);
-    let mut newest = ledger(5, &[(1, 3), (3, 10), (4, 20)]).manifest;
+    let tier = Tier::of(&manifest(2, &[(1, 3)]));
+    let mut newest = manifest(5, &[(1, 3), (3, 10), (4, 20)]);
     newest.trim(Offset(10));
     let adopted = |tier: &Tier, epoch: i32, newest_ms: i64| {
         let adoption = Adoption::new(tier, &newest, Offset::ZERO..Offset(5))
@@ -272,7 +272,7 @@ fn records_that_cannot_be_compared_yield_only_if_they_are_older_than_the_others(
 
 #[test]
 fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
-    let tier = Tier::of(&ledger(2, &[(1, 3)]).manifest);
+    let tier = Tier::of(&manifest(2, &[(1, 3)]));
     let unknown = Comparison::Unknown { epoch: Some(LeaderEpoch(0)), newest_ms: 5 };
     for (start, ms, bytes, end) in [
         (10, None, None, 3),
@@ -281,7 +281,7 @@ fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
         (10, None, Some(10), 20),
         (0, Some(994), Some(10), 3),
     ] {
-        let mut newest = ledger(5, &[(1, 3), (3, 10), (4, 20)]).manifest;
+        let mut newest = manifest(5, &[(1, 3), (3, 10), (4, 20)]);
         newest.trim(Offset(start));
         let adoption = Adoption::new(&tier, &newest, Offset::ZERO..Offset(5))
             .with_retention(Retention { ms, bytes }, 1000);
@@ -292,27 +292,27 @@ fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
 
 #[test]
 fn an_empty_tier_adopts_no_records_that_end_before_the_log_starts() {
-    let newest = ledger(3, &[(1, 5), (2, 9)]);
+    let newest = manifest(3, &[(1, 5), (2, 9)]);
     let adopted = |tier: Tier, local_start: i64| {
         let tier = tier.outdated();
-        let adoption = Adoption::new(&tier, &newest.manifest, Offset(local_start)..Offset(20));
+        let adoption = Adoption::new(&tier, &newest, Offset(local_start)..Offset(20));
         let found = TierChange::Found { newest: adoption.decide(&BTreeMap::new()), is_continued: true };
         committed(&tier, found).unwrap()
     };
     // The second tier has followed the store since it was switched on again.
-    for empty in [Tier::default().switched_off(), newest.manifest.tier_up_to(Offset::ZERO)] {
+    for empty in [Tier::default().switched_off(), newest.tier_up_to(Offset::ZERO)] {
         let tier = adopted(empty, 10);
         assert_eq!(tier.log_start(Offset(10)), Offset(10));
         assert_eq!(Uploads::new(LeaderEpoch(0)).next_offset(&tier, Offset(10)), Offset(10));
         assert_eq!(adopted(empty, 9).end, Offset(9));
     }
-    assert_eq!(adopted(newest.manifest.tier_up_to(Offset(5)), 10).end, Offset(9));
+    assert_eq!(adopted(newest.tier_up_to(Offset(5)), 10).end, Offset(9));
 }
 
 #[test]
 fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() {
-    let foreign = ledger(3, &[(1, 5), (2, 9)]);
-    let tier = foreign.manifest.tier_up_to(Offset(3));
+    let foreign = manifest(3, &[(1, 5), (2, 9)]);
+    let tier = foreign.tier_up_to(Offset(3));
     let start = |log_end: i64, last: Comparison| {
         foreign.fork_start(&foreign, &tier, Offset::ZERO..Offset(log_end), last, true)
     };
@@ -321,13 +321,13 @@ fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() 
 
     let fork_topic = fork_id(TOPIC, 1);
     assert!(is_fork_of(fork_topic, TOPIC) && !is_fork_of(fork_topic, TopicId(STORE)) && !is_fork(TOPIC));
-    let fork = foreign.to_fork(fork_topic, Offset(3)).manifest;
+    let fork = foreign.to_fork(fork_topic, Offset(3));
     let mut base = foreign.clone();
     let mut amendments = Amendments::default();
     amendments.preserve(foreign.needed_by(&fork, 0), &mut base);
     let uploads = Uploads::new(LeaderEpoch(0));
     assert!(Revision::begin(&base, &uploads, &amendments, &tier, Offset::ZERO).is_none());
-    amendments.replace(&foreign.manifest.objects[..1], vec![entry(id(4), 0..3)], &tier);
+    amendments.replace(&foreign.objects[..1], vec![entry(id(4), 0..3)], &tier);
     let purged = delay_at(10 * DELAY_MS, Some(10 * DELAY_MS));
     let revision = Revision::begin(&base, &uploads, &amendments, &tier, Offset::ZERO).unwrap();
     let (mut own, _) = revision.finish(id(5), description(), &purged);
@@ -335,9 +335,9 @@ fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() 
     let names: Vec<_> = fork.objects.iter().map(|object| fork.name_of(object)).collect();
     assert_eq!(names.len(), 2);
     assert!(own.due_objects(&purged).is_empty() && own.garbage_among(names.clone(), &[]).is_empty());
-    assert!(own.clone().purged(id(6)).garbage_among(names.clone(), &[]).is_empty());
+    assert!(own.purged(id(6)).garbage_among(names.clone(), &[]).is_empty());
 
-    let writer = Tier::of(&foreign.manifest);
+    let writer = Tier::of(&foreign);
     assert!(fork.is_fork_with(&writer) && !fork.is_fork_with(&tier));
     assert_eq!(
         foreign.fork_start(&own, &writer, Offset(9)..Offset(9), Comparison::Same, true),
@@ -350,16 +350,16 @@ fn a_fork_keeps_its_objects_until_its_purge_and_its_writer_finds_its_way_back() 
 
 #[test]
 fn a_purge_covers_the_deletions_before_it_that_no_manifest_has_yet() {
-    let base = ledger(3, &[(1, 5), (2, 9)]);
-    let at_purge = Tier::of(&base.manifest).starting_at(Offset(5));
+    let base = manifest(3, &[(1, 5), (2, 9)]);
+    let at_purge = Tier::of(&base).starting_at(Offset(5));
     let tier = at_purge.starting_at(Offset(9));
     let delay = delay_at(20, Some(10));
     let revision =
         Revision::begin(&base, &Uploads::new(LeaderEpoch(0)), &Amendments::default(), &tier, Offset::ZERO)
             .unwrap();
     let (next, _) = revision.finish(id(4), description(), &delay.with_purged_tier(&at_purge, &tier));
-    assert_eq!(next.annex.dropped.len(), 2);
-    assert_eq!(next.due_objects(&delay), [base.manifest.objects[0]]);
+    assert_eq!(next.extension.dropped.len(), 2);
+    assert_eq!(next.due_objects(&delay), [base.objects[0]]);
 
     let off = tier.switched_off();
     assert_eq!(delay.with_purged_tier(&at_purge, &off).retirement(None, false), Retirement::PutTombstone);
@@ -380,10 +380,9 @@ fn after_a_take_over_only_a_tombstone_lets_a_folder_be_purged() {
 #[test]
 fn nothing_of_an_origin_is_due_unless_it_is_owned() {
     for is_owned in [false, true] {
-        let moved = ledger(3, &[(1, 5), (2, 9)])
-            .manifest
-            .moved_to(Prefix { cluster: "new".into(), ..prefix() }, is_owned);
-        let tombstone = Ledger::from(moved).tombstone(id(4), STORE, Offset(5), 0);
+        let moved =
+            manifest(3, &[(1, 5), (2, 9)]).moved_to(Prefix { cluster: "new".into(), ..prefix() }, is_owned);
+        let tombstone = moved.tombstone(id(4), STORE, Offset(5), 0);
         assert_eq!(tombstone.description(), None);
         assert_eq!(tombstone.due_objects(&delay_at(DELAY_MS, None)).len(), usize::from(is_owned));
         assert_eq!(tombstone.waiting_bytes(Offset(9)), 20 * u64::from(is_owned));
@@ -397,33 +396,33 @@ fn only_a_longer_retention_is_adopted_whether_own_or_inherited() {
     let defaults = Description::defaults(&ConfigLayers { topic: none, broker: none, cluster, file: none });
     assert_eq!(defaults.keys().collect::<Vec<_>>(), ["retention.bytes", "retention.ms"]);
 
-    let mut stored = ledger(1, &[]);
+    let mut stored = manifest(1, &[]);
     stored.describe(Description::default().with_cluster(STORE, defaults));
     let own = Retention { ms: Some(40), bytes: Some(1) };
     assert_eq!(stored.longer_retention(own), [("retention.ms", 50), ("retention.bytes", -1)]);
-    stored.manifest.configs.insert("retention.ms".to_owned(), "40".to_owned());
+    stored.configs.insert("retention.ms".to_owned(), "40".to_owned());
     assert!(stored.longer_retention(Retention { bytes: None, ..own }).is_empty());
 }
 
 #[test]
 fn a_rebuild_takes_the_latest_objects_and_needs_the_disks_for_a_gap() {
-    let tier = Tier::of(&ledger(9, &[(5, 6), (7, 9), (8, 12)]).manifest);
+    let tier = Tier::of(&manifest(9, &[(5, 6), (7, 9), (8, 12)]));
     let found = vec![entry(id(3), 3..6), entry(id(5), 0..6), entry(id(8), 9..12), entry(id(10), 0..12)];
-    let older = ledger(2, &[(1, 3)]);
+    let older = manifest(2, &[(1, 3)]);
     assert_eq!(older.clone().rebuilt(found.clone(), &tier, Offset(7), 0), None);
 
     let rebuilt = older.rebuilt(found, &tier, Offset(6), 0).unwrap();
-    assert_eq!(rebuilt.manifest.objects, [entry(id(5), 0..6)]);
+    assert_eq!(rebuilt.objects, [entry(id(5), 0..6)]);
     let dropped: BTreeSet<_> =
-        rebuilt.annex.dropped.iter().map(|dropped| dropped.object.id.sequence).collect();
+        rebuilt.extension.dropped.iter().map(|dropped| dropped.object.id.sequence).collect();
     assert_eq!(dropped, BTreeSet::from([1, 3, 8, 10]));
 }
 
 #[test]
 fn a_later_manifest_is_rebuilt_only_from_objects_without_a_gap() {
-    let tier = Tier::of(&ledger(2, &[(1, 3)]).manifest);
+    let tier = Tier::of(&manifest(2, &[(1, 3)]));
     let offsets = |found: Vec<ObjectEntry>| {
-        let manifest = Ledger::empty(&prefix()).rebuilt_as(id(9), found, &tier, 0)?.manifest;
+        let manifest = Manifest::empty(&prefix()).rebuilt_as(id(9), found, &tier, 0)?;
         Some(manifest.start.0..manifest.end.0)
     };
     assert_eq!(offsets(vec![entry(id(1), 0..3), entry(id(3), 3..6), entry(id(10), 6..9)]), Some(0..6));
