@@ -43,10 +43,14 @@ mod transactions;
 pub use api::Loggers;
 pub use controller::{StoredBatch, StoredMetadata, StoredMetadataError};
 pub use error::{BrokerError, MigrationError};
-pub use health::{Monitor, StartStep, CONTROLLERS_TAG, TROUBLES_TAG};
+pub use health::{
+    GroupLags, LoadSnapshot, Monitor, NodeSnapshot, StartStep, TopSeries, TopicLoad, CONTROLLERS_TAG,
+    TROUBLES_TAG,
+};
 pub use levels::EXEMPT_TAG;
 pub use lifecycle::{clear_refusal, start, start_with_loggers, Broker};
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
+pub use metrics::{ClusterSnapshot, RegisteredNode};
 pub use observation::{
     AuditedChange, CoordinatorObservation, CoordinatorQueried, DerivedObservation, GroupObservation,
     IncarnationChosen, LeaderDrained, LoginOutcome, Observation, ProducersAwaited, PublishedPositions,

@@ -30,7 +30,6 @@ mod interrupt;
 mod log;
 #[cfg(not(madsim))]
 mod metadata;
-pub mod metric_sample;
 #[cfg(not(madsim))]
 mod mirror;
 #[cfg(not(madsim))]

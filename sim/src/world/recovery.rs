@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_broker::{Monitor, Observation};
+use norn_core::health::Subject;
 use norn_core::metadata::{Departure, Image, Topic};
 use norn_env::clock;
 use norn_env::sim::{node, world, NetCtl};
@@ -23,7 +24,7 @@ use norn_env::sync::Mutex;
 use norn_protocol::types::PartitionIndex;
 
 use super::idle::Busy;
-use super::{tier, BrokerHost};
+use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 
 /// The interval between health checks of a cluster that should be fully healthy.
@@ -32,15 +33,6 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 const REPORTED_FOR: Duration = Duration::from_secs(3);
 /// How long a node may take to load its repaired key files.
 const KEYS_LOADED_WITHIN: Duration = Duration::from_secs(10);
-/// Substrings of the health messages about nodes, links and disks.
-const OF_MACHINES: [&str; 6] = [
-    "is fenced:",
-    "is unreachable for",
-    "reaches no metadata quorum",
-    "is isolated from",
-    "too little free space",
-    "a disk that does not respond",
-];
 /// The owners of tables that are not empty while clients are connected.
 const OF_CONNECTIONS: [&str; 4] =
     ["client connections", "fetch sessions", "share sessions", "pending logins"];
@@ -69,12 +61,29 @@ impl Aftermath {
     }
 }
 
-/// A failure of the node itself. The object store and the identity provider have checks of their own.
+/// A failure of the node's own components and links.
 pub(super) fn own_failure(monitor: &Monitor) -> Option<String> {
-    monitor
-        .failures()
-        .into_iter()
-        .find(|failure| !tier::is_of_store(failure) && !failure.contains("OAUTHBEARER"))
+    let failure = monitor.problems().into_iter().find(|issue| is_own_failure(issue.subject))?;
+    Some(failure.text)
+}
+
+fn is_own_failure(subject: Subject) -> bool {
+    // The object store and the identity provider have checks of their own.
+    let is_external =
+        matches!(subject, Subject::TierFailure | Subject::RemoteReadFailure | Subject::OAuthKeys);
+    let is_of_clients_or_topics = matches!(
+        subject,
+        Subject::RejectedClients
+            | Subject::UnderMinIsr
+            | Subject::AwaitingRepair
+            | Subject::Mirror
+            | Subject::AwaitingUpgrade
+            | Subject::Leaderless
+            | Subject::ShortInternalTopic
+            | Subject::HaltedMirror
+            | Subject::OverruledRetention
+    );
+    !is_external && !is_of_clients_or_topics
 }
 
 /// A reason why a cluster is not fully healthy.
@@ -276,9 +285,19 @@ fn flaw(
 
 /// A failure that no loss of records explains.
 fn failure_of_machine(host: &BrokerHost) -> Option<Flaw> {
-    let mut failures = host.monitor()?.failures().into_iter().filter(|failure| !tier::is_of_store(failure));
-    let failure = failures.find(|failure| OF_MACHINES.iter().any(|part| failure.contains(part)))?;
-    Some(Flaw::Ill(host.index, failure))
+    let failure = host.monitor()?.problems().into_iter().find(|issue| {
+        matches!(
+            issue.subject,
+            Subject::Fenced(_)
+                | Subject::Unreachable(..)
+                | Subject::NoQuorum
+                | Subject::Isolated
+                | Subject::LowOnSpace
+                | Subject::StalledPartitions
+                | Subject::StalledMetadataLog
+        )
+    })?;
+    Some(Flaw::Ill(host.index, failure.text))
 }
 
 /// Returns whether a fault may have destroyed records, which nodes correctly report to their operator.

@@ -1,11 +1,10 @@
 //! Properties of what the commands parse: their arguments and input, and the bytes of brokers and of other consumers. Also
-//! the patterns and settings of groups, and the metrics that the status page reads.
+//! the patterns and settings of groups.
 
 use norn::client::assignment::{
     assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
 };
 use norn::client::scram::Scram;
-use norn::metric_sample::Sample;
 use norn::position::Position;
 use norn::record_json;
 use norn_core::assignor::Pattern;
@@ -14,7 +13,7 @@ use norn_core::metadata::{OffsetReset, ScramMechanism};
 /// The first byte selects the parser. No input makes one panic, and what it accepts reads back the same once it is written again.
 pub fn commands(input: &[u8]) {
     let Some((parser, input)) = input.split_first() else { return };
-    match parser % 8 {
+    match parser % 7 {
         0 => match Position::parse(&String::from_utf8_lossy(input), 1_000_000) {
             Some(Position::BeforeEnd(number) | Position::Offset(number) | Position::Time(number)) => {
                 assert!(number >= 0)
@@ -46,15 +45,6 @@ pub fn commands(input: &[u8]) {
                 assert!(i64::try_from(age.as_millis()).is_ok());
             }
         }
-        7 => {
-            let text = String::from_utf8_lossy(input);
-            assert!(Sample::parse(&text).is_none_or(|sample| text.starts_with(sample.name)));
-            let escaped = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            let line = format!("lag{{group=\"{escaped}\",topic=\"t\"}} 7");
-            let read = Sample::parse(&line)
-                .map(|sample| (sample.label("group"), sample.label("topic"), sample.value));
-            assert_eq!(read, Some((text.into_owned(), "t".to_owned(), 7)));
-        }
         _ => {
             let (scram, _) = Scram::begin(ScramMechanism::Sha256, "user", "nonce".to_owned());
             if let Ok((proven, _)) = scram.prove(input, b"password") {
@@ -80,7 +70,6 @@ mod tests {
         b"\x04r=nonce+more,s=c2FsdA==,i=4096",
         b"\x05(^orders-\\d+)|\\Qa.b\\E[a-z]{2,9}",
         b"\x06by_duration:P1DT2H3M4.5S",
-        b"\x07lag{group=\"a \\\"b\\\\\",topic=\"t\"} 7",
     ];
 
     proptest! {

@@ -7,7 +7,10 @@ use kafka_protocol::messages::{
     describe_cluster_response::DescribeClusterBroker, BrokerId, DescribeClusterRequest,
     DescribeClusterResponse,
 };
-use norn_core::acl::{Operation, Resource};
+use norn_core::{
+    acl::{Operation, Resource},
+    health::Visibility,
+};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -85,11 +88,14 @@ fn health_fields(
     problems: &Problems,
 ) -> BTreeMap<i32, Bytes> {
     let Some(scope) = request.unknown_tagged_fields.get(&TROUBLES_TAG) else { return BTreeMap::new() };
-    let mut lines = problems.for_node();
-    if scope.is_empty() {
-        lines.extend(problems.for_cluster());
-    }
-    let lines: Vec<_> = lines.iter().map(|line| line.replace(char::is_control, " ")).collect();
+    let mut issues = problems.all();
+    issues.retain(|issue| match issue.subject.visibility() {
+        Visibility::Node => true,
+        Visibility::Cluster => scope.is_empty(),
+        Visibility::HttpOnly => false,
+    });
+    let lines: Vec<_> = issues.iter().map(|issue| issue.text.replace(char::is_control, " ")).collect();
+
     let image = controller.image();
     let controllers = image.registrations().filter(|node| !node.is_broker());
     let controllers: Vec<_> = controllers

@@ -4,7 +4,7 @@ use std::{fmt, sync::Arc};
 
 use norn_core::metadata::{Balance, Image, PartitionTotals};
 use norn_protocol::types::NodeId;
-use norn_quorum::{Members, Status};
+use norn_quorum::Status;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -12,7 +12,7 @@ use prometheus_client::{
 };
 use tokio::sync::watch;
 
-use crate::{controller::Controller, metrics::encode_nodes};
+use crate::controller::Controller;
 
 /// The metrics of the cluster. Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of
 /// all nodes.
@@ -20,14 +20,13 @@ pub(crate) struct ClusterMetrics {
     node: NodeId,
     images: watch::Receiver<Arc<Image>>,
     quorum: watch::Receiver<Status>,
-    members: watch::Receiver<Members>,
 }
 
 impl ClusterMetrics {
     pub fn new(controller: &Controller) -> ClusterMetrics {
         let images = controller.images();
         let quorum = controller.quorum_status();
-        ClusterMetrics { node: controller.node(), images, quorum, members: controller.member_updates() }
+        ClusterMetrics { node: controller.node(), images, quorum }
     }
 }
 
@@ -41,8 +40,6 @@ impl Collector for ClusterMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let image = self.images.borrow().clone();
         let quorum = *self.quorum.borrow();
-        let voters = self.members.borrow().voting_nodes();
-        encode_nodes(&mut encoder, self.node, &image, &voters)?;
         let leader = quorum.leader.map_or(-1, |leader| leader as i64);
         let is_controller = leader == i64::from(self.node.0);
         let counts = if is_controller { Counts::new(&image) } else { Counts::default() };
@@ -51,6 +48,11 @@ impl Collector for ClusterMetrics {
         let applied = "kafka_server_brokermetadatametrics_last_applied_record_offset";
         let level_max = image.broker(self.node).map_or(0, |broker| i64::from(broker.features.max));
         let gauges = [
+            (
+                format!("{controller}_activecontrollercount"),
+                "1 on the broker that is the controller",
+                i64::from(is_controller),
+            ),
             (format!("{controller}_activebrokercount"), "Brokers that are not fenced", counts.active),
             (format!("{controller}_fencedbrokercount"), "Brokers that are fenced", counts.fenced),
             (format!("{controller}_globaltopiccount"), "Topics of the cluster", counts.topics),

@@ -2,11 +2,12 @@
 //!
 //! - Connections record in `status` whether they are open. Partitions record stuck followers on the status board.
 //! - The `watcher` checks whether the quorum responds, and which topics are `frozen`. It logs health issues, and publishes them
-//!   on the board for `/healthz`, the `gauges` and `norn cluster health`. If the quorum is unreachable, it notifies the
-//!   partitions, which may stop serving (`isolation`).
-//! - `problems` adds the issues of disks, partitions, keys and the metadata.
+//!   on the board. If the quorum is unreachable, it notifies the partitions, which may stop serving (`isolation`).
+//! - `problems` adds the issues of disks, partitions, keys and the metadata. Its list is the only source of `/healthz`, the
+//!   `gauges` and `norn cluster health`.
 //! - `stopping` finds out on request whether the node can be stopped safely.
 //! - `load` measures topics, consumer groups and disks for the metrics.
+//! - A `snapshot` holds the issues, the cluster's nodes and the load, for the metrics and the status page.
 //! - The HTTP server reads the `progress` of startup, and then health and metrics through the `monitor`.
 
 mod cluster_metrics;
@@ -18,15 +19,18 @@ mod load;
 mod monitor;
 mod problems;
 mod progress;
+mod snapshot;
 mod stopping;
 mod watcher;
 
 pub(crate) use cluster_metrics::ClusterMetrics;
 pub(crate) use load::Load;
+pub use load::{GroupLags, LoadSnapshot, TopSeries, TopicLoad};
 pub use monitor::Monitor;
-pub(crate) use problems::Problems;
+pub(crate) use problems::{peer_protocol_warning, Problems};
 pub(crate) use progress::Progress;
 pub use progress::StartStep;
+pub use snapshot::NodeSnapshot;
 pub(crate) use stopping::Questions;
 pub(crate) use watcher::{start, Watched};
 

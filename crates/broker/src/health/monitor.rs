@@ -2,15 +2,17 @@
 
 use std::sync::{Arc, Weak};
 
-use norn_core::{health::Obstacle, metadata::Image};
+use norn_core::{
+    health::{Obstacle, Trouble},
+    metadata::Image,
+};
 use norn_protocol::types::NodeId;
-use norn_quorum::Status;
+use norn_quorum::{Members, Status};
 use tokio::sync::watch;
 
-use super::{Load, Problems, Questions};
+use super::{Load, NodeSnapshot, Problems, Questions};
 use crate::{
-    effective_config::OverruledRetention,
-    metrics::Metrics,
+    metrics::{ClusterSnapshot, Metrics},
     security::tls::{NodeTls, ReloadingTls},
     status::Board,
 };
@@ -20,12 +22,11 @@ use crate::{
 pub struct Monitor {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) problems: Arc<Problems>,
-    /// Set if the settings ask for a protocol between nodes that is not in use.
-    pub(crate) protocol_warning: Option<String>,
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) node: NodeId,
     /// Says whether this node is the controller.
     pub(crate) quorum: watch::Receiver<Status>,
+    pub(crate) members: watch::Receiver<Members>,
     pub(crate) images: watch::Receiver<Arc<Image>>,
     pub(crate) board: Arc<Board>,
     pub(crate) questions: Questions,
@@ -48,28 +49,35 @@ impl Monitor {
         self.tls.http.get_or_init(|| keys);
     }
 
-    /// Measures the lag of consumers for [`metrics`](Self::metrics). Asks other nodes, which takes 2 s at most.
+    /// Measures the lag of consumers for the next [`snapshot`](Self::snapshot). Asks other nodes, which takes 2 s at most.
     pub async fn measure(&self) {
         if let Some(load) = self.load.upgrade() {
             load.measure().await;
         }
     }
 
+    /// Returns the node's current state.
+    pub fn snapshot(&self) -> NodeSnapshot {
+        let image = self.images.borrow().clone();
+        let voters = self.members.borrow().voting_nodes();
+        let controller = self.quorum.borrow().leader;
+        NodeSnapshot {
+            issues: self.problems(),
+            cluster: ClusterSnapshot::new(self.node, &image, &voters, controller),
+            load: self.load.upgrade().map(|load| load.snapshot()),
+            under_replicated: self.metrics.under_replicated_partitions(),
+            connections: self.metrics.open_connections(),
+        }
+    }
+
     /// Returns all metrics in Prometheus' text format.
     pub fn metrics(&self) -> String {
-        self.update_gauges();
-        self.metrics.render()
+        self.metrics.render(self.snapshot())
     }
 
     /// Returns the [`metrics`](Self::metrics) without the counts and times of requests, which take longest to render.
     pub fn metrics_without_requests(&self) -> String {
-        self.update_gauges();
-        self.metrics.render_without_requests()
-    }
-
-    fn update_gauges(&self) {
-        self.metrics.active_controller(self.is_controller());
-        self.metrics.offline_dirs(self.problems.offline_dirs());
+        self.metrics.render_without_requests(self.snapshot())
     }
 
     /// Returns `Ok` unless clients should use another node, since this one is fenced or isolated.
@@ -85,26 +93,9 @@ impl Monitor {
         self.questions.obstacles().await
     }
 
-    /// Returns all problems that need an operator's attention, one line each.
-    pub fn problems(&self) -> Vec<String> {
-        let mut problems =
-            [self.failures(), self.problems.for_clients(), self.problems.for_cluster()].concat();
-        // `norn cluster health` omits this issue, since it would block the rolling restart that changes the retention.
-        let overruled = OverruledRetention::of(&self.images.borrow(), self.node);
-        problems.extend(overruled.map(|overruled| overruled.to_string()));
-        problems
-    }
-
-    /// Returns the [`problems`](Self::problems) that are failures of this node's components and links. The others concern limits,
-    /// and the replicas of single partitions.
-    pub fn failures(&self) -> Vec<String> {
-        let mut failures = self.problems.for_components();
-        failures.extend(self.board.report().troubles.iter().map(|trouble| trouble.text.clone()));
-        // These two issues reject no clients, and would block a rolling restart that waits for `norn cluster health`. That
-        // command therefore omits them.
-        failures.extend(self.metrics.share_coordinators.health_issue());
-        failures.extend(self.protocol_warning.clone());
-        failures
+    /// Returns all health issues.
+    pub fn problems(&self) -> Vec<Trouble> {
+        self.problems.all()
     }
 
     /// Returns whether tiered partitions reject records, since the object store has not answered after a restart of all brokers.
@@ -114,7 +105,7 @@ impl Monitor {
 
     /// Returns `Ok` if everything works, or else a list of the problems.
     pub fn health(&self) -> Result<(), String> {
-        let reasons = self.problems();
+        let reasons: Vec<String> = self.problems().into_iter().map(|issue| issue.text).collect();
         if reasons.is_empty() {
             Ok(())
         } else {

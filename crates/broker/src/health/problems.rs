@@ -1,12 +1,12 @@
-//! Collects all of this node's health issues, for `/healthz` and `norn cluster health`.
+//! Collects all of this node's health issues, for `/healthz`, the gauges, the status page and `norn cluster health`.
 
 use std::sync::Arc;
 
 use norn_core::{
-    health::Subject,
+    health::{Subject, Trouble},
     metadata::{FeatureLevel, Image},
     mirror,
-    nodes::{InternalFactors, ShortTopic},
+    nodes::InternalFactors,
 };
 use norn_env::descriptors;
 use norn_log::dir::Health;
@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     controller::Controller,
     data_dirs::{OpenDirs, UnavailableDirs},
+    effective_config::OverruledRetention,
     levels::AWAITING_UPGRADE,
     metrics::Metrics,
     security::tls::NodeTls,
@@ -25,8 +26,9 @@ use crate::{
     tier::objects::Objects,
 };
 
-/// Reads what the components publish, and keeps none of them alive. Each problem is one line.
+/// Reads what the components publish, and keeps none of them alive.
 pub(crate) struct Problems {
+    node: NodeId,
     metrics: Arc<Metrics>,
     /// Open data directories.
     dirs: Vec<(String, watch::Receiver<Health>)>,
@@ -38,6 +40,7 @@ pub(crate) struct Problems {
     images: watch::Receiver<Arc<Image>>,
     board: Arc<Board>,
     factors: InternalFactors,
+    protocol_warning: Option<String>,
 }
 
 impl Problems {
@@ -51,6 +54,7 @@ impl Problems {
         objects: Objects,
     ) -> Problems {
         Problems {
+            node: controller.node(),
             metrics,
             dirs: dirs
                 .dirs
@@ -64,101 +68,165 @@ impl Problems {
             images: controller.images(),
             board,
             factors: config.internal_factors(),
+            protocol_warning: peer_protocol_warning(config),
         }
     }
 
-    /// Returns the problems that only this node can detect. Omits fenced brokers, which are visible in the metadata.
-    pub fn for_node(&self) -> Vec<String> {
-        let report = self.board.report();
-        let own = report.troubles.iter().filter(|trouble| !matches!(trouble.subject, Subject::Fenced(_)));
-        [self.for_components(), own.map(|trouble| trouble.text.clone()).collect(), self.for_clients()]
-            .concat()
-    }
-
-    /// Returns the problems that every node can read from the metadata.
-    pub fn for_cluster(&self) -> Vec<String> {
+    /// Returns the current health issues, with causes before their effects.
+    pub fn all(&self) -> Vec<Trouble> {
         let image = self.images.borrow().clone();
-        if !image.has_level(FeatureLevel::LOWEST_SERVED) {
-            let level = image.feature_level();
-            return vec![format!(
-                "the cluster is at feature level {level}, and this node is {AWAITING_UPGRADE}"
-            )];
-        }
-        describe_leaderless(&image)
-            .into_iter()
-            .chain(self.factors.short_topics(&image).iter().map(ShortTopic::to_string))
-            .chain(mirror::status::halts(&image))
-            .collect()
+        let mut issues = IssueList::default();
+        self.add_components(&mut issues);
+        issues.0.extend_from_slice(&self.board.report().troubles);
+        issues.count(
+            Subject::LostShareState,
+            self.metrics.share_coordinators.corrupt.get(),
+            "partitions of __share_group_state have lost records, so share groups may redeliver accepted records: see the log",
+        );
+        issues.add(Subject::PlaintextPeers, self.protocol_warning.clone());
+        self.add_clients(&mut issues, &image);
+        self.add_metadata(&mut issues, &image);
+        issues.0
     }
 
-    /// Returns the reasons why clients are rejected or mirrored records are missing, although this node's components work.
-    pub(super) fn for_clients(&self) -> Vec<String> {
-        let image = self.images.borrow().clone();
-        let mut reasons = self.board.rejections.recent(&image);
-        let count = self.metrics.under_min_isr_partitions();
-        if count > 0 {
-            reasons.push(format!(
-                "{count} partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected"
-            ));
-        }
-        reasons.extend(self.metrics.copying.health_issues());
-        let supervised = self.board.mirrors.borrow().clone();
-        for (name, health) in supervised {
-            reasons.extend(health.problems);
-            reasons.extend(mirror::acceptance::problem(&image, &name, &health.differences));
-        }
-        reasons.extend(self.metrics.remote_reads.health_issue());
-
-        let awaiting = self.board.awaiting_repair();
-        if awaiting.count > 0 {
-            reasons.push(format!(
-                "idempotent producers of {awaiting} are rejected until corrupt records are repaired: the other replicas must run"
-            ));
-        }
-        reasons
-    }
-
-    /// Returns the failures of disks, logs, coordinators and keys.
-    pub(super) fn for_components(&self) -> Vec<String> {
+    /// Adds the failures of disks, logs, coordinators and keys.
+    fn add_components(&self, issues: &mut IssueList) {
         let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
             Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
             Health::Online | Health::Closed => None,
         });
         let lost = self.lost.iter().map(|(dir, reason)| format!("data directory {dir} is offline: {reason}"));
-        let mut reasons: Vec<String> = offline.chain(lost).collect();
-        let counts = [
-            (self.metrics.offline_partitions(), "partitions are offline"),
-            (self.metrics.incomplete_logs(), "replicas have lost records, and copy them from other replicas"),
-            (
-                self.metrics.transactions.late_partitions.get(),
-                "partitions have a transaction that is open for too long: read_committed consumers wait",
-            ),
-            (self.metrics.stalled_partitions(), "partitions wait for a disk that does not respond"),
-            (
-                self.metrics.low_on_space_dirs(),
-                "data directories have too little free space: producers are rejected",
-            ),
-        ];
-        reasons.extend(counts.iter().filter(|(n, _)| *n > 0).map(|(n, what)| format!("{n} {what}")));
+        issues.add(Subject::OfflineDirectory, offline.chain(lost));
+
+        let metrics = &self.metrics;
+        issues.count(Subject::OfflineReplicas, metrics.offline_partitions(), "partitions are offline");
+        issues.count(
+            Subject::IncompleteReplicas,
+            metrics.incomplete_logs(),
+            "replicas have lost records, and copy them from other replicas",
+        );
+        issues.count(
+            Subject::LateTransactions,
+            metrics.transactions.late_partitions.get(),
+            "partitions have a transaction that is open for too long: read_committed consumers wait",
+        );
+        issues.count(
+            Subject::StalledPartitions,
+            metrics.stalled_partitions(),
+            "partitions wait for a disk that does not respond",
+        );
+        issues.count(
+            Subject::LowOnSpace,
+            metrics.low_on_space_dirs(),
+            "data directories have too little free space: producers are rejected",
+        );
         if self.quorum.borrow().is_stalled {
-            reasons.push(
-                "the metadata log waits for a disk that does not respond: clients are rejected".to_owned(),
-            );
+            let text = "the metadata log waits for a disk that does not respond: clients are rejected";
+            issues.push(Subject::StalledMetadataLog, 1, text.to_owned());
         }
-        reasons.extend(self.metrics.txn_coordinators.health_issues());
-        reasons.extend(self.metrics.cleaner.health_issue());
-        reasons.extend(self.board.tier.health_issue());
-        reasons.extend(self.objects.health_issue());
-        reasons.extend(self.metrics.jwks.health_issues());
-        reasons.extend(descriptors::shortage().map(|shortage| shortage.to_string()));
-        reasons.extend(self.tls.health_issues());
-        reasons
+        issues.count(
+            Subject::OverdueMarkers,
+            metrics.txn_coordinators.overdue.get(),
+            "transactions cannot end, because their markers cannot be written: the log names the partitions",
+        );
+        issues.count(
+            Subject::UnreadableTransactionState,
+            metrics.txn_coordinators.blocked_loads.get(),
+            "transaction coordinators cannot read their partition of __transaction_state: see the log",
+        );
+
+        issues.add(Subject::Uncleanable, metrics.cleaner.health_issue());
+        issues.add(Subject::TierFailure, self.board.tier.health_issue());
+        issues.add(Subject::StoreKeys, self.objects.health_issue());
+        issues.add(Subject::OAuthKeys, metrics.jwks.health_issues());
+        issues.add(Subject::DescriptorShortage, descriptors::shortage().map(|shortage| shortage.to_string()));
+        issues.add(Subject::TlsKeys, self.tls.health_issues());
     }
 
-    pub(super) fn offline_dirs(&self) -> usize {
-        let offline = self.dirs.iter().filter(|(_, health)| matches!(*health.borrow(), Health::Offline(_)));
-        offline.count() + self.lost.iter().count()
+    /// Adds the reasons why clients are rejected or mirrored records are missing, although this node's components work.
+    fn add_clients(&self, issues: &mut IssueList, image: &Image) {
+        issues.add(Subject::RejectedClients, self.board.rejections.recent(image));
+        issues.count(
+            Subject::UnderMinIsr,
+            self.metrics.under_min_isr_partitions(),
+            "partitions have fewer replicas in sync than min.insync.replicas: producers with acks=all are rejected",
+        );
+
+        issues.add(Subject::Mirror, self.metrics.copying.health_issues());
+        let supervised = self.board.mirrors.borrow().clone();
+        for (name, health) in supervised {
+            issues.add(Subject::Mirror, health.problems);
+            issues.add(Subject::Mirror, mirror::acceptance::problem(image, &name, &health.differences));
+        }
+        issues.add(Subject::RemoteReadFailure, self.metrics.remote_reads.health_issue());
+
+        let awaiting = self.board.awaiting_repair();
+        if awaiting.count > 0 {
+            let text = format!(
+                "idempotent producers of {awaiting} are rejected until corrupt records are repaired: the other replicas must run"
+            );
+            issues.push(Subject::AwaitingRepair, awaiting.count, text);
+        }
     }
+
+    /// Adds the issues that follow from the metadata.
+    fn add_metadata(&self, issues: &mut IssueList, image: &Image) {
+        if !image.has_level(FeatureLevel::LOWEST_SERVED) {
+            let level = image.feature_level();
+            let text =
+                format!("the cluster is at feature level {level}, and this node is {AWAITING_UPGRADE}");
+            issues.push(Subject::AwaitingUpgrade, 1, text);
+            // No partition is open, so the other issues would only hide the cause.
+            return;
+        }
+
+        if let Some(text) = describe_leaderless(image) {
+            issues.push(Subject::Leaderless, image.partition_totals().leaderless, text);
+        }
+        for topic in self.factors.short_topics(image) {
+            issues.push(Subject::ShortInternalTopic, topic.partitions, topic.to_string());
+        }
+        issues.add(Subject::HaltedMirror, mirror::status::halts(image));
+        if let Some(overruled) = OverruledRetention::of(image, self.node) {
+            issues.push(Subject::OverruledRetention, overruled.settings.len(), overruled.to_string());
+        }
+    }
+}
+
+/// The health issues that have been collected so far.
+#[derive(Default)]
+struct IssueList(Vec<Trouble>);
+
+impl IssueList {
+    fn push(&mut self, subject: Subject, count: usize, text: String) {
+        self.0.push(Trouble { subject, count, text });
+    }
+
+    /// Adds an issue for each text.
+    fn add(&mut self, subject: Subject, texts: impl IntoIterator<Item = String>) {
+        for text in texts {
+            self.push(subject, 1, text);
+        }
+    }
+
+    /// Adds an issue if `count` is positive. Its text is the count, followed by `description`.
+    fn count(&mut self, subject: Subject, count: i64, description: &str) {
+        if count > 0 {
+            self.push(subject, count as usize, format!("{count} {description}"));
+        }
+    }
+}
+
+/// Returns the warning for the log and for health, if the settings ask for an unsupported protocol between nodes.
+pub(crate) fn peer_protocol_warning(config: &Config) -> Option<String> {
+    let quorum = config.quorum.as_ref()?;
+    let listener = &quorum.listener.name;
+    let protocol = quorum.unsupported_protocol.as_ref()?;
+    Some(format!(
+        "listener {listener} is set to {protocol}, but the traffic between nodes is plaintext, without encryption or authentication: \
+         give the nodes keys and {listener}:SSL, or protect the port in another way and set {listener}:PLAINTEXT in \
+         listener.security.protocol.map"
+    ))
 }
 
 /// Describes the partitions without a leader, if there are any.

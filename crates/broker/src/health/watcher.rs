@@ -24,7 +24,6 @@ use tracing::{info, warn};
 
 use super::{
     frozen::FrozenTopics,
-    gauges::Gauges,
     isolation::{self, Isolation},
     problems::awaited_broker,
     stopping, Questions,
@@ -32,7 +31,6 @@ use super::{
 use crate::{
     controller::Controller,
     effective_config::EffectiveConfig,
-    metrics::Metrics,
     partition::PartitionTable,
     status::{Board, Reachability, Report},
 };
@@ -64,17 +62,8 @@ pub(crate) struct Watched {
     pub silence_timeout: Duration,
 }
 
-/// Starts the task, and adds its gauges to the metrics.
-pub(crate) fn start(watched: Watched, metrics: &Metrics) -> (Questions, Handle<()>) {
-    let node = watched.controller.node();
-    let board = watched.board.clone();
-    metrics.register_collector(Gauges {
-        node,
-        board,
-        images: watched.controller.images(),
-        factors: watched.factors.clone(),
-    });
-
+/// Starts the task.
+pub(crate) fn start(watched: Watched) -> (Questions, Handle<()>) {
     let (questions, asked) = Questions::new();
     let run = async move {
         let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);

@@ -81,7 +81,7 @@ impl Broker {
             images: self.membership.controller.images(),
             metrics: self.metrics.clone(),
             problems: self.oversight.problems.clone(),
-            protocol_warning: self.membership.protocol_warning.clone(),
+            members: self.membership.controller.member_updates(),
             tls: self.tls.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),

@@ -48,8 +48,6 @@ pub(crate) struct Membership {
     pub peers: Option<PeerTasks>,
     /// Set to true when clients can connect. The session then asks the controller to unfence the broker.
     pub can_serve: watch::Sender<bool>,
-    /// See [`peer_protocol::warning`].
-    pub protocol_warning: Option<String>,
 }
 
 /// Joins the cluster. There is no time limit, but the shutdown signal ends it.
@@ -148,7 +146,6 @@ async fn register(
         session,
         peers,
         can_serve,
-        protocol_warning: peer_protocol::warning(config),
     };
     norn_env::rescue::inspect(|| super::invariants::check_joined(config, &open.dirs, &membership));
     Ok((membership, logs))

@@ -4,19 +4,7 @@
 use norn_log::dir::LogDir;
 use tracing::warn;
 
-use crate::{config::Config, error::BrokerError};
-
-/// Returns the warning for the log and for health, if the settings ask for an unsupported protocol between nodes.
-pub(crate) fn warning(config: &Config) -> Option<String> {
-    let quorum = config.quorum.as_ref()?;
-    let listener = &quorum.listener.name;
-    let protocol = quorum.unsupported_protocol.as_ref()?;
-    Some(format!(
-        "listener {listener} is set to {protocol}, but the traffic between nodes is plaintext, without encryption or authentication: \
-         give the nodes keys and {listener}:SSL, or protect the port in another way and set {listener}:PLAINTEXT in \
-         listener.security.protocol.map"
-    ))
-}
+use crate::{config::Config, error::BrokerError, health::peer_protocol_warning};
 
 /// Checks for an unsupported peer protocol. A new node fails, and a node that has run before logs the warning.
 pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError> {
@@ -28,7 +16,7 @@ pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError>
             return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
         }
     }
-    if let Some(warning) = warning(config) {
+    if let Some(warning) = peer_protocol_warning(config) {
         warn!("{warning}");
     }
     Ok(())

@@ -263,7 +263,7 @@ fn start_oversight(
         reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
         silence_timeout: config.sessions.silence_timeout,
     };
-    let (questions, health) = health::start(watched, &partitions.metrics);
+    let (questions, health) = health::start(watched);
     let interval = if peers.is_some() { config.replication.leader_imbalance_check_interval } else { None };
     let balance =
         |interval| task::spawn("balance of leaders", handover::balance_leaders(controller.clone(), interval));

@@ -42,7 +42,7 @@ use conversions::ConversionMetrics;
 pub(crate) use copying::{CopyMetrics, MirrorLabel};
 pub(crate) use gauges::encode_gauges;
 use groups::GroupMetrics;
-pub(crate) use nodes::encode_nodes;
+pub use nodes::{ClusterSnapshot, RegisteredNode};
 pub(crate) use replication::RecordSource;
 use replication::ReplicationMetrics;
 use request_times::RequestTimes;
@@ -87,12 +87,10 @@ pub(crate) struct Metrics {
     partitions: Gauge<i64, AtomicI64>,
     leaders: Gauge<i64, AtomicI64>,
     offline: Gauge<i64, AtomicI64>,
-    offline_dirs: Gauge<i64, AtomicI64>,
     low_on_space: Gauge<i64, AtomicI64>,
     stalled: Gauge<i64, AtomicI64>,
     incomplete_logs: Gauge<i64, AtomicI64>,
     log_losses: Counter,
-    active_controller: Gauge<i64, AtomicI64>,
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
     pub cleaner: CleanerMetrics,
@@ -159,11 +157,6 @@ impl Metrics {
             "Replicas whose log is offline",
             self.offline.clone(),
         );
-        r.register(
-            "kafka_log_logmanager_offlinelogdirectorycount",
-            "Log directories offline",
-            self.offline_dirs.clone(),
-        );
         self.register_disks(r);
         self.replication.register(r);
         self.cleaner.register(r);
@@ -179,8 +172,6 @@ impl Metrics {
         self.txn_coordinators.register(r);
         self.share_coordinators.register(r);
 
-        let controller = "kafka_controller_kafkacontroller_activecontrollercount";
-        r.register(controller, "1 on the broker that is the controller", self.active_controller.clone());
         let compacted = "Bytes in compacted topics";
         r.register("norn_log_compacted_topics_bytes", compacted, self.compacted_bytes.clone());
         self.register_requests(&mut self.request_registry.lock());
@@ -219,18 +210,22 @@ impl Metrics {
         registry.register_collector(Box::new(collector));
     }
 
-    /// Returns the metrics in Prometheus' text format.
-    pub fn render(&self) -> String {
-        let mut text = self.render_without_requests();
+    /// Returns the registered metrics and those of `snapshot`, in Prometheus' text format.
+    pub fn render(&self, snapshot: impl Collector) -> String {
+        let mut text = self.render_without_requests(snapshot);
         // Writing to a `String` cannot fail.
         let _ = encode(&mut text, &self.request_registry.lock());
         text
     }
 
     /// Returns the first part of [`Self::render`], before the metrics of each API and the end mark.
-    pub fn render_without_requests(&self) -> String {
+    pub fn render_without_requests(&self, snapshot: impl Collector) -> String {
+        let mut of_snapshot = Registry::default();
+        of_snapshot.register_collector(Box::new(snapshot));
+
         let mut text = String::new();
         let _ = encode_registry(&mut text, &self.registry.lock());
+        let _ = encode_registry(&mut text, &of_snapshot);
         text
     }
 
@@ -297,6 +292,10 @@ impl Metrics {
         self.connections.set(open as i64);
     }
 
+    pub(crate) fn open_connections(&self) -> i64 {
+        self.connections.get()
+    }
+
     pub(crate) fn offline_partitions(&self) -> i64 {
         self.offline.get()
     }
@@ -305,8 +304,8 @@ impl Metrics {
         self.replication.under_min_isr.get()
     }
 
-    pub(crate) fn offline_dirs(&self, offline: usize) {
-        self.offline_dirs.set(offline as i64);
+    pub(crate) fn under_replicated_partitions(&self) -> i64 {
+        self.replication.under_replicated.get()
     }
 
     /// Changes the number of data directories with too little free space by `change`.
@@ -328,10 +327,6 @@ impl Metrics {
 
     pub(crate) fn stalled_partitions(&self) -> i64 {
         self.stalled.get()
-    }
-
-    pub(crate) fn active_controller(&self, active: bool) {
-        self.active_controller.set(active.into());
     }
 
     pub(crate) fn compacted_bytes(&self, bytes: u64) {

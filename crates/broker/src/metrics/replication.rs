@@ -22,7 +22,7 @@ pub(super) struct ReplicationMetrics {
     pub bytes_out: Counter,
     /// The bytes sent to followers, by [`RecordSource`].
     pub bytes_from: [Counter; 3],
-    under_replicated: Gauge<i64, AtomicI64>,
+    pub under_replicated: Gauge<i64, AtomicI64>,
     pub under_min_isr: Gauge<i64, AtomicI64>,
     lag: Gauge<i64, AtomicI64>,
     moving: Gauge<i64, AtomicI64>,

@@ -28,17 +28,6 @@ impl ShareCoordinatorMetrics {
         registry.register("norn_share_state_failed_writes", help, self.failed_writes.clone());
     }
 
-    /// Returns the line for the broker's health.
-    pub fn health_issue(&self) -> Option<String> {
-        let count = self.corrupt.get();
-        if count <= 0 {
-            return None;
-        }
-        Some(format!(
-            "{count} partitions of __share_group_state have lost records, so share groups may redeliver accepted records: see the log"
-        ))
-    }
-
     /// Counts a request that a coordinator failed with this error. Callers retry immediately, so only a few failures are logged.
     pub fn note_failure(&self, error: ErrorCode) {
         if error != ErrorCode::NotCoordinator && (self.failed_writes.inc() + 1).is_power_of_two() {

@@ -62,22 +62,6 @@ impl TxnCoordinatorMetrics {
             registry.register(name, help, counter.clone());
         }
     }
-
-    /// Returns the lines for the broker's health.
-    pub fn health_issues(&self) -> impl Iterator<Item = String> {
-        let counts = [
-            (
-                self.overdue.get(),
-                "transactions cannot end, because their markers cannot be written: the log names the \
-                 partitions",
-            ),
-            (
-                self.blocked_loads.get(),
-                "transaction coordinators cannot read their partition of __transaction_state: see the log",
-            ),
-        ];
-        counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{count} {what}"))
-    }
 }
 
 /// One owner's contribution to a gauge that is a sum. Dropping the value subtracts the contribution.

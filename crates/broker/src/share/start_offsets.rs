@@ -1,4 +1,5 @@
-//! The start offsets of the share groups that this broker coordinates. They take the place of committed offsets in the lag.
+//! The start offsets of the share groups that this broker coordinates. They take the place of committed offsets, in the
+//! consumer lag and in the snapshots of tiered storage.
 
 use std::sync::Arc;
 

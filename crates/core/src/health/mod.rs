@@ -1,12 +1,15 @@
-//! A node's health report: its current health issues (`troubles`), and whether it can be stopped safely (`stopping`).
+//! A node's health: the kinds of health issues (`subject`), the tracking of those with a grace period (`troubles`), and whether
+//! the node can be stopped safely (`stopping`).
 
 mod stopping;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod troubles;
 
 pub use stopping::{obstacles, Obstacle, Peers};
-pub use troubles::{Change, Facts, Link, Subject, Trouble, Troubles};
+pub use subject::{Subject, Trouble, Visibility};
+pub use troubles::{Change, Facts, Link, Troubles};
 
 /// The maximum number of partitions that a message names.
 const NAMED_MAX: usize = 5;

@@ -1,4 +1,4 @@
-//! Decides which health issues (*troubles*) a node reports. An issue must last for a grace period first, so that an election or a
+//! Tracks the health issues of a node as a member of its cluster. An issue must last for a grace period first, so that an election or a
 //! reconnect raises no alarm.
 
 mod invariants;
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::NodeId;
 
-use super::Partitions;
+use super::{Partitions, Subject, Trouble};
 use crate::metadata::Image;
 use crate::nodes::bootstraps_alone;
 
@@ -65,21 +65,6 @@ pub struct Facts<'a> {
     pub conflicts: BTreeMap<NodeId, String>,
 }
 
-/// Identifies a health issue while its details change.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum Subject {
-    NoQuorum,
-    Isolated,
-    Fenced(NodeId),
-    Unreachable(NodeId, Link),
-    Stuck(NodeId),
-    Frozen,
-    BlockedRemoval(NodeId),
-    StalledShares,
-    BootstrapsAlone,
-    Conflict(NodeId),
-}
-
 impl Subject {
     /// Returns the log message for the end of the health issue.
     pub fn ended(self) -> String {
@@ -98,6 +83,7 @@ impl Subject {
             }
             Subject::BootstrapsAlone => "this node is the only voter again, as its settings say".to_owned(),
             Subject::Conflict(node) => format!("node {node} no longer connects with conflicting metadata"),
+            untracked => format!("the health issue {untracked:?} has ended"),
         }
     }
 
@@ -108,25 +94,9 @@ impl Subject {
             Subject::Fenced(_) => FENCED_FOR,
             Subject::Unreachable(..) => SILENT_FOR,
             Subject::BlockedRemoval(_) => BLOCKED_FOR,
-            Subject::NoQuorum
-            | Subject::Isolated
-            | Subject::Stuck(_)
-            | Subject::Frozen
-            | Subject::StalledShares
-            | Subject::BootstrapsAlone
-            | Subject::Conflict(_) => Duration::ZERO,
+            _ => Duration::ZERO,
         }
     }
-}
-
-/// A health issue that needs an operator's attention.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trouble {
-    pub subject: Subject,
-    /// The number of affected partitions or topics, or else 1.
-    pub count: usize,
-    /// One line, with advice.
-    pub text: String,
 }
 
 /// The start or end of a health issue, to be logged.

@@ -17,7 +17,7 @@ use axum::{Extension, Router};
 use norn_broker::config::HttpAccess;
 use norn_broker::security::pending::PendingLogins;
 use norn_broker::security::tls::ReloadingTls;
-use norn_broker::StartStep;
+use norn_broker::{NodeSnapshot, StartStep};
 use norn_core::health::Obstacle;
 use norn_env::descriptors::Share;
 use norn_env::net::Listener;
@@ -40,10 +40,8 @@ pub trait Monitor: Send + Sync + 'static {
     /// Returns `Ok` if the node is healthy, and otherwise its problems.
     fn health(&self) -> Result<(), String>;
 
-    /// Returns the node's health problems, one in each entry.
-    fn problems(&self) -> Vec<String> {
-        self.health().err().into_iter().collect::<Vec<_>>()
-    }
+    /// Returns the node's current state.
+    fn snapshot(&self) -> NodeSnapshot;
 
     /// Returns `Ok` if the node is ready, and otherwise the reason why clients should use another node.
     fn readiness(&self) -> Result<(), String> {
@@ -315,6 +313,10 @@ mod tests {
 
         fn health(&self) -> Result<(), String> {
             self.0.clone()
+        }
+
+        fn snapshot(&self) -> NodeSnapshot {
+            NodeSnapshot::default()
         }
     }
 

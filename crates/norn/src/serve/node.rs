@@ -103,8 +103,8 @@ impl Monitor for norn_broker::Monitor {
         norn_broker::Monitor::health(self)
     }
 
-    fn problems(&self) -> Vec<String> {
-        norn_broker::Monitor::problems(self)
+    fn snapshot(&self) -> norn_broker::NodeSnapshot {
+        norn_broker::Monitor::snapshot(self)
     }
 
     fn readiness(&self) -> Result<(), String> {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_broker::{Monitor, Observation};
+use norn_core::health::Subject;
 use norn_core::metadata::Image;
 use norn_env::clock;
 use norn_env::sim::{node, world};
@@ -124,9 +125,9 @@ impl Rule {
             }
 
             let rendered = rendered.get_or_insert_with(|| monitor.metrics_without_requests());
-            let health = monitor.health().err().unwrap_or_default();
+            let reported: Vec<Subject> = monitor.problems().iter().map(|issue| issue.subject).collect();
             let bound = sign.after + self.grace;
-            match issue.omission(&health, rendered) {
+            match issue.omission(&reported, rendered) {
                 None => *confirmations += 1,
                 Some(_) if now < since + bound => continue,
                 Some(omission) => {
@@ -171,15 +172,14 @@ fn has_full_disk(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
 /// Returns the health issues that only the node itself knows for certain. Its gauges must agree with its health status.
 fn admitted(monitor: &Monitor) -> BTreeSet<HealthIssue> {
     let mut issues = BTreeSet::new();
-    for failure in monitor.failures() {
-        let names = |issue: HealthIssue| failure.contains(issue.sign().sentence);
-        if failure.starts_with("data directory") && names(HealthIssue::OfflineDirectory) {
-            issues.insert(HealthIssue::OfflineDirectory);
-        } else if names(HealthIssue::OfflineReplica) {
-            issues.insert(HealthIssue::OfflineReplica);
-        } else if names(HealthIssue::FailingStore) && !monitor.awaits_store() {
-            issues.insert(HealthIssue::FailingStore);
-        }
+    for reported in monitor.problems() {
+        let issue = match reported.subject {
+            Subject::OfflineDirectory => HealthIssue::OfflineDirectory,
+            Subject::OfflineReplicas => HealthIssue::OfflineReplica,
+            Subject::TierFailure if !monitor.awaits_store() => HealthIssue::FailingStore,
+            _ => continue,
+        };
+        issues.insert(issue);
     }
     issues
 }

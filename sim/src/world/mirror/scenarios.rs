@@ -139,7 +139,7 @@ fn is_in_health(shared: &Shared, name: &str) -> bool {
     members
         .filter_map(BrokerHost::monitor)
         .flat_map(|monitor| monitor.problems())
-        .any(|problem| problem.contains(name))
+        .any(|problem| problem.text.contains(name))
 }
 
 fn plan(name: &str) -> TopicPlan {

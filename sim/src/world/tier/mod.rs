@@ -44,10 +44,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use norn_broker::{
-    CoordinatorQueried, DerivedObservation, Observation, ProducersAwaited, ReplicaObservation,
+    CoordinatorQueried, DerivedObservation, Monitor, Observation, ProducersAwaited, ReplicaObservation,
 };
 use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
 use norn_core::group::Coordinator;
+use norn_core::health::Subject;
 use norn_core::metadata::{Image, Topic};
 use norn_core::tier::{Manifest, ObjectId, Prefix};
 use norn_env::clock;
@@ -183,10 +184,10 @@ pub fn newest_manifest(prefix: &Prefix) -> Option<String> {
     norn_core::tier::newest_manifest(&names).map(|id| prefix.manifest(id))
 }
 
-/// Returns whether this failure in a broker's health status concerns only the object store. Such a failure justifies no failed
-/// request.
-pub(super) fn is_of_store(failure: &str) -> bool {
-    failure.starts_with("tiered storage fails")
+/// Returns the health issue with which a running broker reports that its object store fails.
+fn store_failure(monitor: &Monitor) -> Option<String> {
+    let failure = monitor.problems().into_iter().find(|issue| issue.subject == Subject::TierFailure)?;
+    Some(failure.text)
 }
 
 /// Whether a recovered cluster has become the store's owner between two images, which outdates all tiers once more.
@@ -314,9 +315,8 @@ pub(super) async fn end_dead(tape: &Tape, brokers: &[BrokerHost], log: &FaultLog
     let scopes: Vec<_> = (0..log.host_keys.len()).map(super::Scope::Store).collect();
     log.disruptions.declare_lasting("the store hangs", &scopes);
     store().set_faults(None, ObjectFaults { hangs: true, ..ObjectFaults::default() });
-    let is_silent = |host: &&BrokerHost| {
-        host.monitor().is_some_and(|monitor| !monitor.failures().iter().any(|failure| is_of_store(failure)))
-    };
+    let is_silent =
+        |host: &&BrokerHost| host.monitor().is_some_and(|monitor| store_failure(&monitor).is_none());
     let silent = lasting(clock::now() + AGREED_WITHIN, || ready(brokers.iter().find(is_silent))).await?;
     Some(Finding::new(
         "tier-isolated",

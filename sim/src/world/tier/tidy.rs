@@ -16,7 +16,7 @@ use norn_protocol::types::PartitionIndex;
 
 use super::leftovers::Leftovers;
 use super::times::{slowest_clock_ms, Times};
-use super::{is_of_store, manifest, newest_manifest, prefix, store};
+use super::{manifest, newest_manifest, prefix, store, store_failure};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::DELETE_DELAY_MS_MAX;
@@ -63,9 +63,8 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
 impl Survey<'_> {
     fn check(&self) -> Result<(), Finding> {
         let changes_under_way = store().late_puts();
-        let mut failures =
-            self.brokers.iter().filter_map(BrokerHost::monitor).flat_map(|monitor| monitor.failures());
-        if let Some(failure) = failures.find(|failure| is_of_store(failure)) {
+        let mut monitors = self.brokers.iter().filter_map(BrokerHost::monitor);
+        if let Some(failure) = monitors.find_map(|monitor| store_failure(&monitor)) {
             return Err(Finding::new(TIDY, failure));
         }
         if self.image.uses_store() && self.image.tier_store().is_some_and(|store| store.is_superseded) {

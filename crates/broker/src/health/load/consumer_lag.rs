@@ -23,7 +23,7 @@ use prometheus_client::{
     metrics::{gauge::ConstGauge, MetricType},
 };
 
-use super::series::{largest, Family};
+use super::series::{largest, Family, TopSeries};
 use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
@@ -57,16 +57,27 @@ pub(super) struct ConsumerLag {
     series_max: usize,
     /// Permits one measurement at a time.
     measuring: Budget,
-    latest: Mutex<Lags>,
+    latest: Mutex<GroupLags>,
 }
 
-#[derive(Default)]
-struct Lags {
+/// The lag of the groups that this broker coordinates.
+#[derive(Clone, Debug, Default)]
+pub struct GroupLags {
     /// The lags, by group and topic.
-    named: Vec<([String; 2], u64)>,
-    rest: u64,
+    pub records: TopSeries<[String; 2]>,
     /// Whether the offsets of a coordinator, or the high watermark of a partition, are missing.
-    is_partial: bool,
+    pub is_partial: bool,
+}
+
+impl GroupLags {
+    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        LAG.encode(encoder, &self.records, |labels| labels.clone())?;
+        let help =
+            "1 if the consumer lag omits partitions, since their leader or their coordinator did not answer";
+        let gauge =
+            encoder.encode_descriptor("norn_consumer_lag_incomplete", help, None, MetricType::Gauge)?;
+        ConstGauge::new(i64::from(self.is_partial)).encode(gauge)
+    }
 }
 
 impl ConsumerLag {
@@ -105,21 +116,13 @@ impl ConsumerLag {
             for (start, id) in offsets.iter_mut().zip(&partitions).skip(first_start) {
                 start.offset = readable.get(id).map_or(start.offset, |log| log.start.max(start.offset));
             }
-            let (named, rest) = largest(lags(&offsets, &readable), self.series_max);
-            Lags { named, rest, is_partial }
+            GroupLags { records: largest(lags(&offsets, &readable), self.series_max), is_partial }
         });
         *self.latest.lock() = lags;
     }
 
-    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let latest = self.latest.lock();
-        let series = latest.named.iter().map(|(labels, lag)| (labels.each_ref(), *lag));
-        LAG.encode(encoder, series, latest.rest)?;
-        let help =
-            "1 if the consumer lag omits partitions, since their leader or their coordinator did not answer";
-        let gauge =
-            encoder.encode_descriptor("norn_consumer_lag_incomplete", help, None, MetricType::Gauge)?;
-        ConstGauge::new(i64::from(latest.is_partial)).encode(gauge)
+    pub fn latest(&self) -> GroupLags {
+        self.latest.lock().clone()
     }
 }
 

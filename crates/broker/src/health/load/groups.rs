@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const GROUPS_AT_ONCE: usize = 1024;
 
 /// The numbers of groups, by type and state.
-type Counts = BTreeMap<(&'static str, &'static str), i64>;
+pub(super) type Counts = BTreeMap<(&'static str, &'static str), i64>;
 
 pub(super) struct GroupCounts {
     groups: Arc<Coordinators>,
@@ -42,14 +42,18 @@ impl GroupCounts {
         *self.latest.lock() = counts;
     }
 
-    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let help = "Groups that this broker coordinates, by type (classic, consumer or share) and state";
-        let mut family = encoder.encode_descriptor("norn_groups", help, None, MetricType::Gauge)?;
-        for ((kind, state), count) in self.latest.lock().iter() {
-            ConstGauge::new(*count).encode(family.encode_family(&[("type", *kind), ("state", *state)])?)?;
-        }
-        Ok(())
+    pub fn latest(&self) -> Counts {
+        self.latest.lock().clone()
     }
+}
+
+pub(super) fn encode(encoder: &mut DescriptorEncoder, counts: &Counts) -> fmt::Result {
+    let help = "Groups that this broker coordinates, by type (classic, consumer or share) and state";
+    let mut family = encoder.encode_descriptor("norn_groups", help, None, MetricType::Gauge)?;
+    for ((kind, state), count) in counts {
+        ConstGauge::new(*count).encode(family.encode_family(&[("type", *kind), ("state", *state)])?)?;
+    }
+    Ok(())
 }
 
 async fn count(

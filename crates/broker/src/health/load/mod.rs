@@ -22,10 +22,28 @@ use self::{
     consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, strays::StrayMetrics,
     syncs::SyncMetrics, topics::TopicMetrics,
 };
+pub use self::{consumer_lag::GroupLags, series::TopSeries, topics::TopicLoad};
 use crate::{
     config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
     partition::PartitionTable,
 };
+
+/// The load on this broker's topics and groups.
+#[derive(Debug, Default)]
+pub struct LoadSnapshot {
+    pub topics: TopicLoad,
+    /// The numbers of groups that this broker coordinates, by type and state.
+    pub groups: groups::Counts,
+    pub lags: GroupLags,
+}
+
+impl LoadSnapshot {
+    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        self.topics.encode(encoder)?;
+        groups::encode(encoder, &self.groups)?;
+        self.lags.encode(encoder)
+    }
+}
 
 /// The sources of the load metrics. The broker owns them, since the metrics outlive it and must not keep its logs open.
 pub(crate) struct Load {
@@ -65,18 +83,21 @@ impl Load {
     pub async fn measure(&self) {
         futures::future::join3(self.lag.measure(), self.groups.measure(), self.strays.measure()).await;
     }
+
+    /// Returns the current load of the topics, and the groups as of the last measurement.
+    pub fn snapshot(&self) -> LoadSnapshot {
+        LoadSnapshot { topics: self.topics.snapshot(), groups: self.groups.latest(), lags: self.lag.latest() }
+    }
 }
 
+/// Encodes the metrics of the disks, which are not part of a snapshot.
 #[derive(Debug)]
 struct LoadCollector(Weak<Load>);
 
 impl Collector for LoadCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let Some(load) = self.0.upgrade() else { return Ok(()) };
-        load.topics.encode(&mut encoder)?;
         load.files.encode(&mut encoder)?;
-        load.strays.encode(&mut encoder)?;
-        load.groups.encode(&mut encoder)?;
-        load.lag.encode(&mut encoder)
+        load.strays.encode(&mut encoder)
     }
 }

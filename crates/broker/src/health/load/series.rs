@@ -1,6 +1,6 @@
 //! Metrics whose labels are names that clients choose: their number is bounded, and their text is escaped.
 
-use std::{cmp::Reverse, fmt};
+use std::{cmp::Reverse, collections::BTreeMap, fmt};
 
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -10,17 +10,27 @@ use prometheus_client::{
 use crate::budgets::label_value;
 
 /// The label of the series that sums all values without a series of their own. No topic can have this name.
-pub(super) const OTHER: &str = "(other)";
+const OTHER: &str = "(other)";
+
+/// The values of a metric. At most `metrics.series.max` keys have their own value.
+#[derive(Clone, Debug, Default)]
+pub struct TopSeries<K> {
+    pub named: BTreeMap<K, u64>,
+    /// The sum of the other keys' values.
+    pub rest: u64,
+}
 
 /// Returns the `max` largest values, and the sum of the others.
-pub(super) fn largest<K: Ord>(mut all: Vec<(K, u64)>, max: usize) -> (Vec<(K, u64)>, u64) {
-    if all.len() <= max {
-        return (all, 0);
+pub(super) fn largest<K: Ord>(mut all: Vec<(K, u64)>, max: usize) -> TopSeries<K> {
+    let mut rest = 0;
+    if all.len() > max {
+        // Break ties by key, so that the same series are selected in every scrape.
+        all.select_nth_unstable_by(max, |one, other| {
+            (Reverse(one.1), &one.0).cmp(&(Reverse(other.1), &other.0))
+        });
+        rest = all.drain(max..).fold(0_u64, |sum, (_, value)| sum.saturating_add(value));
     }
-    // Break ties by key, so that the same series are selected in every scrape.
-    all.select_nth_unstable_by(max, |one, other| (Reverse(one.1), &one.0).cmp(&(Reverse(other.1), &other.0)));
-    let rest = all.drain(max..).fold(0_u64, |sum, (_, value)| sum.saturating_add(value));
-    (all, rest)
+    TopSeries { named: all.into_iter().collect(), rest }
 }
 
 /// A gauge or a counter with `N` labels.
@@ -32,18 +42,17 @@ pub(super) struct Family<const N: usize> {
 }
 
 impl<const N: usize> Family<N> {
-    /// Writes the series, and then `rest` with [`OTHER`] for each label.
-    pub fn encode<S: AsRef<str>>(
+    /// Writes the named series, and then the rest with [`OTHER`] for each label. `label_values` returns the labels of a key.
+    pub fn encode<K>(
         &self,
         encoder: &mut DescriptorEncoder,
-        series: impl IntoIterator<Item = ([S; N], u64)>,
-        rest: u64,
+        series: &TopSeries<K>,
+        label_values: impl Fn(&K) -> [String; N],
     ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
-        let named = series
-            .into_iter()
-            .map(|(values, value)| (values.map(|value| label_value(value.as_ref())), value));
-        for (values, value) in named.chain([([OTHER; N].map(str::to_owned), rest)]) {
+        let escaped = |key: &K| label_values(key).map(|text| label_value(&text));
+        let named = series.named.iter().map(|(key, value)| (escaped(key), *value));
+        for (values, value) in named.chain([([OTHER; N].map(str::to_owned), series.rest)]) {
             let labels: Vec<(&str, String)> = self.labels.into_iter().zip(values).collect();
             let series = family.encode_family(&labels)?;
             match self.kind {
@@ -66,12 +75,12 @@ mod tests {
 
         #[test]
         fn the_largest_remain_and_the_sum_stays(values in prop::collection::vec(0..20_u64, 0..30), max in 0..40_usize) {
-            let (mut kept, rest) = largest(values.iter().copied().enumerate().collect(), max);
+            let TopSeries { named, rest } = largest(values.iter().copied().enumerate().collect(), max);
+            let kept: Vec<(usize, u64)> = named.into_iter().collect();
             let mut expected: Vec<(usize, u64)> = values.iter().copied().enumerate().collect();
             expected.sort_by_key(|(_, value)| Reverse(*value));
             expected.truncate(max);
             expected.sort_unstable();
-            kept.sort_unstable();
             prop_assert_eq!(kept.iter().map(|(_, value)| value).sum::<u64>() + rest, values.iter().sum::<u64>());
             prop_assert_eq!(kept, expected);
         }

@@ -12,7 +12,7 @@ use norn_env::task;
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use tokio::sync::watch;
 
-use super::series::{largest, Family};
+use super::series::{largest, Family, TopSeries};
 use crate::partition::{PartitionTable, Traffic};
 
 /// The number of partitions that are read in about a millisecond.
@@ -38,6 +38,36 @@ const PARTITION_SIZE: Family<2> = Family {
     kind: MetricType::Gauge,
     labels: ["topic", "partition"],
 };
+
+/// The traffic and the sizes of the replicas on this broker, by topic.
+#[derive(Debug, Default)]
+pub struct TopicLoad {
+    pub records_in: TopSeries<Arc<str>>,
+    pub bytes_in: TopSeries<Arc<str>>,
+    pub bytes_out: TopSeries<Arc<str>>,
+    pub sizes: TopSeries<Arc<str>>,
+    /// The sizes by topic and partition index.
+    pub partition_sizes: TopSeries<(Arc<str>, i32)>,
+}
+
+impl TopicLoad {
+    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let by_topic = [
+            (RECORDS_IN, &self.records_in),
+            (BYTES_IN, &self.bytes_in),
+            (BYTES_OUT, &self.bytes_out),
+            (TOPIC_SIZE, &self.sizes),
+        ];
+        task::compute(self.partition_sizes.named.len() > PARTITIONS_AT_ONCE, || {
+            for (family, series) in by_topic {
+                family.encode(encoder, series, |topic| [topic.to_string()])?;
+            }
+            PARTITION_SIZE.encode(encoder, &self.partition_sizes, |(topic, index)| {
+                [topic.to_string(), index.to_string()]
+            })
+        })
+    }
+}
 
 pub(super) struct TopicMetrics {
     tables: watch::Receiver<Arc<PartitionTable>>,
@@ -106,14 +136,9 @@ impl Totals {
         }
     }
 
-    fn encode(
-        &self,
-        encoder: &mut DescriptorEncoder,
-        family: Family<1>,
-        count: fn(&Traffic) -> u64,
-    ) -> fmt::Result {
-        let series = self.named.iter().map(|(topic, series)| ([&**topic], count(&series.total)));
-        family.encode(encoder, series, count(&self.other))
+    fn series(&self, count: fn(&Traffic) -> u64) -> TopSeries<Arc<str>> {
+        let named = self.named.iter().map(|(topic, series)| (topic.clone(), count(&series.total)));
+        TopSeries { named: named.collect(), rest: count(&self.other) }
     }
 }
 
@@ -122,20 +147,24 @@ impl TopicMetrics {
         TopicMetrics { tables, series_max, totals: Mutex::default() }
     }
 
-    pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+    pub fn snapshot(&self) -> TopicLoad {
         let table = self.tables.borrow().clone();
-        task::compute(table.open_count() > PARTITIONS_AT_ONCE, || {
-            self.encode_traffic(&table, encoder)?;
-            self.encode_sizes(&table, encoder)
-        })
+        task::compute(table.open_count() > PARTITIONS_AT_ONCE, || self.read(&table))
     }
 
-    fn encode_traffic(&self, table: &PartitionTable, encoder: &mut DescriptorEncoder) -> fmt::Result {
+    /// Reads the sizes of the partitions, and moves their new traffic to the totals.
+    fn read(&self, table: &PartitionTable) -> TopicLoad {
         let mut news: BTreeMap<Arc<str>, Traffic> = BTreeMap::new();
+        let mut sizes: BTreeMap<Arc<str>, u64> = BTreeMap::new();
+        let mut partition_sizes = vec![];
         for partition in table.iter() {
-            let traffic = partition.traffic().take();
-            news.entry(partition.topic().clone()).or_default().add(traffic);
+            let topic = partition.topic();
+            let size = partition.view().log.size();
+            news.entry(topic.clone()).or_default().add(partition.traffic().take());
+            *sizes.entry(topic.clone()).or_default() += size;
+            partition_sizes.push(((topic.clone(), partition.index()), size));
         }
+
         let mut totals = self.totals.lock();
         let checked = if cfg!(debug_assertions) { Some(news.clone()) } else { None };
         totals.add(news, self.series_max);
@@ -143,29 +172,13 @@ impl TopicMetrics {
             invariants::check_totals(&totals, &news, self.series_max);
         }
 
-        totals.encode(encoder, RECORDS_IN, |traffic| traffic.records_in)?;
-        totals.encode(encoder, BYTES_IN, |traffic| traffic.bytes_in)?;
-        totals.encode(encoder, BYTES_OUT, |traffic| traffic.bytes_out)
-    }
-
-    fn encode_sizes(&self, table: &PartitionTable, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        let partitions: Vec<((&str, i32), u64)> = table
-            .iter()
-            .map(|partition| ((&**partition.topic(), partition.index()), partition.view().log.size()))
-            .collect();
-        let mut topics: BTreeMap<&str, u64> = BTreeMap::new();
-        for &((topic, _), size) in &partitions {
-            *topics.entry(topic).or_default() += size;
+        TopicLoad {
+            records_in: totals.series(|traffic| traffic.records_in),
+            bytes_in: totals.series(|traffic| traffic.bytes_in),
+            bytes_out: totals.series(|traffic| traffic.bytes_out),
+            sizes: largest(sizes.into_iter().collect(), self.series_max),
+            partition_sizes: largest(partition_sizes, self.series_max),
         }
-
-        let (topics, rest) = largest(topics.into_iter().collect(), self.series_max);
-        TOPIC_SIZE.encode(encoder, topics.into_iter().map(|(topic, size)| ([topic], size)), rest)?;
-
-        let (partitions, rest) = largest(partitions, self.series_max);
-        let series = partitions
-            .into_iter()
-            .map(|((topic, index), size)| ([topic.to_owned(), index.to_string()], size));
-        PARTITION_SIZE.encode(encoder, series, rest)
     }
 }
 

@@ -82,5 +82,6 @@ fn has_cause(subject: Subject, facts: &Facts<'_>, now: Instant) -> bool {
         Subject::BootstrapsAlone => {
             facts.bootstraps_alone && facts.voters.len() > usize::from(facts.voters.contains(&facts.node))
         }
+        _ => false,
     }
 }

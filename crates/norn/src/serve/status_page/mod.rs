@@ -1,7 +1,7 @@
-//! The status page. Its only sources are the texts of `/metrics` and `/healthz`, so it cannot reveal more than those routes, and
-//! `metrics.series.max` bounds its work. The page costs nothing unless it is requested.
+//! The status page. It renders the same snapshot as `/metrics`, with the issues of `/healthz`, so it cannot reveal more than those
+//! routes, and `metrics.series.max` bounds its work. The page costs nothing unless it is requested.
 
-mod snapshot;
+mod reading;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -15,7 +15,7 @@ use norn_env::budget::Budget;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task;
-use snapshot::Snapshot;
+use reading::Reading;
 pub use view::Selection;
 use view::Templates;
 
@@ -40,7 +40,7 @@ pub struct StatusPage {
     templates: Templates,
     /// Permits one request at a time, so that viewers take at most one core.
     rendering: Budget,
-    latest: Mutex<Option<(Instant, Arc<Snapshot>)>>,
+    latest: Mutex<Option<(Instant, Arc<Reading>)>>,
 }
 
 impl StatusPage {
@@ -61,11 +61,9 @@ impl StatusPage {
                 self.templates.starting(&step.to_string())
             }
             Stage::Serving(monitor) | Stage::Stopping(monitor) => {
-                let snapshot = self.snapshot(&**monitor).await;
+                let reading = self.read(&**monitor).await;
                 let is_stopping = matches!(stage, Stage::Stopping(_));
-                task::compute(true, || {
-                    self.templates.running(&snapshot, &monitor.problems(), is_stopping, selection)
-                })
+                task::compute(true, || self.templates.running(&reading, is_stopping, selection))
             }
         };
         let headers = [(header::CONTENT_SECURITY_POLICY, POLICY), (header::CACHE_CONTROL, "no-store")];
@@ -78,24 +76,26 @@ impl StatusPage {
         }
     }
 
-    async fn snapshot(&self, monitor: &dyn Monitor) -> Arc<Snapshot> {
-        let read = || task::compute(true, || (clock::now(), Snapshot::read(&monitor.metrics())));
+    async fn read(&self, monitor: &dyn Monitor) -> Arc<Reading> {
         let latest = self.latest.lock().clone();
-        let (earlier_at, earlier) = match latest {
-            Some((at, snapshot)) if clock::now() < at + SHARED_FOR => return snapshot,
-            Some((at, snapshot)) if clock::now() < at + INTERVAL_MAX => (at, snapshot),
+        let first;
+        let (earlier_at, earlier) = match &latest {
+            Some((at, reading)) if clock::now() < *at + SHARED_FOR => return reading.clone(),
+            Some((at, reading)) if clock::now() < *at + INTERVAL_MAX => (*at, &reading.snapshot),
             _ => {
-                let (at, snapshot) = read();
+                let at = clock::now();
+                first = monitor.snapshot();
                 clock::sleep_until(at + FIRST_INTERVAL).await;
-                (at, Arc::new(snapshot))
+                (at, &first)
             }
         };
         monitor.measure().await;
 
-        let (at, snapshot) = read();
-        let snapshot = Arc::new(snapshot.with_rates(&earlier, at - earlier_at));
-        *self.latest.lock() = Some((at, snapshot.clone()));
-        snapshot
+        let at = clock::now();
+        let reading = task::compute(true, || Reading::new(monitor.snapshot(), earlier, at - earlier_at));
+        let reading = Arc::new(reading);
+        *self.latest.lock() = Some((at, reading.clone()));
+        reading
     }
 }
 

@@ -1,13 +1,19 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use norn_broker::{ClusterSnapshot, LoadSnapshot, NodeSnapshot, RegisteredNode, TopSeries, TopicLoad};
+use norn_core::health::{Subject, Trouble};
 use regex_lite::Regex;
 
 use super::*;
 
-/// The page for these metrics, which were read 2 s apart.
-fn page(earlier: &str, metrics: &str, query: &str, host: &str) -> String {
-    let snapshot = Snapshot::read(metrics).with_rates(&Snapshot::read(earlier), Duration::from_secs(2));
-    Templates::new().running(&snapshot, &[], false, &Selection::parse(query, host).unwrap()).unwrap()
+/// The page for these snapshots, which were taken 2 s apart.
+fn page(earlier: &NodeSnapshot, snapshot: NodeSnapshot, query: &str, host: &str) -> String {
+    let reading = Reading::new(snapshot, earlier, Duration::from_secs(2));
+    Templates::new().running(&reading, false, &Selection::parse(query, host).unwrap()).unwrap()
+}
+
+fn with_topics(topics: TopicLoad) -> NodeSnapshot {
+    NodeSnapshot { load: Some(LoadSnapshot { topics, ..LoadSnapshot::default() }), ..NodeSnapshot::default() }
 }
 
 /// The words of a page, without its tags.
@@ -18,42 +24,48 @@ fn text(page: &str) -> String {
 #[test]
 fn a_rate_is_the_rise_of_a_counter_also_if_that_is_new_or_has_restarted() {
     let records = |counts: &[(&str, u64)]| {
-        counts
-            .iter()
-            .map(|(topic, n)| format!("norn_topic_records_in_total{{topic=\"{topic}\"}} {n}\n"))
-            .collect::<String>()
+        let named = counts.iter().map(|&(topic, count)| (Arc::from(topic), count)).collect();
+        with_topics(TopicLoad { records_in: TopSeries { named, rest: 0 }, ..TopicLoad::default() })
     };
     let earlier = records(&[("busy", 10), ("idle", 7), ("again", 900)]);
     let later = records(&[("busy", 2_469_144), ("idle", 7), ("again", 1), ("new", 400)]);
-    let shown = text(&page(&earlier, &later, "sort=records", ""));
+    let shown = text(&page(&earlier, later, "sort=records", ""));
     assert!(shown.contains("busy 1,234,567 – – – new 200 – – – again 0.5 – – – idle 0 –"), "{shown}");
 }
 
 #[test]
 fn ten_thousand_topics_give_a_small_page_whose_total_and_filter_cover_all() {
-    let sizes: String =
-        (0..10_000).map(|n| format!("norn_topic_size_bytes{{topic=\"t{n}x\"}} {n}\n")).collect();
-    let metrics = sizes + "norn_topic_size_bytes{topic=\"(other)\"} 10000000\n";
-    let all = page("", &metrics, "", "");
+    let filtered = |query: &str| {
+        let named = (0..10_000).map(|n| (Arc::from(format!("t{n}x")), n)).collect();
+        let topics = TopicLoad { sizes: TopSeries { named, rest: 10_000_000 }, ..TopicLoad::default() };
+        page(&NodeSnapshot::default(), with_topics(topics), query, "")
+    };
+    let all = filtered("");
     assert!(all.len() < 40_000, "{}", all.len());
     let shown = text(&all);
     for part in
-        ["Stored 60.0 MB", "Size t9999x", "metrics.series.max – – – 10.0 MB", "first 100 of the 10,000"]
+        ["Stored 60.0 MB", "Size t9999x", "metrics.series.max 0 0 B 0 B 10.0 MB", "first 100 of the 10,000"]
     {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    assert!(text(&page("", &metrics, "filter=+T17X", "")).contains("Size t17x – – – 17 B Beyond"));
+    assert!(text(&filtered("filter=+T17X")).contains("Size t17x – – – 17 B Beyond"));
 }
 
 #[test]
 fn other_nodes_are_links_only_for_a_browser_that_reaches_this_one_by_its_own_host() {
-    let hosts = ["a", "b", "a"].iter().enumerate();
-    let nodes: String = hosts
-        .map(|(id, host)| format!("norn_cluster_node_info{{node_id=\"{id}\",host=\"{host}\"}} 1\n"))
-        .collect();
-    let links = |host| page("", &nodes, "", host).matches("<a id=\"node-").count();
+    let reached_at = |address: &str| {
+        let node = |(id, host): (i32, &str)| RegisteredNode {
+            id,
+            host: host.to_owned(),
+            ..RegisteredNode::default()
+        };
+        let nodes = (0..).zip(["a", "b", "a"]).map(node).collect();
+        let cluster = ClusterSnapshot { nodes, ..ClusterSnapshot::default() };
+        page(&NodeSnapshot::default(), NodeSnapshot { cluster, ..NodeSnapshot::default() }, "", address)
+    };
+    let links = |address: &str| reached_at(address).matches("<a id=\"node-").count();
     assert_eq!(["a:9644", "localhost:9644", "a", "<"].map(links), [1, 0, 0, 0]);
-    assert!(page("", &nodes, "", "a:9644").contains("b:9644"));
+    assert!(reached_at("a:9644").contains("b:9644"));
 }
 
 #[derive(Default)]
@@ -61,12 +73,17 @@ struct Counting(AtomicUsize);
 
 impl Monitor for Counting {
     fn metrics(&self) -> String {
-        self.0.fetch_add(1, Relaxed);
         String::new()
     }
 
     fn health(&self) -> Result<(), String> {
-        Err("<b>disk".to_owned())
+        Ok(())
+    }
+
+    fn snapshot(&self) -> NodeSnapshot {
+        self.0.fetch_add(1, Relaxed);
+        let issue = Trouble { subject: Subject::OfflineDirectory, count: 1, text: "<b>disk".to_owned() };
+        NodeSnapshot { issues: vec![issue], ..NodeSnapshot::default() }
     }
 }
 

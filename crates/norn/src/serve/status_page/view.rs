@@ -1,12 +1,13 @@
 //! Selects and orders the rows that a request asks for, and fills the template with them. Pure.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::http::uri::Authority;
 use minijinja::{context, value::Serde, Environment, Error, Value};
+use norn_broker::{ClusterSnapshot, GroupLags, LoadSnapshot};
 use serde::Serialize;
 
-use super::snapshot::{Counter, Lag, Snapshot, Topic, OTHER};
+use super::reading::{Figures, Reading};
 use crate::client::host_port;
 use crate::columns::count;
 use crate::output;
@@ -20,7 +21,6 @@ const TEMPLATE: &str = "status.html";
 
 /// The values of `sort` beside `name`, in the order of the table's figures.
 const COLUMNS: [&str; 4] = ["records", "in", "out", "size"];
-type Figures = [Option<f64>; COLUMNS.len()];
 
 /// The filter and sort order that a request selects.
 pub struct Selection {
@@ -84,16 +84,18 @@ impl Templates {
 
     pub fn running(
         &self,
-        snapshot: &Snapshot,
-        problems: &[String],
+        reading: &Reading,
         is_stopping: bool,
         selection: &Selection,
     ) -> Result<String, Error> {
-        let summary = &snapshot.summary;
-        let mut problems = problems.to_vec();
+        let snapshot = &reading.snapshot;
+        let no_load = LoadSnapshot::default();
+        let load = snapshot.load.as_ref().unwrap_or(&no_load);
+
+        let mut problems: Vec<String> = snapshot.issues.iter().map(|issue| issue.text.clone()).collect();
         // `/healthz` accepts a replica that is catching up, but the page must not look healthy meanwhile.
-        if summary.under_replicated > 0 {
-            let partitions = count(summary.under_replicated as usize, "partition");
+        if snapshot.under_replicated > 0 {
+            let partitions = count(snapshot.under_replicated as usize, "partition");
             problems.push(format!("this node leads {partitions} with a replica that is not in sync"));
         }
         let state = match (is_stopping, problems.is_empty()) {
@@ -104,10 +106,13 @@ impl Templates {
         self.0.get_template(TEMPLATE)?.render(context! {
             state => state,
             problems => value(problems),
-            summary => value(summary),
-            nodes => nodes(snapshot, selection),
-            topics => topics(snapshot, selection),
-            lags => lags(snapshot, selection),
+            cluster => value(&snapshot.cluster),
+            connections => snapshot.connections,
+            interval => reading.interval.as_secs_f64(),
+            nodes => nodes(&snapshot.cluster, selection),
+            topics => topics(reading, selection),
+            groups => groups_by_state(load),
+            lags => lags(&load.lags, selection),
             search => selection.filter.clone(),
             sort => selection.sort.clone(),
         })
@@ -118,31 +123,25 @@ fn value(data: impl Serialize) -> Value {
     Serde(data).into()
 }
 
-fn nodes(snapshot: &Snapshot, selection: &Selection) -> Vec<Value> {
-    let own = snapshot.nodes.get(&snapshot.summary.node);
-    let rows = snapshot.nodes.iter().map(|(id, node)| {
+fn nodes(cluster: &ClusterSnapshot, selection: &Selection) -> Vec<Value> {
+    let own = cluster.nodes.iter().find(|node| node.id == cluster.node);
+    let rows = cluster.nodes.iter().map(|node| {
         let link = own.and_then(|own| selection.link(&own.host, &node.host));
-        context!(id => *id, link => link, info => value(node))
+        context!(id => node.id, link => link, info => value(node))
     });
     rows.collect()
 }
 
-fn figures(topic: &Topic) -> Figures {
-    let rate = |counter: Option<Counter>| counter.map(|counter| counter.per_second);
-    [rate(topic.records_in), rate(topic.bytes_in), rate(topic.bytes_out), topic.size.map(|size| size as f64)]
-}
-
-fn topics(snapshot: &Snapshot, selection: &Selection) -> Value {
-    let mut rows: Vec<(&str, Figures)> =
-        snapshot.topics.iter().map(|(name, topic)| (name.as_str(), figures(topic))).collect();
+fn topics(reading: &Reading, selection: &Selection) -> Value {
+    let all = || reading.topics.values().chain([&reading.other_topics]);
     let total: [f64; COLUMNS.len()] =
-        std::array::from_fn(|column| rows.iter().filter_map(|row| row.1[column]).sum());
-    let other = snapshot
-        .topics
-        .get(OTHER)
-        .map(figures)
-        .filter(|row| row.iter().flatten().any(|figure| *figure > 0.0));
-    rows.retain(|(name, _)| *name != OTHER && selection.matches(name));
+        std::array::from_fn(|column| all().filter_map(|figures| figures[column]).sum());
+    let has_other = reading.other_topics.iter().flatten().any(|figure| *figure > 0.0);
+    let other = has_other.then_some(reading.other_topics);
+
+    let mut rows: Vec<(&str, Figures)> =
+        reading.topics.iter().map(|(name, figures)| (&**name, *figures)).collect();
+    rows.retain(|(name, _)| selection.matches(name));
     if let Some(column) = COLUMNS.iter().position(|column| *column == selection.sort) {
         rows.sort_by(|a, b| b.1[column].unwrap_or(-1.0).total_cmp(&a.1[column].unwrap_or(-1.0)));
     }
@@ -151,13 +150,26 @@ fn topics(snapshot: &Snapshot, selection: &Selection) -> Value {
     context!(rows => value(rows), matching => matching, other => value(other), total => value(total))
 }
 
-fn lags(snapshot: &Snapshot, selection: &Selection) -> Value {
-    let (other, mut rows): (Vec<&Lag>, Vec<&Lag>) = snapshot.lags.iter().partition(|lag| lag.topic == OTHER);
-    rows.retain(|lag| selection.matches(&lag.group) || selection.matches(&lag.topic));
-    rows.sort_by_key(|&lag| (Reverse(lag.records), &lag.group, &lag.topic));
+fn groups_by_state(load: &LoadSnapshot) -> Value {
+    let mut by_state: BTreeMap<&str, i64> = BTreeMap::new();
+    for (&(_, state), &groups) in &load.groups {
+        if groups > 0 {
+            *by_state.entry(state).or_default() += groups;
+        }
+    }
+    value(by_state)
+}
+
+fn lags(lags: &GroupLags, selection: &Selection) -> Value {
+    let named = lags.records.named.iter();
+    let mut rows: Vec<(&str, &str, u64)> =
+        named.map(|([group, topic], records)| (group.as_str(), topic.as_str(), *records)).collect();
+    rows.retain(|(group, topic, _)| selection.matches(group) || selection.matches(topic));
+    // The sort is stable, so equal lags stay in the order of their names.
+    rows.sort_by_key(|(_, _, records)| Reverse(*records));
     let matching = rows.len();
     rows.truncate(ROWS_MAX);
-    context!(rows => value(rows), matching => matching, other => other.first().map(|lag| lag.records))
+    context!(rows => value(rows), matching => matching, other => lags.records.rest, is_partial => lags.is_partial)
 }
 
 /// Formats a figure with commas between thousands. A low rate keeps one decimal, so that it does not look like zero.
