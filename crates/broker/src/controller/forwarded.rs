@@ -1,16 +1,30 @@
 //! The encoding of requests that one node forwards to the controller on another: JSON with the names of their Rust types.
 
 use bytes::Bytes;
-use norn_core::controller::{LogCapacity, Request, RequestHeader};
+use norn_core::controller::{DiskReport, LogCapacity, Request, RequestHeader};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// A request as it is forwarded to another node.
 #[derive(Clone, Serialize, Deserialize)]
-pub(super) struct Forwarded {
+pub(super) struct Forwarded<R = Request> {
     pub header: Option<RequestHeader>,
     pub capacity: Option<LogCapacity>,
-    pub request: Request,
+    pub request: R,
+}
+
+/// The encoding of [`Request::ReportDisks`]. Norn 0.6 sends and expects it among the requests about the object store.
+#[derive(Serialize, Deserialize)]
+pub(super) enum EncodedDiskReport {
+    Tier {
+        #[serde(rename = "Reach")]
+        tagged: TaggedDiskReport,
+    },
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum TaggedDiskReport {
+    DisksFull(DiskReport),
 }
 
 /// Why a forwarded request is not executed.
@@ -24,13 +38,22 @@ pub(super) enum NotUnderstood {
 
 impl Forwarded {
     pub fn encode(&self) -> Bytes {
-        serde_json::to_vec(self).expect("a request can be serialized as JSON").into()
+        let json = if let Request::ReportDisks(report) = self.request {
+            let request = EncodedDiskReport::Tier { tagged: TaggedDiskReport::DisksFull(report) };
+            serde_json::to_vec(&Forwarded { header: self.header, capacity: self.capacity, request })
+        } else {
+            serde_json::to_vec(self)
+        };
+        json.expect("a request can be serialized as JSON").into()
     }
 
     /// Decodes a request from any version. A request might mean something else without one of its fields, so an unknown field
     /// at any depth is an error. `deny_unknown_fields` is not used, because it could be forgotten on one of the nested types.
     pub fn decode(bytes: &[u8]) -> Result<Forwarded, NotUnderstood> {
-        let forwarded: Forwarded = serde_json::from_slice(bytes)?;
+        let forwarded = match serde_json::from_slice::<Forwarded>(bytes) {
+            Ok(forwarded) => forwarded,
+            Err(error) => decode_disk_report(bytes).ok_or(error)?,
+        };
         let understood = forwarded.encode();
         if understood[..] == *bytes {
             return Ok(forwarded);
@@ -42,6 +65,13 @@ impl Forwarded {
             None => Ok(forwarded),
         }
     }
+}
+
+fn decode_disk_report(bytes: &[u8]) -> Option<Forwarded> {
+    let Forwarded { header, capacity, request } =
+        serde_json::from_slice::<Forwarded<EncodedDiskReport>>(bytes).ok()?;
+    let EncodedDiskReport::Tier { tagged: TaggedDiskReport::DisksFull(report) } = request;
+    Some(Forwarded { header, capacity, request: Request::ReportDisks(report) })
 }
 
 /// The first field of `sent` that `understood` lacks.

@@ -9,7 +9,7 @@ use norn_protocol::ErrorCode;
 use prost::encoding::{encode_key, WireType};
 use uuid::Uuid;
 
-use super::forwarded::Forwarded;
+use super::forwarded::{EncodedDiskReport, Forwarded};
 use norn_golden::Golden;
 
 #[test]
@@ -19,6 +19,14 @@ fn requests_keep_their_encoding() {
     golden.json::<Forwarded>("Forwarded");
     for json in golden.stored("Forwarded") {
         assert_eq!(Forwarded::decode(json.as_bytes()).unwrap().encode(), json);
+    }
+
+    golden.json::<EncodedDiskReport>("DiskReport");
+    for report in golden.stored("DiskReport") {
+        let json = format!(r#"{{"header":null,"capacity":null,"request":{report}}}"#);
+        let forwarded = Forwarded::decode(json.as_bytes()).unwrap();
+        assert!(matches!(forwarded.request, Request::ReportDisks(_)));
+        assert_eq!(forwarded.encode(), json);
     }
     golden.check();
 }

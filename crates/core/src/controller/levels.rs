@@ -100,6 +100,9 @@ impl Request {
         ) {
             return FeatureLevel::SAFE_DEFAULTS;
         }
+        if matches!(self, Request::ReportDisks(_)) {
+            return FeatureLevel::SAFEGUARDS;
+        }
         if let Request::Tier(request) = self {
             return request.level();
         }

@@ -139,6 +139,7 @@ impl Request {
             | Request::ResignLeadership { .. }
             | Request::ReplicaOnline { .. }
             | Request::ReplicaLost { .. }
+            | Request::ReportDisks(_)
             | Request::Barrier => 1,
         };
         items > ITEMS_AT_ONCE
@@ -184,6 +185,14 @@ pub struct LogCapacity {
     pub logs_max: usize,
 }
 
+/// Whether all data directories of a broker are short of space. The controller keeps the report in the broker's session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct DiskReport {
+    pub node: NodeId,
+    pub broker_epoch: BrokerEpoch,
+    pub is_full: bool,
+}
+
 /// A requested change of the cluster's metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
@@ -217,6 +226,9 @@ pub enum Request {
         broker_epoch: BrokerEpoch,
         directories: Vec<Uuid>,
     },
+    /// The codec of forwarded requests gives this one the encoding that Norn 0.6 expects.
+    #[serde(skip)]
+    ReportDisks(DiskReport),
     /// Adds the settings that a registration from before feature level 9 lacks.
     CompleteRegistration {
         node: NodeId,

@@ -48,7 +48,7 @@ pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
-    Action, Asked, CreatedTopic, Event, Failure, IsrChange, LogCapacity, Registration, Request,
+    Action, Asked, CreatedTopic, DiskReport, Event, Failure, IsrChange, LogCapacity, Registration, Request,
     RequestHeader, Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
 pub use mirror_notes::NoteChange;
@@ -419,6 +419,10 @@ fn decide(
         }
         Request::SetDirectories { node, broker_epoch, directories } => {
             cluster::set_directories(draft, sessions, node, broker_epoch, directories)
+        }
+        Request::ReportDisks(DiskReport { node, broker_epoch, is_full }) => {
+            sessions.set_full(node, broker_epoch, is_full);
+            Ok(Response::Done)
         }
         Request::CompleteRegistration { node, broker_epoch, authorization, retention } => {
             levels::complete_registration(draft, node, broker_epoch, *authorization, *retention)

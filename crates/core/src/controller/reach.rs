@@ -34,14 +34,11 @@ pub enum ReachRequest {
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
     Unflushed { partitions: Vec<(PartitionId, Range<Offset>)> },
-    /// Whether all data directories of this registration are short of space. The report is not about the store, but
-    /// version 0.6 sends and expects it in this enum.
-    DisksFull { node: NodeId, broker_epoch: BrokerEpoch, is_full: bool },
 }
 
 pub(super) fn decide(
     draft: &mut Draft<'_>,
-    sessions: &mut Sessions,
+    sessions: &Sessions,
     request: ReachRequest,
 ) -> Result<Response, ControllerError> {
     draft.image().require_level(FeatureLevel::GUARDED_STORE, "A report about the remote storage")?;
@@ -54,9 +51,6 @@ pub(super) fn decide(
         ReachRequest::Lacking { store, node, broker_epoch } => {
             record(draft, node, ReachReport { store, broker_epoch, is_found: false });
             cancel_stranding_moves(draft);
-        }
-        ReachRequest::DisksFull { node, broker_epoch, is_full } => {
-            sessions.set_full(node, broker_epoch, is_full)
         }
         ReachRequest::HandOver { partitions, successors } => {
             for (id, epoch) in partitions {

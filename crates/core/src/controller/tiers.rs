@@ -66,9 +66,7 @@ impl TierRequest {
             | TierRequest::Claim { .. }
             | TierRequest::Yield(_)
             | TierRequest::Purged(_) => FeatureLevel::TIERS_AND_MIRRORS,
-            TierRequest::Reach(ReachRequest::Unflushed { .. } | ReachRequest::DisksFull { .. }) => {
-                FeatureLevel::SAFEGUARDS
-            }
+            TierRequest::Reach(ReachRequest::Unflushed { .. }) => FeatureLevel::SAFEGUARDS,
             _ => FeatureLevel::GUARDED_STORE,
         }
     }

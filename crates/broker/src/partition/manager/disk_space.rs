@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use norn_core::{
-    controller::{ReachRequest, Request, TierRequest},
+    controller::{DiskReport, Request},
     metadata::FeatureLevel,
     replica::Headroom,
 };
@@ -102,8 +102,8 @@ async fn report_full_disks(controller: Controller, mut fullness: watch::Receiver
         let is_full = *fullness.borrow_and_update();
         let term = quorum.borrow().term;
         let node = controller.node();
-        let report = ReachRequest::DisksFull { node, broker_epoch: controller.broker_epoch(), is_full };
-        match controller.request_until_answered(Request::Tier(TierRequest::Reach(report))).await {
+        let report = DiskReport { node, broker_epoch: controller.broker_epoch(), is_full };
+        match controller.request_until_answered(Request::ReportDisks(report)).await {
             Ok(_) => norn_env::sometimes!("controller told of full disks"),
             Err(error) => debug!("the controller rejected the free space report: {error}"),
         }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proptest::prelude::*;
 
 use super::*;
-use crate::controller::{ReachRequest, TierRequest};
+use crate::controller::DiskReport;
 use crate::metadata::FeatureLevel;
 
 proptest! {
@@ -185,8 +185,7 @@ fn a_full_broker_gets_only_the_replicas_that_no_other_can_take() {
     }
     let report = |node: i32, is_full| {
         let broker_epoch = BrokerEpoch(node.into());
-        let report = ReachRequest::DisksFull { node: NodeId(node), broker_epoch, is_full };
-        Request::Tier(TierRequest::Reach(report))
+        Request::ReportDisks(DiskReport { node: NodeId(node), broker_epoch, is_full })
     };
     let place = |cluster: &mut Cluster, topic: u128, replication_factor| {
         let name = format!("t{topic}");
