@@ -15,6 +15,31 @@ use super::StoredTopic;
 /// The maximum number of entries in one answer. A shorter page is the last.
 pub const PAGE: usize = 2000;
 
+/// How many of a topic's manifests a command reads. In JSON, it is the flag `is_brief`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum Detail {
+    /// Only the first manifest is read, so the counts of offsets and bytes are incomplete.
+    Brief,
+    Full,
+}
+
+impl From<bool> for Detail {
+    fn from(is_brief: bool) -> Detail {
+        if is_brief {
+            Detail::Brief
+        } else {
+            Detail::Full
+        }
+    }
+}
+
+impl From<Detail> for bool {
+    fn from(detail: Detail) -> bool {
+        detail == Detail::Brief
+    }
+}
+
 /// A broker of Norn 0.4 knows only the commands before [`Command::Inspect`], so the client falls back to those where it can.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
@@ -22,9 +47,13 @@ pub enum Command {
     /// A page of the store's cluster ids, or of the topic ids of one cluster.
     #[serde(rename = "tier_folders")]
     Folders { cluster: Option<String>, after: Option<String> },
-    /// Answered with [`Described`]. With `is_brief`, only the first manifest is read.
+    /// Answered with [`Described`].
     #[serde(rename = "tier_describe")]
-    Describe { source: Source, is_brief: bool },
+    Describe {
+        source: Source,
+        #[serde(rename = "is_brief")]
+        detail: Detail,
+    },
     /// Answered with [`Claims`].
     #[serde(rename = "tier_claims")]
     Claims { cluster: String },
@@ -37,9 +66,13 @@ pub enum Command {
     /// Answered with [`Restored`].
     #[serde(rename = "tier_restore")]
     Restore(Restore),
-    /// Answered with a list of one [`Entry`], or of none if the folder has no topic. With `is_brief`, one manifest is read.
+    /// Answered with a list of one [`Entry`], or of none if the folder has no topic.
     #[serde(rename = "tier_inspect")]
-    Inspect { source: Source, is_brief: bool },
+    Inspect {
+        source: Source,
+        #[serde(rename = "is_brief")]
+        detail: Detail,
+    },
     /// A page of [`Waiting`]. With `is_led`, it has only the rows whose bytes the broker knows.
     #[serde(rename = "tier_waiting")]
     Waiting { is_led: bool, after: Option<(TopicId, Option<i32>)> },

@@ -1,6 +1,6 @@
 //! Lists the topics in the object store, for `norn tier list` and for commands that look up topics by name.
 
-use norn_core::tier::api::{Command, Described, Entry, Source, TopicState, PAGE};
+use norn_core::tier::api::{Command, Described, Detail, Entry, Source, TopicState, PAGE};
 use norn_core::tier::StoredTopic;
 use norn_protocol::types::{parse_uuid, TopicId};
 use norn_protocol::ErrorCode;
@@ -22,13 +22,13 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub async fn read(client: &mut Client, cluster: &str, is_brief: bool) -> Result<Catalog, ClientError> {
+    pub async fn read(client: &mut Client, cluster: &str, detail: Detail) -> Result<Catalog, ClientError> {
         let mut topics = vec![];
         let mut errors = vec![];
         let mut meter = Meter::start();
         for id in folders(client, Some(cluster)).await?.iter().filter_map(|id| parse_uuid(id)) {
             let source = Source { cluster: cluster.to_owned(), topic_id: TopicId(id) };
-            match inspect(client, source, is_brief).await {
+            match inspect(client, source, detail).await {
                 Ok(entry) => topics.extend(entry),
                 Err(error) if error.code() == Some(ErrorCode::CorruptMessage) => {
                     errors.push(error.to_string())
@@ -44,8 +44,7 @@ impl Catalog {
     /// Lists all topics of a cluster, and fails if one of the `named` topics is missing. The offset and byte counts in the result
     /// are incomplete.
     pub async fn having(client: &mut Client, cluster: &str, named: &[String]) -> Result<Catalog, Failed> {
-        let is_brief = true;
-        let mut catalog = Catalog::read(client, cluster, is_brief).await?;
+        let mut catalog = Catalog::read(client, cluster, Detail::Brief).await?;
         let missing = |what: &str| {
             let text =
                 format!("the store has no {what} of cluster {cluster}: `norn tier list` shows what it has");
@@ -69,12 +68,12 @@ pub(super) fn is_called(entry: &Entry, word: &str) -> bool {
     entry.topic.name == word || parse_uuid(word) == Some(entry.source.topic_id.0)
 }
 
-async fn inspect(client: &mut Client, source: Source, is_brief: bool) -> Result<Option<Entry>, ClientError> {
-    let command = Command::Inspect { source: source.clone(), is_brief };
+async fn inspect(client: &mut Client, source: Source, detail: Detail) -> Result<Option<Entry>, ClientError> {
+    let command = Command::Inspect { source: source.clone(), detail };
     if let Some(mut entries) = ask_if_supported::<Vec<Entry>>(client, None, &command).await? {
         return Ok(entries.pop());
     }
-    let command = Command::Describe { source: source.clone(), is_brief };
+    let command = Command::Describe { source: source.clone(), detail };
     let Described { topic, is_own } = ask(client, None, &command).await?;
     Ok(topic.map(|topic| Entry::new(source, topic, TopicState::Tiered, is_own)))
 }
@@ -116,8 +115,7 @@ pub(super) async fn list(
     ]);
     let mut errors = vec![];
     for cluster in clusters {
-        let is_brief = false;
-        let catalog = Catalog::read(client, &cluster, is_brief).await?;
+        let catalog = Catalog::read(client, &cluster, Detail::Full).await?;
         for Entry { source, topic, is_own, state, successor, .. } in catalog.topics {
             let StoredTopic { name, partitions, offsets, bytes, written_ms, .. } = topic;
             let id = source.topic_id.to_string();

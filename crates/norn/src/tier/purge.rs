@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use norn_core::tier::api::{Command, Source, TopicState, Waiting};
+use norn_core::tier::api::{Command, Detail, Source, TopicState, Waiting};
 use norn_env::clock::{self, Duration};
 use norn_protocol::types::TopicId;
 use serde_json::json;
@@ -159,8 +159,8 @@ async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Resul
     // Forks, and the name of a topic that was just deleted, can only be found by reading the store.
     if missing(&targets).is_some() || targets.values().any(|target| target.name.is_empty()) {
         // A dry run needs the bytes of all partitions.
-        let is_brief = !asked.dry_run;
-        for entry in Catalog::read(client, cluster, is_brief).await?.topics {
+        let detail = if asked.dry_run { Detail::Full } else { Detail::Brief };
+        for entry in Catalog::read(client, cluster, detail).await?.topics {
             let id = entry.source.topic_id;
             if let Some(target) = targets.get_mut(&id) {
                 // In the store, a topic without manifests has its id in place of a name.
@@ -169,7 +169,7 @@ async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Resul
                 }
             } else if named.contains(&id.to_string()) || (entry.is_own && entry.state == TopicState::Deleted)
             {
-                let bytes = if is_brief { 0 } else { entry.topic.bytes };
+                let bytes = if detail == Detail::Brief { 0 } else { entry.topic.bytes };
                 targets.insert(id, Target { bytes, ..Target::new(entry.topic.name, entry.state) });
             }
         }

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Image, Topic};
-use norn_core::tier::api::{Command, Restore, Source};
+use norn_core::tier::api::{Command, Detail, Restore, Source};
 use norn_core::tier::{Manifest, ObjectName};
 use norn_env::clock;
 use norn_protocol::batch::BatchIter;
@@ -153,11 +153,11 @@ impl Drill {
         sums: Value,
         manifests: &[Manifest],
     ) -> Result<(), String> {
-        let inspect = Command::Inspect { source: source.clone(), is_brief: false };
+        let inspect = Command::Inspect { source: source.clone(), detail: Detail::Full };
         let entry = json!({ "topic": sums, "state": "tiered", "is_own": false, "successor": null });
         self.require(json!(inspect), json!([entry])).await?;
 
-        let describe = Command::Describe { source: source.clone(), is_brief: true };
+        let describe = Command::Describe { source: source.clone(), detail: Detail::Brief };
         let brief = json!({ "topic": { "name": sums["name"], "manifests": 1 }, "is_own": false });
         self.require(json!(describe), brief).await?;
 

@@ -5,7 +5,7 @@ use futures::future::try_join;
 use norn_core::{
     metadata::Image,
     tier::{
-        api::{Claims, Entry, Source, TopicState, PAGE},
+        api::{Claims, Detail, Entry, Source, TopicState, PAGE},
         cluster_folder, cluster_of_folder, is_fork, newest_manifest,
         restoring::{unfinished_name, Taken, TopicSurvey},
         store_folder, topic_folder, Claim, Lease, LeaseState, Manifest, ObjectKind, ObjectName, Prefix,
@@ -108,10 +108,10 @@ pub(super) async fn folders(
 pub(super) async fn inspect(
     context: &TierContext,
     source: &Source,
-    is_brief: bool,
+    detail: Detail,
 ) -> Result<Option<Found>, TierError> {
     let store = &context.store;
-    let (mut survey, taken) = try_join(survey(store, source, is_brief), sealed::taken(store, source)).await?;
+    let (mut survey, taken) = try_join(survey(store, source, detail), sealed::taken(store, source)).await?;
     if survey.topic.manifests == 0 {
         let Some(taken) = &taken else { return Ok(None) };
         survey.topic.name = taken.name.clone();
@@ -124,9 +124,9 @@ pub(super) async fn inspect(
 pub(super) async fn inspect_records(
     context: &TierContext,
     source: &Source,
-    is_brief: bool,
+    detail: Detail,
 ) -> Result<Option<Found>, TierError> {
-    if let Some(found) = inspect(context, source, is_brief).await? {
+    if let Some(found) = inspect(context, source, detail).await? {
         return Ok(Some(found));
     }
     let mut survey = TopicSurvey::default();
@@ -228,10 +228,10 @@ pub(super) async fn partitions(store: &Store, source: &Source) -> Result<Vec<i32
     Ok(folders.iter().filter_map(|folder| folder.parse().ok()).collect())
 }
 
-async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicSurvey, TierError> {
+async fn survey(store: &Store, source: &Source, detail: Detail) -> Result<TopicSurvey, TierError> {
     let mut partitions = partitions(store, source).await?;
     let mut survey = TopicSurvey::default();
-    if is_brief && !partitions.is_empty() {
+    if detail == Detail::Brief && !partitions.is_empty() {
         match newest(store, prefix_of(source, partitions[0])).await {
             Ok(Some(manifest)) => {
                 survey.add(&manifest);
@@ -248,7 +248,7 @@ async fn survey(store: &Store, source: &Source, is_brief: bool) -> Result<TopicS
     let read = |partition: i32| async move {
         match newest(store, prefix_of(source, partition)).await {
             // The manifest of another partition also has the topic's name.
-            Err(error) if is_brief && error.is_lost_object() => Ok(Err(error)),
+            Err(error) if detail == Detail::Brief && error.is_lost_object() => Ok(Err(error)),
             other => other.map(Ok),
         }
     };

@@ -22,7 +22,7 @@ use std::{future::Future, sync::Arc};
 
 use norn_core::{
     controller::Failure,
-    tier::api::{Command, Described, Entry, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE},
+    tier::api::{Command, Described, Detail, Entry, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE},
 };
 use norn_env::{
     budget::Budget,
@@ -104,7 +104,7 @@ impl TierAdmin {
             Command::Folders { cluster, after } => {
                 json!(catalog::folders(&context.store, cluster, after).await?)
             }
-            Command::Describe { source, is_brief } => json!(describe(context, &source, is_brief).await?),
+            Command::Describe { source, detail } => json!(describe(context, &source, detail).await?),
             Command::Claims { cluster } => json!(catalog::claims(context, &cluster).await?),
             Command::Verify { source, partition, from } => {
                 json!(verify::from_offset(context, catalog::prefix_of(&source, partition), from).await?)
@@ -112,8 +112,8 @@ impl TierAdmin {
             Command::Restore(asked) => {
                 json!(restore::restore(context, &self.readers, &TopicRestore::from(asked)).await?)
             }
-            Command::Inspect { source, is_brief } => {
-                json!(entries(context, &source, is_brief).await?)
+            Command::Inspect { source, detail } => {
+                json!(entries(context, &source, detail).await?)
             }
             Command::Waiting { is_led, after } => {
                 json!(status::waiting(context, is_led, after).await)
@@ -141,16 +141,16 @@ impl TierAdmin {
 
 /// Describes a folder for a client that does not know topic states. Such a client restores every folder that is not the
 /// cluster's own, so folders that must be restored explicitly are hidden from it.
-async fn describe(context: &TierContext, source: &Source, is_brief: bool) -> Result<Described, TierError> {
-    let found = catalog::inspect(context, source, is_brief).await?;
+async fn describe(context: &TierContext, source: &Source, detail: Detail) -> Result<Described, TierError> {
+    let found = catalog::inspect(context, source, detail).await?;
     let is_own = catalog::is_known(&context.controller.image(), source.topic_id);
     let shown = found.filter(|found| is_own || matches!(found.state, TopicState::Tiered | TopicState::Taken));
     let topic = shown.map(|found| found.survey.topic).filter(|topic| topic.manifests > 0);
     Ok(Described { topic, is_own })
 }
 
-async fn entries(context: &TierContext, source: &Source, is_brief: bool) -> Result<Vec<Entry>, TierError> {
-    let Some(found) = catalog::inspect_records(context, source, is_brief).await? else { return Ok(vec![]) };
+async fn entries(context: &TierContext, source: &Source, detail: Detail) -> Result<Vec<Entry>, TierError> {
+    let Some(found) = catalog::inspect_records(context, source, detail).await? else { return Ok(vec![]) };
     // The marker of a take-over remains after the objects are deleted.
     if found.survey.topic.manifests == 0 && !has_objects(&context.store, source).await? {
         return Ok(vec![]);

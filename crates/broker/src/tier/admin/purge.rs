@@ -7,7 +7,7 @@ use norn_core::{
     controller::{Failure, TierRequest},
     metadata::Image,
     tier::{
-        api::{Source, TopicState},
+        api::{Detail, Source, TopicState},
         restoring::unfinished_name,
         topic_folder, ObjectName, Prefix,
     },
@@ -111,7 +111,8 @@ async fn purge_unknown(
     source: &Source,
     mode: Mode,
 ) -> Result<bool, Failure> {
-    let Some(found) = while_mounted(context, catalog::inspect_records(context, source, false)).await? else {
+    let Some(found) = while_mounted(context, catalog::inspect_records(context, source, Detail::Full)).await?
+    else {
         return Ok(true);
     };
     let is_written_here =
@@ -224,7 +225,7 @@ async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> 
     if let Some(parent) = &found.survey.parent {
         // The source's manifests are deleted only by a topic that was actually created. That topic's manifests are then the
         // only ones.
-        let original = catalog::inspect(context, parent, false).await?;
+        let original = catalog::inspect(context, parent, Detail::Full).await?;
         let manifests = original.map_or(0, |original| original.survey.topic.manifests);
         if found.survey.owned.contains(&parent.topic_id) && manifests < found.survey.topic.manifests {
             return Err(refusal(

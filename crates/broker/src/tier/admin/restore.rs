@@ -11,7 +11,7 @@ use norn_core::{
     controller::{CreatableTopic, Failure, Request},
     metadata::{Image, Topic, TIERED_SETTING},
     tier::{
-        api::{Restored, Source, TopicRestore, TopicState},
+        api::{Detail, Restored, Source, TopicRestore, TopicState},
         is_fork,
         restoring::TopicSurvey,
     },
@@ -36,7 +36,7 @@ pub(super) async fn restore(
     readers: &Readers,
     asked: &TopicRestore,
 ) -> Result<Restored, Failure> {
-    let found = catalog::inspect_records(context, &asked.restore.source, false).await?;
+    let found = catalog::inspect_records(context, &asked.restore.source, Detail::Full).await?;
     let found = found.filter(|found| found.survey.topic.name == asked.restore.name);
     let found = found.ok_or_else(|| no_such_topic(context))?;
     let image = prepare(context, asked).await?;
@@ -193,7 +193,7 @@ async fn follow_successors(
             return Err(fence::already_taken(&found.source, &taken));
         }
 
-        let next = catalog::inspect(context, &taken.successor, false).await?;
+        let next = catalog::inspect(context, &taken.successor, Detail::Full).await?;
         let next = next.filter(|next| next.state != TopicState::Unfinished);
         let was_created = next.is_some() || catalog::is_known(&context.controller.image(), *topic_id);
         let is_last = next.as_ref().is_none_or(|next| next.taken.is_none());
