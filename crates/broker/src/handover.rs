@@ -168,7 +168,7 @@ async fn drain_here(
             let leader = table.resolve(None, *topic, index.0).ok()?;
             Some(match successor {
                 Successor::Preferred => leader.drain(Handover::Preferred { until }, *epoch),
-                Successor::AnyInSync => leader.drain_for_any(until, *epoch),
+                Successor::AnyInSync => leader.drain(Handover::AnyInSync { until }, *epoch),
             })
         };
         let drains: Vec<_> = leaders.iter().zip(&drained).map(begin).collect();

@@ -393,15 +393,7 @@ impl Partition {
     /// Begins a handover of the leader in this epoch. The receiver gets an answer once the leader is drained.
     pub fn drain(&self, handover: Handover, epoch: LeaderEpoch) -> oneshot::Receiver<()> {
         let (reply, receiver) = oneshot::channel();
-        let drain = Drain { handover, admits_any: false, epoch, reply };
-        self.control.change_standing(|messages| messages.add_drain(drain));
-        receiver
-    }
-
-    /// Like [`Self::drain`], but for a handover to any member of the ISR until this time.
-    pub fn drain_for_any(&self, until: Instant, epoch: LeaderEpoch) -> oneshot::Receiver<()> {
-        let (reply, receiver) = oneshot::channel();
-        let drain = Drain { handover: Handover::Preferred { until }, admits_any: true, epoch, reply };
+        let drain = Drain { handover, epoch, reply };
         self.control.change_standing(|messages| messages.add_drain(drain));
         receiver
     }

@@ -138,11 +138,11 @@ impl PartitionState {
         let previous = self.replica.leads_in();
         self.publisher.invalidate();
         self.replication.watch(&self.context, &partition, &self.control);
-        if let Some(tier) = tier {
-            self.actions.extend(self.replica.yield_to_tier(&partition, &tier, clock::now()));
-        }
 
-        self.step(Event::Assigned(partition));
+        self.step(match tier {
+            Some(tier) => Event::ElectedWithTier { partition, tier: Box::new(tier) },
+            None => Event::Assigned(partition),
+        });
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
             self.appender.leader_changed(&self.context, &self.replica);
@@ -335,14 +335,6 @@ impl PartitionState {
         forget_aborted(&mut self.producers, log);
         self.log.renew_snapshot(log, self.replica.bounds().high_watermark);
         self.publisher.invalidate();
-    }
-
-    /// See [`Replica::begin_discard`].
-    pub fn begin_discard(&mut self, start: Offset) {
-        if self.replica.leads_in().is_some() {
-            self.replica.begin_discard(start, clock::now(), &mut self.actions);
-            self.execute_actions();
-        }
     }
 
     /// Passes the new log start to the replica. Must be called after records were deleted at the start of the log.

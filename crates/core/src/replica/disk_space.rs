@@ -14,11 +14,9 @@ use norn_protocol::types::NodeId;
 
 use super::followers::Followers;
 use super::membership::{has_answered, lags, stand_ins_min};
-use super::message::Action;
 use super::peer::DiskReport;
 use super::progress::Progress;
 use super::shared::Shared;
-use super::state::Replica;
 
 /// The two highest values of [`DiskReport::slow_for`] that a frame can carry encode a lack of disk space. A leader of version 0.5
 /// interprets them as a slow disk, and so keeps the replica out of the ISR as well.
@@ -59,14 +57,6 @@ impl DiskReport {
     /// Returns the time at which the disk stops counting as slow, if it is slow at `now`.
     pub(super) fn slow_until(self, now: Instant) -> Option<Instant> {
         self.slow_for.filter(|time| *time <= SLOW_FOR_MAX).map(|time| now + time)
-    }
-}
-
-impl Replica {
-    /// Records a new measurement of the disk's free space.
-    pub fn set_headroom(&mut self, headroom: Headroom, now: Instant, actions: &mut Vec<Action>) {
-        self.shared.headroom = headroom;
-        self.advance(now, actions);
     }
 }
 

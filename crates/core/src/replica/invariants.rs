@@ -49,6 +49,7 @@ impl Replica {
         let is_rare = matches!(
             event,
             Event::Assigned(_)
+                | Event::ElectedWithTier { .. }
                 | Event::Connected { .. }
                 | Event::Disconnected { .. }
                 | Event::HandOver(_)

@@ -119,6 +119,11 @@ impl Log {
         }
     }
 
+    /// See [`Event::DiscardStarted`](super::Event::DiscardStarted).
+    pub fn discard_started(&mut self, start: Offset) {
+        self.next_start = Some(start.min(self.high_watermark));
+    }
+
     /// The log start that a leader's followers adopt.
     pub fn start_for_followers(&self) -> Offset {
         self.next_start.map_or(self.start, |next| next.max(self.start))

@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
+use super::disk_space::Headroom;
 use super::epochs::EpochStart;
 use super::peer::Message;
 use super::successors::Handover;
-use crate::metadata::{FlushMode, Partition, PartitionEpoch};
+use crate::metadata::{FlushMode, Partition, PartitionEpoch, Tier};
 
 /// Identifies a pending request. The caller chooses the number, and reuses it only after the answer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -101,6 +102,9 @@ pub enum ResignOutcome {
 pub enum Event {
     /// The image has this state of the partition, and this broker's own registration. An older state than before is ignored.
     Assigned(Arc<Partition>),
+    /// Like `Assigned`, for the state that elects this replica of a tiered partition in a new epoch. Never during a write. The
+    /// replica leads only once its log continues the `tier`, which may take an [`Action::Restart`] or an [`Action::Pad`].
+    ElectedWithTier { partition: Arc<Partition>, tier: Box<Tier> },
     /// The topic's or the broker's settings changed.
     Configured(Settings),
     /// A write of the leader's own records has started. It ends with `Appended` or `StorageFailed`.
@@ -117,6 +121,24 @@ pub enum Event {
     /// A write, a truncation or a flush failed. The failure is final: this replica does not lead again until its log is reopened.
     /// Operations that are still in progress may end later, which has no effect.
     StorageFailed,
+    /// An operation other than a write of records occupies the log, such as a deletion. Only one runs at a time.
+    OperationStarted,
+    /// That operation has ended. If it had stalled, a follower tells its leader that the disk responds again.
+    OperationEnded,
+    /// True: the whole data directory hangs, so the disk counts as stalled before the stall timeout. False: that stall has ended.
+    /// The disk counts as slow afterwards only if an operation took the full timeout.
+    StalledEarly(bool),
+    /// The disk has failed a read. It counts as slow, so a leader resigns if enough healthy replicas remain.
+    ReadFailed,
+    /// A read that hangs or fails on this node's disk blocks the messages to `follower`. A leader that waits for this follower
+    /// cannot commit, so it resigns once another replica has all acknowledged records.
+    ReplicationStalled { follower: NodeId },
+    /// The disk's free space was measured.
+    HeadroomMeasured(Headroom),
+    /// The log begins to delete the records before `start`, which the object store has. A leader tells its followers now, so that
+    /// all replicas delete at the same time. A write would otherwise wait for the leader's disk, and then for theirs.
+    /// `LogStartMoved` or `StorageFailed` must follow.
+    DiscardStarted { start: Offset },
     /// The log's first offset moved up to `start`.
     LogStartMoved { start: Offset },
     /// True: the log lacks records before its end, which are being repaired. False: the log is complete again. The replica does

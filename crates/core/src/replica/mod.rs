@@ -1,6 +1,7 @@
 //! The state machine of one partition's replica on this node: leadership, replication, the high watermark, and pending acks.
 //!
-//! The partition's task does all I/O. It reports each result as an [`Event`] and executes each [`Action`]. A replica is a
+//! The partition's task does all I/O. It reports each result as an [`Event`] and executes each [`Action`]. Only
+//! [`Replica::step`] changes a replica, and the model test in `histories` draws every kind of event. A replica is a
 //! leader, a follower or offline, each with a file of its own; all three share the log's state. Reads do not pass through here:
 //! they use the [`Bounds`] that the task publishes, and [`check_epoch`].
 

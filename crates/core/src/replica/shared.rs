@@ -29,7 +29,7 @@ pub(super) struct Shared {
     pub last_request: u64,
     pub disk: DiskSpeed,
     pub headroom: Headroom,
-    /// The start time of the operation that is running on the log.
+    /// The start time of the operation that is running on the log. `log` times the writes.
     pub busy_since: Option<Instant>,
     /// When the partition reported a stall before [`Settings::write_time_max`], if that stall still lasts.
     pub stalled_early_at: Option<Instant>,

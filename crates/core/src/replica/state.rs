@@ -212,11 +212,6 @@ impl Replica {
         successors.has_preferred() && !successors.is_preferred_fuller() && successors.are_drained()
     }
 
-    /// Lets a handover go to any member of the ISR until this time, and not only to the preferred replica.
-    pub fn admit_any_successor(&mut self, until: Instant) {
-        self.shared.handovers.admit_any(until);
-    }
-
     /// Returns the service that this replica gives clients while its node has no controller. The `ended` nodes appear to have
     /// stopped.
     pub fn isolated_service(&self, permits_unclean_election: bool, ended: &BTreeSet<NodeId>) -> Service {
@@ -263,24 +258,17 @@ impl Replica {
         }
     }
 
-    /// Records that the log begins to delete the records before `start`, which the object store has. A leader tells its
-    /// followers now, so that all replicas delete at the same time. A write would otherwise wait for the leader's disk, and then
-    /// for theirs. [`Event::LogStartMoved`] or [`Event::StorageFailed`] must follow.
-    pub fn begin_discard(&mut self, start: Offset, now: Instant, actions: &mut Vec<Action>) {
-        let before = self.before_step(&Event::Tick);
-        let earlier_actions = actions.len();
-        self.shared.log.next_start = Some(start.min(self.shared.log.high_watermark));
-        self.advance(now, actions);
-        self.assert_step(before, now, &actions[earlier_actions..]);
-    }
-
-    /// Handles an event, and appends the resulting actions to `actions`.
+    /// Handles an event, and appends the resulting actions to `actions`. No other public method changes a replica.
     pub fn step(&mut self, event: Event, now: Instant, actions: &mut Vec<Action>) {
         let before = self.before_step(&event);
         let earlier_actions = actions.len();
 
         match event {
             Event::Assigned(partition) => self.assigned(partition, now, actions),
+            Event::ElectedWithTier { partition, tier } => {
+                self.yield_to_tier(&partition, &tier, now, actions);
+                self.assigned(partition, now, actions);
+            }
             Event::Configured(settings) => self.shared.settings = settings,
             Event::WriteStarted => self.shared.log.write_started(vec![], now),
             Event::Appended { end } => self.appended(end, now, actions),
@@ -288,6 +276,13 @@ impl Replica {
             Event::FlushStarted => self.shared.log.flush_started(now),
             Event::Flushed { end } => self.flushed(end, now, actions),
             Event::StorageFailed => self.take_offline(ErrorCode::KafkaStorageError, actions),
+            Event::OperationStarted => self.shared.busy_since = Some(now),
+            Event::OperationEnded => self.operation_ended(now),
+            Event::StalledEarly(is_stalled) => self.shared.stalled_early_at = is_stalled.then_some(now),
+            Event::ReadFailed => self.read_failed(now),
+            Event::ReplicationStalled { follower } => self.replication_stalled(follower, now),
+            Event::HeadroomMeasured(headroom) => self.shared.headroom = headroom,
+            Event::DiscardStarted { start } => self.shared.log.discard_started(start),
             Event::LogStartMoved { start } => self.log_start_moved(start, actions),
             Event::Repairing(is_repairing) => self.shared.is_repairing = is_repairing,
             Event::RepairFailed { from } => self.repair_failed(from),

@@ -40,6 +40,8 @@ use super::shared::Shared;
 pub enum Handover {
     /// The preferred replica may be elected until this time.
     Preferred { until: Instant },
+    /// Any member of the ISR may be elected until this time.
+    AnyInSync { until: Instant },
     /// The broker shuts down. Members of the ISR that still lack acknowledged records at this time leave it, if another has them.
     Shutdown { waits_until: Instant },
     /// The shutdown waits no longer. All members of the ISR that lack acknowledged records leave it.
@@ -65,6 +67,10 @@ impl Handovers {
     pub fn begin(&mut self, handover: Handover) {
         match handover {
             Handover::Preferred { until } => self.preferred_until = self.preferred_until.max(Some(until)),
+            Handover::AnyInSync { until } => {
+                self.preferred_until = self.preferred_until.max(Some(until));
+                self.admit_any(until);
+            }
             Handover::WithoutController { until } => self.admit_any(until),
             Handover::Shutdown { .. } if self.is_shutting_down => {}
             Handover::Shutdown { waits_until } => {
@@ -78,7 +84,7 @@ impl Handovers {
         }
     }
 
-    pub fn admit_any(&mut self, until: Instant) {
+    fn admit_any(&mut self, until: Instant) {
         self.any_until = self.any_until.max(Some(until));
     }
 

@@ -161,10 +161,10 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.follow_headroom();
     }
     if messages.has_read_failed {
-        state.note_failed_read();
+        state.step(Event::ReadFailed);
     }
     if let Some(follower) = messages.blocked_follower {
-        state.resign_if_awaiting(follower);
+        state.step(Event::ReplicationStalled { follower });
     }
     if let Some(partition) = assignment {
         state.tiering.follow(messages.tier.map(|tier| *tier));
@@ -201,9 +201,6 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.replication.link_changed();
     }
     for drain in state.leader_status.receive(messages.leader_status) {
-        if let Some(until) = drain.admits_any_until() {
-            state.replica.admit_any_successor(until);
-        }
         state.step(Event::HandOver(drain.handover));
         state.leader_status.add_drain(drain);
     }

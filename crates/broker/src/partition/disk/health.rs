@@ -1,8 +1,7 @@
 //! Reports the disk's behaviour to a partition's replica and its stall detector. Every operation on the log is timed here.
 
-use norn_core::replica::Headroom;
+use norn_core::replica::{Event, Headroom};
 use norn_env::clock::{self, Duration};
-use norn_protocol::types::NodeId;
 use tracing::{debug, warn};
 
 use crate::partition::state::PartitionState;
@@ -10,25 +9,37 @@ use crate::partition::state::PartitionState;
 impl PartitionState {
     /// Must be called before each operation that occupies the log, other than a write.
     pub fn operation_began(&mut self) {
-        let now = clock::now();
-        self.availability.operation_began(now);
-        self.replica.operation_began(now);
-    }
-
-    /// Like [`Self::operation_began`], for a write of records.
-    pub fn write_began(&mut self) {
-        let now = clock::now();
-        self.availability.write_began(now, self.context.config.flush_mode);
-        self.replica.operation_began(now);
+        self.availability.operation_began(clock::now());
+        // No other event may follow until the operation ends.
+        if self.report(Event::OperationStarted) {
+            self.publish();
+        }
     }
 
     pub fn operation_ended(&mut self) {
         self.availability.operation_ended();
-        self.replica.operation_ended(clock::now(), &mut self.actions);
-        if !self.actions.is_empty() {
+        self.report(Event::OperationEnded);
+        self.check_stall();
+    }
+
+    /// Like [`Self::operation_began`], for a write of records. The replica knows of the write already, and times it.
+    pub fn write_began(&mut self) {
+        self.availability.write_began(clock::now(), self.context.config.flush_mode);
+    }
+
+    pub fn write_ended(&mut self) {
+        self.availability.operation_ended();
+        self.check_stall();
+    }
+
+    /// Like [`Self::step`], for an event that rarely has consequences. Returns whether it had any.
+    fn report(&mut self, event: Event) -> bool {
+        self.replica.step(event, clock::now(), &mut self.actions);
+        let has_actions = !self.actions.is_empty();
+        if has_actions {
             self.execute_actions();
         }
-        self.check_stall();
+        has_actions
     }
 
     pub fn check_stall(&mut self) {
@@ -39,45 +50,23 @@ impl PartitionState {
         // The replica applies the full timeout itself, but does not know the state of its directory.
         let is_early = self.availability.is_stalled_early();
         if is_early != was_early {
-            self.replica.set_stalled_early(is_early, clock::now(), &mut self.actions);
-            self.execute_actions();
+            self.step(Event::StalledEarly(is_early));
         }
     }
 
     /// Passes the latest measurement of the free space to the replica.
     pub fn follow_headroom(&mut self) {
         let headroom = self.context.free_space.headroom();
-        self.replica.set_headroom(headroom, clock::now(), &mut self.actions);
-        if !self.actions.is_empty() {
-            self.execute_actions();
-        }
-    }
-
-    /// Records a failed disk read, so that a healthy replica can take over serving the consumers.
-    pub fn note_failed_read(&mut self) {
-        self.replica.read_failed(clock::now(), &mut self.actions);
-        if !self.actions.is_empty() {
-            self.execute_actions();
-        }
+        self.report(Event::HeadroomMeasured(headroom));
     }
 
     /// Resigns if an in-sync follower waits for a read that hangs. The read may be of another log in the same data directory.
     pub fn resign_if_replication_stalled(&mut self) {
         for follower in self.replication.blocked_by_read(&self.context, self.context.limits.stall) {
-            if self.resign_if_awaiting(follower) {
+            if self.report(Event::ReplicationStalled { follower }) {
                 norn_env::sometimes!("rare: leader resigns because a read for its follower hangs");
             }
         }
-    }
-
-    /// Resigns if `follower` is in the ISR and lacks records, which this broker's disk does not deliver. Returns whether it did.
-    pub fn resign_if_awaiting(&mut self, follower: NodeId) -> bool {
-        self.replica.replication_stalled(follower, clock::now(), &mut self.actions);
-        let resigns = !self.actions.is_empty();
-        if resigns {
-            self.execute_actions();
-        }
-        resigns
     }
 
     /// Resigns from a leader epoch that cannot start, because the operation that it waits for hangs.

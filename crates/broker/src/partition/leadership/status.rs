@@ -21,23 +21,11 @@ const DRAINS_MAX: usize = 16;
 #[derive(Debug)]
 pub(in crate::partition) struct Drain {
     pub handover: Handover,
-    /// Whether any member of the ISR may be elected in place of the preferred replica.
-    pub admits_any: bool,
     /// The epoch of the leader that is to hand over. A shutdown applies to any epoch.
     pub epoch: LeaderEpoch,
     /// The reply channel. It gets an answer once all possible successors have the acknowledged records, and closes if the epoch
     /// has ended.
     pub reply: oneshot::Sender<()>,
-}
-
-impl Drain {
-    /// The time until which any member of the ISR may be elected.
-    pub fn admits_any_until(&self) -> Option<Instant> {
-        match self.handover {
-            Handover::Preferred { until } if self.admits_any => Some(until),
-            _ => None,
-        }
-    }
 }
 
 /// The messages of a control mailbox that concern the leader's status.
@@ -58,7 +46,9 @@ impl StatusMessages {
 
 fn add_bounded(drains: &mut Vec<Drain>, drain: Drain) {
     drains.retain(|drain| !drain.reply.is_closed());
-    if drains.len() < DRAINS_MAX || !matches!(drain.handover, Handover::Preferred { .. }) {
+    if drains.len() < DRAINS_MAX
+        || !matches!(drain.handover, Handover::Preferred { .. } | Handover::AnyInSync { .. })
+    {
         drains.push(drain);
     }
 }
@@ -167,10 +157,8 @@ impl LeaderStatus {
         let is_drained = match drain.handover {
             Handover::Shutdown { .. } | Handover::ShutdownTimedOut => replica.can_shut_down(),
             Handover::WithoutController { .. } => replica.is_drained(),
-            Handover::Preferred { .. } if is_epoch_over => return,
-            Handover::Preferred { .. } if drain.admits_any => {
-                leads_in == Some(drain.epoch) && replica.is_drained()
-            }
+            Handover::Preferred { .. } | Handover::AnyInSync { .. } if is_epoch_over => return,
+            Handover::AnyInSync { .. } => leads_in == Some(drain.epoch) && replica.is_drained(),
             Handover::Preferred { .. } => leads_in == Some(drain.epoch) && replica.awaits_preferred(),
         };
         if drain.reply.is_closed() {

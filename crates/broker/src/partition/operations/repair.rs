@@ -1,6 +1,6 @@
 //! Replaces corrupt records with valid ones from another replica.
 
-use norn_core::Millis;
+use norn_core::{replica::Event, Millis};
 use norn_env::clock;
 use norn_log::{CleaningStep, LogError, PartitionLog};
 use norn_protocol::types::Offset;
@@ -82,7 +82,7 @@ pub(super) async fn finish_replay(
         Err(cause) if state.replica.leads_in().is_some() => {
             warn!(log = %state.context.id, "the producer state cannot be rebuilt yet; check the disk: {cause}");
             state.repairs.pause();
-            state.note_failed_read();
+            state.step(Event::ReadFailed);
             return Ok(());
         }
         replayed => replayed?,

@@ -86,7 +86,9 @@ pub(super) async fn discard(
     state: &mut PartitionState,
     start: Offset,
 ) -> Result<(), LogError> {
-    state.begin_discard(start);
+    if state.replica.leads_in().is_some() {
+        state.step(Event::DiscardStarted { start });
+    }
 
     // A full disk must not prevent this deletion, which frees space.
     let may_store = state.context.free_space.admits_brokers() && !state.repairs.blocks_producers();

@@ -100,7 +100,7 @@ fn a_follower_rejects_the_drain_of_a_past_epoch_and_keeps_that_of_a_future_one()
         {
             let (reply, mut answer) = oneshot::channel();
             let handover = Handover::Preferred { until: soon() };
-            state.leader_status.add_drain(Drain { handover, admits_any: false, epoch, reply });
+            state.leader_status.add_drain(Drain { handover, epoch, reply });
             state.leader_status.continue_drains(&state.replica);
             assert_eq!(answer.try_recv(), Err(expected));
         }

@@ -43,7 +43,7 @@ impl Written {
     /// Informs the components of the result, and gives the log back.
     pub fn finish(self, state: &mut PartitionState) -> Box<PartitionLog> {
         let Written { log, write, result } = self;
-        state.operation_ended();
+        state.write_ended();
         match (result, write) {
             (Err(cause), _) => state.log_failed(&cause),
             (Ok(()), LogWrite::Leader(write)) => write.finish(&log, state),

@@ -5,9 +5,7 @@ use super::*;
 use crate::replica::Headroom;
 
 fn measure(all: &mut Replicas, node: i32, headroom: Headroom) {
-    let mut actions = vec![];
-    all.nodes[node as usize - 1].set_headroom(headroom, all.now, &mut actions);
-    all.execute(node, actions);
+    all.step(node, Event::HeadroomMeasured(headroom));
 }
 
 #[test]
@@ -60,7 +58,7 @@ fn a_full_leader_waits_until_its_successor_has_all_acknowledged_records() {
     assert_eq!(node.flush(10), [ok(1, 0)]);
 
     let mut actions = vec![];
-    node.replica.set_headroom(Headroom::Low, node.now, &mut actions);
+    node.replica.step(Event::HeadroomMeasured(Headroom::Low), node.now, &mut actions);
     assert_eq!(actions, []);
     let resign = Action::ResignTo { epoch: LeaderEpoch(5), successors: vec![NodeId(2)], is_drained: true };
     assert_eq!(node.acked(2, 5, 10), [hw(10), resign]);

@@ -90,7 +90,7 @@ fn followers_learn_of_a_discard_once_when_it_begins() {
 
     let mut node = with_news();
     let mut actions = vec![];
-    node.replica.begin_discard(Offset(7), node.now, &mut actions);
+    node.replica.step(Event::DiscardStarted { start: Offset(7) }, node.now, &mut actions);
     assert_eq!(sent_starts(actions), [7]);
     assert_eq!(node.replica.bounds().start, Offset(0), "the leader still serves the records");
 

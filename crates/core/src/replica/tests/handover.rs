@@ -121,7 +121,7 @@ fn producers_wait_for_followers_only_while_the_preferred_replica_may_be_elected(
 fn producers_of_the_preferred_leader_wait_for_followers_while_any_of_them_may_be_elected() {
     let mut node = ahead(sync(), &[1, 2], &[1, 2]);
     let until = node.at(500);
-    node.replica.admit_any_successor(until);
+    node.step(Event::HandOver(Handover::AnyInSync { until }));
     assert!(!node.replica.is_drained());
     node.acked(2, 5, 10);
     assert!(node.replica.is_drained());

@@ -7,7 +7,7 @@ use super::*;
 fn a_leader_resigns_after_the_stall_timeout() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
     node.acked(2, 5, 0);
-    node.replica.operation_began(node.now);
+    node.step(Event::OperationStarted);
     assert_eq!(node.replica.next_deadline(), Some(node.at(10_000)));
     node.now = node.at(9_999);
     assert_eq!(node.step(Event::Tick), []);
@@ -18,14 +18,12 @@ fn a_leader_resigns_after_the_stall_timeout() {
 #[test]
 fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
     let mut all = Replicas::new(Settings { slow_disk_factor: 0, ..sync() });
-    all.nodes[1].operation_began(all.now);
+    all.step(2, Event::OperationStarted);
     all.wait(sync().write_time_max);
     all.step(2, Event::Tick);
     assert_eq!(all.isr, [1, 3]);
 
-    let mut actions = vec![];
-    all.nodes[1].operation_ended(all.now, &mut actions);
-    all.execute(2, actions);
+    all.step(2, Event::OperationEnded);
     assert_eq!(all.isr, [1, 2, 3]);
 }
 
@@ -33,9 +31,9 @@ fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
 fn a_leader_resigns_at_an_early_stall() {
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
     node.acked(2, 5, 0);
-    node.replica.operation_began(node.now);
+    node.step(Event::OperationStarted);
     node.now = node.at(1_000);
-    node.replica.set_stalled_early(true, node.now, &mut vec![]);
+    node.step(Event::StalledEarly(true));
     assert_eq!(node.replica.next_deadline(), Some(node.now));
     assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
 }
@@ -43,17 +41,13 @@ fn a_leader_resigns_at_an_early_stall() {
 #[test]
 fn a_follower_leaves_the_isr_only_while_an_early_stall_lasts() {
     let mut all = Replicas::new(sync());
-    all.nodes[1].operation_began(all.now);
+    all.step(2, Event::OperationStarted);
     all.wait(sync().write_time_max / 10);
-    let mut actions = vec![];
-    all.nodes[1].set_stalled_early(true, all.now, &mut actions);
-    all.execute(2, actions);
+    all.step(2, Event::StalledEarly(true));
     assert_eq!(all.isr, [1, 3]);
 
-    let mut actions = vec![];
-    all.nodes[1].operation_ended(all.now, &mut actions);
-    all.nodes[1].set_stalled_early(false, all.now, &mut actions);
-    all.execute(2, actions);
+    all.step(2, Event::OperationEnded);
+    all.step(2, Event::StalledEarly(false));
     assert_eq!(all.isr, [1, 2, 3]);
 }
 
@@ -61,9 +55,7 @@ fn a_follower_leaves_the_isr_only_while_an_early_stall_lasts() {
 fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
     for (min_insync_replicas, leader) in [(2, 2), (3, 1)] {
         let mut all = Replicas::new(settings(FlushMode::Sync, min_insync_replicas));
-        let mut actions = vec![];
-        all.nodes[0].read_failed(all.now, &mut actions);
-        all.execute(1, actions);
+        all.step(1, Event::ReadFailed);
         assert_eq!(all.leader, leader, "with min.insync.replicas={min_insync_replicas}");
     }
 }
@@ -71,8 +63,7 @@ fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
 #[test]
 fn a_leader_resigns_once_if_a_hanging_read_keeps_records_from_a_member_of_the_isr() {
     let resigns = |node: &mut Node, follower: i32| {
-        let mut actions = vec![];
-        node.replica.replication_stalled(NodeId(follower), node.now, &mut actions);
+        let actions = node.step(Event::ReplicationStalled { follower: NodeId(follower) });
         actions.iter().any(|action| matches!(action, Action::ResignTo { .. }))
     };
     let mut node = Node::leading(sync(), &[1, 2], &[1, 2, 3]);

@@ -11,7 +11,7 @@ const EPOCH: LeaderEpoch = LeaderEpoch(5);
 /// A read blocks the records for node 2.
 fn block(node: &mut Node) -> Vec<Action> {
     let mut actions = vec![];
-    node.replica.replication_stalled(NodeId(2), node.now, &mut actions);
+    node.replica.step(Event::ReplicationStalled { follower: NodeId(2) }, node.now, &mut actions);
     actions
 }
 
@@ -93,8 +93,8 @@ fn an_older_controller_is_asked_after_the_other_members_have_left_the_isr() {
 fn a_leader_whose_writes_hang_does_not_wait_for_a_successor() {
     let mut node = ahead(sync(), &[1, 2], &[1, 2]);
     block(&mut node);
-    node.replica.operation_began(node.now);
-    node.replica.set_stalled_early(true, node.now, &mut vec![]);
+    node.step(Event::OperationStarted);
+    node.step(Event::StalledEarly(true));
     assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: EPOCH, is_offline: false }]);
 }
 

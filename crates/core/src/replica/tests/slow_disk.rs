@@ -61,7 +61,7 @@ impl Replicas {
         self.execute(node, actions);
     }
 
-    pub fn execute(&mut self, node: i32, actions: Vec<Action>) {
+    fn execute(&mut self, node: i32, actions: Vec<Action>) {
         for action in actions {
             match action {
                 Action::Send { to, message } => {
@@ -226,9 +226,9 @@ fn slow_operations_between_rare_flushes_count_only_if_the_flushes_are_slow_too()
         all.produce(1, [FAST; 3]);
         all.produce(1, [before, FAST, FAST]);
         for _ in 0..3 {
-            all.nodes[0].operation_began(all.now);
+            all.step(1, Event::OperationStarted);
             all.wait(sync().write_time_max / 2);
-            all.nodes[0].operation_ended(all.now, &mut vec![]);
+            all.step(1, Event::OperationEnded);
         }
         all.produce(1, [after, FAST, FAST]);
         all.leader

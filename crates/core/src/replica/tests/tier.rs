@@ -9,10 +9,11 @@ const EPOCH: LeaderEpoch = LeaderEpoch(5);
 fn elect(log_end: i64, adopted_end: i64) -> (Node, Option<Action>) {
     let mut node = Node::new(sync(), log_end);
     let election = partition(Some(1), EPOCH.0, 0, &[1], &[1]);
-    let Event::Assigned(elected) = &election else { unreachable!() };
+    let Event::Assigned(partition) = election else { unreachable!() };
     let tier = Tier { end: Offset(8), adopted_end: Offset(adopted_end), ..Tier::default() };
-    let action = node.replica.yield_to_tier(elected, &tier, node.now);
-    node.step(election);
+    let actions = node.step(Event::ElectedWithTier { partition, tier: Box::new(tier) });
+    let action =
+        actions.into_iter().find(|action| matches!(action, Action::Pad { .. } | Action::Restart { .. }));
     (node, action)
 }
 
