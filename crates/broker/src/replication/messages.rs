@@ -8,7 +8,7 @@ use std::{io, time::Duration};
 use bytes::Bytes;
 use norn_core::{
     metadata::PartitionEpoch,
-    replica::{Append, Body, DiskReport, EpochEnd, EpochStart, LeaderCleaned, Message, OpenId},
+    replica::{Append, Body, DiskReport, DiskStatus, EpochEnd, EpochStart, LeaderCleaned, Message, OpenId},
 };
 use norn_protocol::{
     batch::Batch,
@@ -69,8 +69,10 @@ struct MessageFields {
     /// The sender's own disk latency in an Ack, or the other replicas' disk latency in an Append.
     #[prost(uint32, optional, tag = "10")]
     disk_time_us: Option<u32>,
+    /// The [`DiskStatus`] in an Ack: absent if the disk is healthy, [`DISK_FULL`], [`DISK_LOW`], or the microseconds for which it
+    /// counts as slow.
     #[prost(uint32, optional, tag = "11")]
-    slow_for_us: Option<u32>,
+    disk_status: Option<u32>,
     /// The follower's cleaned offset in an Ack, and the leader's sparse end in an Append. Both fields are 0, and so not encoded, until a
     /// log is compacted.
     #[prost(int64, tag = "12")]
@@ -91,6 +93,10 @@ const MISMATCH: u32 = 9;
 const ACK: u32 = 10;
 const STALLED: u32 = 11;
 
+const DISK_FULL: u32 = u32::MAX;
+const DISK_LOW: u32 = u32::MAX - 1;
+const DISK_SLOW_US_MAX: u32 = u32::MAX - 2;
+
 fn invalid(what: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, what.into())
 }
@@ -101,6 +107,24 @@ fn to_us(time: Option<Duration>) -> Option<u32> {
 
 fn from_us(us: Option<u32>) -> Option<Duration> {
     us.map(|us| Duration::from_micros(us.into()))
+}
+
+fn encode_status(status: DiskStatus) -> Option<u32> {
+    match status {
+        DiskStatus::Healthy => None,
+        DiskStatus::Slow { remaining } => to_us(Some(remaining)).map(|us| us.min(DISK_SLOW_US_MAX)),
+        DiskStatus::LowOnSpace => Some(DISK_LOW),
+        DiskStatus::Full => Some(DISK_FULL),
+    }
+}
+
+fn decode_status(field: Option<u32>) -> DiskStatus {
+    match field {
+        None => DiskStatus::Healthy,
+        Some(DISK_FULL) => DiskStatus::Full,
+        Some(DISK_LOW) => DiskStatus::LowOnSpace,
+        Some(us) => DiskStatus::Slow { remaining: Duration::from_micros(us.into()) },
+    }
 }
 
 impl Identity {
@@ -201,7 +225,7 @@ pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
         Body::Ack { flushed, log_start, cleaned, disk } => {
             fields.cleaned = cleaned.0;
             fields.disk_time_us = to_us(disk.time);
-            fields.slow_for_us = to_us(disk.slow_for);
+            fields.disk_status = encode_status(disk.status);
             fields.kind = ACK;
             fields.offset = flushed.0;
             fields.log_start = log_start.0;
@@ -225,7 +249,8 @@ fn assert_decodes(frame: &Bytes, id: PartitionId, message: &Message) {
             Body::Append(Append { end: append.prev.end, epochs: vec![], others_disk_time, ..*append })
         }
         &Body::Ack { flushed, log_start, cleaned, disk } if is_sampled(flushed) => {
-            let disk = DiskReport { time: rounded(disk.time), slow_for: rounded(disk.slow_for) };
+            let disk =
+                DiskReport { time: rounded(disk.time), status: decode_status(encode_status(disk.status)) };
             Body::Ack { flushed, log_start, cleaned, disk }
         }
         Body::Append(_) | Body::Ack { .. } | Body::NotYet => return,
@@ -281,7 +306,7 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         MISMATCH => Body::Mismatch,
         ACK => {
             let disk =
-                DiskReport { time: from_us(fields.disk_time_us), slow_for: from_us(fields.slow_for_us) };
+                DiskReport { time: from_us(fields.disk_time_us), status: decode_status(fields.disk_status) };
             let [flushed, log_start, cleaned] = [fields.offset, fields.log_start, fields.cleaned].map(Offset);
             Body::Ack { flushed, log_start, cleaned, disk }
         }
@@ -349,10 +374,17 @@ mod tests {
     }
 
     #[test]
+    fn a_disk_that_is_slow_for_very_long_is_not_read_as_full() {
+        let sent = DiskStatus::Slow { remaining: Duration::MAX };
+        assert!(matches!(decode_status(encode_status(sent)), DiskStatus::Slow { .. }));
+    }
+
+    #[test]
     fn each_message_reads_back_as_written() {
         let at = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(9) };
         let partition_epoch = PartitionEpoch(4);
-        let disk = DiskReport { time: Some(Duration::ZERO), slow_for: Some(Duration::from_secs(20)) };
+        let status = DiskStatus::Slow { remaining: Duration::from_secs(20) };
+        let disk = DiskReport { time: Some(Duration::ZERO), status };
         for body in [
             Body::Open { partition_epoch },
             Body::Stale { leader_epoch: LeaderEpoch(8) },

@@ -8,22 +8,14 @@
 //! replicas remain. If it has to stay in the ISR, preferred elections skip it, and it hands over immediately
 //! after a failover. Below half of `log.dir.min.free.bytes`, a replica stops following its leader.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use norn_protocol::types::NodeId;
 
 use super::followers::Followers;
 use super::membership::{has_answered, lags, stand_ins_min};
-use super::peer::DiskReport;
 use super::progress::Progress;
 use super::shared::Shared;
-
-/// The two highest values of [`DiskReport::slow_for`] that a frame can carry encode a lack of disk space. A leader of version 0.5
-/// interprets them as a slow disk, and so keeps the replica out of the ISR as well.
-const EXHAUSTED: Duration = Duration::from_micros(u32::MAX as u64);
-const LOW: Duration = Duration::from_micros(u32::MAX as u64 - 1);
-/// The highest value that stands for a slow disk.
-const SLOW_FOR_MAX: Duration = Duration::from_micros(u32::MAX as u64 - 2);
 
 /// The level of free space on a replica's disk, by the writes that it still accepts. A greater value is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
@@ -34,30 +26,6 @@ pub enum Headroom {
     Low,
     #[default]
     Enough,
-}
-
-impl DiskReport {
-    pub(super) fn with_headroom(self, headroom: Headroom) -> DiskReport {
-        let slow_for = match headroom {
-            Headroom::Exhausted => Some(EXHAUSTED),
-            Headroom::Low => Some(LOW),
-            Headroom::Enough => self.slow_for.map(|time| time.min(SLOW_FOR_MAX)),
-        };
-        DiskReport { slow_for, ..self }
-    }
-
-    pub(super) fn headroom(self) -> Headroom {
-        match self.slow_for {
-            Some(EXHAUSTED) => Headroom::Exhausted,
-            Some(LOW) => Headroom::Low,
-            _ => Headroom::Enough,
-        }
-    }
-
-    /// Returns the time at which the disk stops counting as slow, if it is slow at `now`.
-    pub(super) fn slow_until(self, now: Instant) -> Option<Instant> {
-        self.slow_for.filter(|time| *time <= SLOW_FOR_MAX).map(|time| now + time)
-    }
 }
 
 /// The headroom of a follower, or of the leader itself.

@@ -7,8 +7,9 @@
 
 use std::time::{Duration, Instant};
 
+use super::disk_space::Headroom;
 use super::message::{Action, Settings};
-use super::peer::DiskReport;
+use super::peer::{DiskReport, DiskStatus};
 use crate::metadata::FlushMode;
 
 /// The shortest disk time that can count as slow, however fast the other disks are. A healthy hard disk needs this long.
@@ -78,9 +79,14 @@ impl DiskSpeed {
     }
 
     /// Returns the disk report that a follower sends to its leader.
-    pub fn report(&self, now: Instant) -> DiskReport {
-        let slow_for = self.slow_until.filter(|until| now < *until).map(|until| until - now);
-        DiskReport { time: self.time, slow_for }
+    pub fn report(&self, headroom: Headroom, now: Instant) -> DiskReport {
+        let status = match (headroom, self.slow_until) {
+            (Headroom::Exhausted, _) => DiskStatus::Full,
+            (Headroom::Low, _) => DiskStatus::LowOnSpace,
+            (Headroom::Enough, Some(until)) if now < until => DiskStatus::Slow { remaining: until - now },
+            (Headroom::Enough, _) => DiskStatus::Healthy,
+        };
+        DiskReport { time: self.time, status }
     }
 
     /// A disk that has stalled counts as slow without any comparison.

@@ -168,7 +168,7 @@ impl Follower {
                 let offsets = AckedOffsets { flushed, log_start, cleaned, headroom: shared.headroom };
                 if *acknowledged != Some(offsets) {
                     *acknowledged = Some(offsets);
-                    let disk = shared.disk.report(now).with_headroom(shared.headroom);
+                    let disk = shared.disk.report(shared.headroom, now);
                     exchange.send(Body::Ack { flushed, log_start, cleaned, disk }, actions);
                 }
             }

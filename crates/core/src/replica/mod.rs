@@ -46,7 +46,7 @@ pub use follower::Followed;
 pub use message::{
     Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, ResignOutcome, Settings, Slot,
 };
-pub use peer::{Append, Body, DiskReport, Message, OpenId};
+pub use peer::{Append, Body, DiskReport, DiskStatus, Message, OpenId};
 pub use reads::{Following, ReadReplica};
 pub use state::Replica;
 pub use status::{ReplicaState, Replication};

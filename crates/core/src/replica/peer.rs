@@ -5,11 +5,12 @@
 //! answers with the end of the largest common epoch, and the follower truncates (KIP-101, KIP-279). After that, Appends go one
 //! way and Acks the other.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::cleaned::LeaderCleaned;
+use super::disk_space::Headroom;
 use super::epochs::{EpochEnd, EpochStart};
 use crate::metadata::PartitionEpoch;
 
@@ -56,13 +57,41 @@ pub enum Body {
     Ack { flushed: Offset, log_start: Offset, cleaned: Offset, disk: DiskReport },
 }
 
-/// A follower's report of its disk latency.
+/// A follower's report on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DiskReport {
     /// How long its latest records took to be flushed.
     pub time: Option<Duration>,
-    /// How much longer the disk counts as slow, if it does. Values of more than 71 minutes stand for a lack of space.
-    pub slow_for: Option<Duration>,
+    pub status: DiskStatus,
+}
+
+/// Whether a follower's disk is fit for the ISR. A lack of space takes precedence over slowness.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub enum DiskStatus {
+    #[default]
+    Healthy,
+    /// The disk counts as slow for the `remaining` time.
+    Slow { remaining: Duration },
+    /// The disk has [`Headroom::Low`].
+    LowOnSpace,
+    /// The disk has [`Headroom::Exhausted`].
+    Full,
+}
+
+impl DiskStatus {
+    pub(super) fn headroom(self) -> Headroom {
+        match self {
+            DiskStatus::Healthy | DiskStatus::Slow { .. } => Headroom::Enough,
+            DiskStatus::LowOnSpace => Headroom::Low,
+            DiskStatus::Full => Headroom::Exhausted,
+        }
+    }
+
+    /// Returns the time at which the disk stops counting as slow, if it is slow at `now`.
+    pub(super) fn slow_until(self, now: Instant) -> Option<Instant> {
+        let DiskStatus::Slow { remaining } = self else { return None };
+        Some(now + remaining)
+    }
 }
 
 /// A range of the leader's log, from `prev.end` to `end`. The connection reads the records from the log when it sends them.

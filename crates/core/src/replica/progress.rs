@@ -249,8 +249,8 @@ impl Progress {
             Body::Ack { flushed, log_start, cleaned, disk } => {
                 self.cleaned = Some(cleaned);
                 self.disk_time = disk.time;
-                self.slow_until = disk.slow_until(now);
-                self.headroom = disk.headroom();
+                self.slow_until = disk.status.slow_until(now);
+                self.headroom = disk.status.headroom();
                 self.acknowledged(flushed, log_start, log, now);
             }
             // The follower has a newer image. When this node gets it, it stops leading or opens the replication session again.

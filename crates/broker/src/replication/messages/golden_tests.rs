@@ -20,7 +20,10 @@ fn bodies() -> Vec<(&'static str, Body)> {
         cleaned: LeaderCleaned { sparse_end: Offset(8), everywhere: Offset(9) },
         others_disk_time: Some(Duration::from_micros(10)),
     };
-    let disk = DiskReport { time: Some(Duration::from_micros(7)), slow_for: Some(Duration::from_micros(8)) };
+    let ack = |status| {
+        let disk = DiskReport { time: Some(Duration::from_micros(7)), status };
+        Body::Ack { flushed: Offset(4), log_start: Offset(5), cleaned: Offset(6), disk }
+    };
     vec![
         ("Open", Body::Open { partition_epoch: PartitionEpoch(4) }),
         ("Stale", Body::Stale { leader_epoch: LeaderEpoch(4) }),
@@ -31,7 +34,9 @@ fn bodies() -> Vec<(&'static str, Body)> {
         ("Diverged", Body::Diverged { common: position }),
         ("Append", Body::Append(append)),
         ("Mismatch", Body::Mismatch),
-        ("Ack", Body::Ack { flushed: Offset(4), log_start: Offset(5), cleaned: Offset(6), disk }),
+        ("Ack", ack(DiskStatus::Slow { remaining: Duration::from_micros(8) })),
+        ("Ack-low-on-space", ack(DiskStatus::LowOnSpace)),
+        ("Ack-full", ack(DiskStatus::Full)),
         ("Stalled", Body::Stalled),
     ]
 }
