@@ -11,7 +11,7 @@ use norn_core::{
         OUTCOMES_MAX,
     },
     metadata::{Broker, FeatureLevel, Image, RequestId},
-    replica::AlterOutcome,
+    replica::{AlterOutcome, LogStatus},
     tier::TierCommit,
 };
 use norn_env::{
@@ -421,9 +421,9 @@ impl Controller {
         topic: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
-        is_offline: bool,
+        log: LogStatus,
     ) {
-        self.request_until_decided(self.resignation(topic, partition, leader_epoch, is_offline, None)).await;
+        self.request_until_decided(self.resignation(topic, partition, leader_epoch, log, None)).await;
     }
 
     /// Like [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its
@@ -434,10 +434,10 @@ impl Controller {
         topic: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
-        is_offline: bool,
+        log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) -> bool {
-        let request = self.resignation(topic, partition, leader_epoch, is_offline, successors);
+        let request = self.resignation(topic, partition, leader_epoch, log, successors);
         if self.quorum().is_stalled {
             let attempt = self.send_numbered(request.clone(), clock::now() + DECISION_TIMEOUT).await;
             if attempt.is_ok() {
@@ -452,7 +452,7 @@ impl Controller {
         topic: TopicId,
         partition: i32,
         leader_epoch: LeaderEpoch,
-        is_offline: bool,
+        log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) -> Request {
         let node = self.inner.node;
@@ -464,7 +464,7 @@ impl Controller {
             node,
             broker_epoch,
             leader_epoch,
-            is_offline,
+            is_offline: log == LogStatus::Offline,
             successors,
         }
     }

@@ -13,6 +13,7 @@ use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt}
 use norn_core::{
     group::{AppendToken, Slot, TopicShapes, TransactionWrite},
     producer::ProduceError,
+    replica::LogStatus,
 };
 use norn_env::{clock, duty::Duty, log_limit::LogLimit, pending::PendingWork, select, task};
 use norn_protocol::{
@@ -422,7 +423,9 @@ impl<M: Machine> Actor<M> {
             }
         }
         if let CoordinatorEnd::Unreadable(ErrorCode::KafkaStorageError) = end {
-            controller.resign_leadership(partition.topic_id(), partition.index(), *epoch, false).await;
+            controller
+                .resign_leadership(partition.topic_id(), partition.index(), *epoch, LogStatus::Online)
+                .await;
         }
     }
 

@@ -19,6 +19,7 @@
 use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
+use norn_core::replica::LogStatus;
 use norn_env::{
     clock::{self, Duration},
     select, task,
@@ -72,9 +73,8 @@ impl StallGuard {
             partition.index()
         );
         loop {
-            let is_offline = false;
             self.controller
-                .resign_leadership(partition.topic_id(), partition.index(), epoch, is_offline)
+                .resign_leadership(partition.topic_id(), partition.index(), epoch, LogStatus::Online)
                 .await;
             clock::idle_for(timeout).await;
         }

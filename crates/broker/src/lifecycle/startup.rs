@@ -45,7 +45,7 @@ use crate::{
     partition::{wait_until_all_open, wait_until_led},
     peers::PeerContext,
     ports,
-    replication::{run_senders, Connections, Identity, Links, Receiver, TailMemory},
+    replication::{run_senders, Connections, Encryption, Identity, Links, Receiver, TailMemory},
     rpc::{
         AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
         TxnCall, UsageRequest,
@@ -132,7 +132,8 @@ async fn start_in_order(
     let controller = membership.controller.clone();
 
     let tails = MemoryPlan::of(&config, dirs.dirs.len()).tails();
-    let links = Links::new(TailMemory::new(tails as usize, tls.peers.has_tls()));
+    let encryption = if tls.peers.has_tls() { Encryption::Tls } else { Encryption::Off };
+    let links = Links::new(TailMemory::new(tails as usize, encryption));
     let (partitions, manager) = partitions::prepare(&config, &dirs, &controller, links.clone(), logs);
     let logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     let (stop_serving, stopping) = task::shutdown();

@@ -388,26 +388,33 @@ impl Drop for IncompleteLog {
 /// Counts a partition in the gauges for partitions until it is dropped.
 pub(crate) struct PartitionCount {
     metrics: Arc<Metrics>,
-    leads: bool,
-    offline: bool,
+    role: PartitionRole,
     replication: Option<Replication>,
+}
+
+/// The gauge in which a partition counts, besides that of all partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PartitionRole {
+    Leader,
+    Offline,
+    Other,
 }
 
 impl PartitionCount {
     /// Starts counting a partition that is neither led here nor offline.
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
         metrics.partitions.inc();
-        PartitionCount { metrics, leads: false, offline: false, replication: None }
+        PartitionCount { metrics, role: PartitionRole::Other, replication: None }
     }
 
-    pub(crate) fn set(&mut self, leads: bool, offline: bool) {
-        if leads == self.leads && offline == self.offline {
+    pub(crate) fn set(&mut self, role: PartitionRole) {
+        if role == self.role {
             return;
         }
-        self.metrics.leaders.inc_by(i64::from(leads) - i64::from(self.leads));
-        self.metrics.offline.inc_by(i64::from(offline) - i64::from(self.offline));
-        self.leads = leads;
-        self.offline = offline;
+        let change = |counted| i64::from(role == counted) - i64::from(self.role == counted);
+        self.metrics.leaders.inc_by(change(PartitionRole::Leader));
+        self.metrics.offline.inc_by(change(PartitionRole::Offline));
+        self.role = role;
     }
 
     /// How the partition is replicated now; `None` unless this broker leads it.
@@ -419,9 +426,7 @@ impl PartitionCount {
 
 impl Drop for PartitionCount {
     fn drop(&mut self) {
-        let leads = false;
-        let is_offline = false;
-        self.set(leads, is_offline);
+        self.set(PartitionRole::Other);
         self.set_replication(None);
         self.metrics.partitions.dec();
     }

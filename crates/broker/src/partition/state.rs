@@ -10,7 +10,7 @@ use norn_core::{
     metadata,
     producer::ProducerTable,
     repair::Loss,
-    replica::{Action, Event, Message, Replica},
+    replica::{Action, Event, LogStatus, Message, Replica},
 };
 use norn_env::{clock, duty::Duty, pending::PendingWork};
 use norn_log::{LogError, PartitionLog, SyncError};
@@ -259,9 +259,9 @@ impl PartitionState {
                 let log_start = self.tiering.log_start(self.log.snapshot().view.start);
                 self.acks.answer(&self.context, slot, result, log_start);
             }
-            Action::Resign { epoch, is_offline } => {
+            Action::Resign { epoch, log } => {
                 self.note_resignation();
-                self.leadership.resign(&self.context, epoch, is_offline);
+                self.leadership.resign(&self.context, epoch, log);
                 self.publisher.invalidate_if(self.availability.is_stalled());
             }
             Action::ResignTo { epoch, successors, is_drained } => {
@@ -424,8 +424,7 @@ impl PartitionState {
             Some(Consequence::Roll) => self.log.order(LogOrder::Roll),
             Some(Consequence::Lost(Loss { resigns_in, log_start })) => {
                 if let Some(epoch) = resigns_in {
-                    let is_offline = false;
-                    self.leadership.resign(&self.context, epoch, is_offline);
+                    self.leadership.resign(&self.context, epoch, LogStatus::Online);
                 }
                 if let Some(start) = log_start {
                     self.log.order(LogOrder::DeleteRecords { start });

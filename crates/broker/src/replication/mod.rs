@@ -35,7 +35,7 @@ pub(crate) use links::{Links, Records, Routes, ToReplica};
 pub(crate) use pace::Pace;
 pub(crate) use receiver::Receiver;
 pub(crate) use records::read_batches;
-pub(crate) use tail::{Tail, TailMemory};
+pub(crate) use tail::{Encryption, Tail, TailMemory};
 
 use std::{io, sync::Arc};
 

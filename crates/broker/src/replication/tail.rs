@@ -38,6 +38,13 @@ const COPY_BYTES: usize = 256 << 10;
 /// The capacity, in chunks, that an empty tail retains.
 const IDLE_CAPACITY: usize = 4;
 
+/// Whether the connections to followers are encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Encryption {
+    Off,
+    Tls,
+}
+
 /// The memory budget that the tails of all partitions share.
 #[derive(Clone, Debug)]
 pub(crate) struct TailMemory {
@@ -49,12 +56,12 @@ pub(crate) struct TailMemory {
 impl TailMemory {
     /// Creates the shared budget. TLS has to encrypt records in memory, so with
     /// it all batches are copied.
-    pub fn new(bytes_max: usize, has_tls: bool) -> TailMemory {
+    pub fn new(bytes_max: usize, encryption: Encryption) -> TailMemory {
         let bytes = norn_env::limit!("memory for the tails of leaders", bytes_max, 1..4_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
         TailMemory {
             budget: Budget::new("the memory for the tails of leaders", bytes as u64),
-            send_file_min: if has_tls { usize::MAX } else { large },
+            send_file_min: if encryption == Encryption::Tls { usize::MAX } else { large },
         }
     }
 
@@ -102,8 +109,7 @@ impl TailMemory {
 
 impl Default for TailMemory {
     fn default() -> Self {
-        let has_tls = false;
-        TailMemory::new(BYTES_MAX, has_tls)
+        TailMemory::new(BYTES_MAX, Encryption::Off)
     }
 }
 
@@ -251,8 +257,10 @@ mod tests {
         let path = root.path().to_owned();
         norn_env::testing::run(move || async move {
             let (written, stored) = write(&path, &[10, 20, SEND_FILE_BYTES_MIN, 30]).await;
-            for (has_tls, in_memory) in [(true, stored.len()), (false, 4 * HEADER_LEN + 100)] {
-                let memory = TailMemory::new(BYTES_MAX, has_tls);
+            for (encryption, in_memory) in
+                [(Encryption::Tls, stored.len()), (Encryption::Off, 4 * HEADER_LEN + 100)]
+            {
+                let memory = TailMemory::new(BYTES_MAX, encryption);
                 let mut tail = Tail::default();
                 let mut kept = vec![];
                 tail.add(&memory, &written);

@@ -86,6 +86,15 @@ pub enum AlterOutcome {
     Unknown,
 }
 
+/// The status of the log of a leader that resigns.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LogStatus {
+    /// The replica remains the leader if no other one can lead.
+    Online,
+    /// The replica is not elected until its log is open again.
+    Offline,
+}
+
 /// The outcome of an [`Action::ResignTo`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ResignOutcome {
@@ -181,9 +190,8 @@ pub enum Action {
     AdvanceHighWatermark(Offset),
     /// Answer a waiting request: with the base offset of its records or the log start, or an error. Each slot once.
     Answer { slot: Slot, result: Result<Offset, ErrorCode> },
-    /// Ask the controller to elect any other leader (`ResignLeadership`), until it has decided, because writes hang or fail. A
-    /// replica that is not offline remains the leader if no other one can lead.
-    Resign { epoch: LeaderEpoch, is_offline: bool },
+    /// Ask the controller to elect any other leader (`ResignLeadership`), until it has decided, because writes hang or fail.
+    Resign { epoch: LeaderEpoch, log: LogStatus },
     /// Ask the controller to elect one of the `successors`, which have all acknowledged records, until it has decided.
     /// `is_drained`: all other possible successors have those records too.
     ResignTo { epoch: LeaderEpoch, successors: Vec<NodeId>, is_drained: bool },

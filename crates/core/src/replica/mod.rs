@@ -44,7 +44,7 @@ pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};
 pub use follower::Followed;
 pub use message::{
-    Acks, Action, AlterOutcome, Event, OfflineReason, OpenedLog, ResignOutcome, Settings, Slot,
+    Acks, Action, AlterOutcome, Event, LogStatus, OfflineReason, OpenedLog, ResignOutcome, Settings, Slot,
 };
 pub use peer::{Append, Body, DiskReport, DiskStatus, Message, OpenId};
 pub use reads::{Following, ReadReplica};

@@ -3,7 +3,7 @@
 
 use norn_protocol::types::LeaderEpoch;
 
-use super::message::Action;
+use super::message::{Action, LogStatus};
 use super::peer::{Body, Message};
 use super::shared::Shared;
 use crate::metadata::Partition;
@@ -21,7 +21,7 @@ impl Offline {
         let epoch = partition.leader_epoch;
         if partition.leader == Some(shared.node) && self.resigned < Some(epoch) {
             self.resigned = Some(epoch);
-            actions.push(Action::Resign { epoch, is_offline: true });
+            actions.push(Action::Resign { epoch, log: LogStatus::Offline });
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::{future::BoxFuture, FutureExt};
 use norn_core::{
     metadata::{self, FeatureLevel},
-    replica::{Event, Replica, ResignOutcome},
+    replica::{Event, LogStatus, Replica, ResignOutcome},
 };
 use norn_env::clock;
 use norn_protocol::types::{LeaderEpoch, NodeId};
@@ -74,9 +74,9 @@ impl Leadership {
     }
 
     /// Asks the controller to elect any other leader, and retries until it has decided.
-    pub fn resign(&mut self, context: &PartitionContext, epoch: LeaderEpoch, is_offline: bool) {
+    pub fn resign(&mut self, context: &PartitionContext, epoch: LeaderEpoch, log: LogStatus) {
         context.observe(|| ReplicaObservation::Resigned { epoch, is_planned: false });
-        self.request(context, epoch, is_offline, None);
+        self.request(context, epoch, log, None);
     }
 
     /// Like [`Self::resign`], but only the `successors` may be elected. `is_drained`: all other possible successors have the
@@ -94,21 +94,20 @@ impl Leadership {
             return;
         }
         context.observe(|| ReplicaObservation::Resigned { epoch, is_planned: true });
-        let is_offline = false;
-        self.request(context, epoch, is_offline, can_name.then_some(successors));
+        self.request(context, epoch, LogStatus::Online, can_name.then_some(successors));
     }
 
     fn request(
         &mut self,
         context: &PartitionContext,
         epoch: LeaderEpoch,
-        is_offline: bool,
+        log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) {
         let controller = context.controller.clone();
         let (topic, index) = context.id.partition_id();
         let resigning = async move {
-            if controller.resign_at_once(topic, index.0, epoch, is_offline, successors).await {
+            if controller.resign_at_once(topic, index.0, epoch, log, successors).await {
                 (epoch, ResignOutcome::Accepted)
             } else {
                 (epoch, ResignOutcome::Rejected)
@@ -137,8 +136,7 @@ impl Leadership {
         }
 
         self.declined = partition_epoch;
-        let is_offline = false;
-        self.resign(context, epoch, is_offline);
+        self.resign(context, epoch, LogStatus::Online);
         true
     }
 
@@ -149,8 +147,7 @@ impl Leadership {
         }
         let Some(epoch) = replica.leads_in() else { return };
         let Some(delay) = norn_env::fail_point!("leader resigns") else { return };
-        let is_offline = false;
-        self.resign(context, epoch, is_offline);
+        self.resign(context, epoch, LogStatus::Online);
         self.resigning =
             self.resigning.take().map(|request| clock::idle_for(delay).then(|()| request).boxed());
     }

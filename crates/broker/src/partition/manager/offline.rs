@@ -11,7 +11,7 @@ use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, PartitionId};
 
 use super::OpenQueue;
-use crate::metrics::PartitionCount;
+use crate::metrics::{PartitionCount, PartitionRole};
 
 /// Pause before logs are opened again after a temporary cause.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
@@ -64,9 +64,7 @@ pub(super) struct OfflinePartitions {
 
 impl OfflinePartitions {
     pub fn insert(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause, mut count: PartitionCount) {
-        let leads = false;
-        let is_offline = true;
-        count.set(leads, is_offline);
+        count.set(PartitionRole::Offline);
         if cause.is_temporary() {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }

@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
 use norn_core::metadata::{FeatureLevel, Image, ImageDelta, RetentionDefaults, Topic, TopicConfig};
+use norn_core::replica::LogStatus;
 use norn_env::{clock, task};
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
@@ -212,13 +213,12 @@ impl PartitionManager {
 
         let controller = self.setup.controller.clone();
         let (topic, index) = id;
-        let is_offline = true;
         let has_no_successor = self.may_have_only_copy(id);
         let resigning = async move {
             if has_no_successor {
-                controller.resign_at_once(topic, index.0, epoch, is_offline, Some(vec![])).await;
+                controller.resign_at_once(topic, index.0, epoch, LogStatus::Offline, Some(vec![])).await;
             } else {
-                controller.resign_leadership(topic, index.0, epoch, is_offline).await;
+                controller.resign_leadership(topic, index.0, epoch, LogStatus::Offline).await;
             }
         };
         self.background.push(resigning.boxed());
@@ -253,9 +253,8 @@ impl PartitionManager {
         norn_env::sometimes!("rare: log is reopened before its resignation is decided");
         let controller = self.setup.controller.clone();
         let (topic, index) = id;
-        let is_offline = true;
         let reporting = async move {
-            controller.resign_leadership(topic, index.0, epoch, is_offline).await;
+            controller.resign_leadership(topic, index.0, epoch, LogStatus::Offline).await;
             controller.replica_online(topic, index.0).await;
         };
         self.background.push(reporting.boxed());

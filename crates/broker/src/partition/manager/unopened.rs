@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
+use norn_core::replica::LogStatus;
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::PartitionId;
 use tracing::warn;
@@ -131,8 +132,7 @@ impl PartitionManager {
         let mut count = 0_usize;
         for id in stalled {
             let Some(partition) = assigned_to(&self.image, id, self.setup.node).cloned() else { continue };
-            let is_offline = self.offline.get(id).is_some();
-            if is_offline {
+            if self.offline.get(id).is_some() {
                 continue;
             }
 
@@ -145,7 +145,7 @@ impl PartitionManager {
             let controller = self.setup.controller.clone();
             let (topic, index) = id;
             let resigning =
-                async move { controller.resign_leadership(topic, index.0, epoch, is_offline).await };
+                async move { controller.resign_leadership(topic, index.0, epoch, LogStatus::Online).await };
             self.background.push(resigning.boxed());
             count += 1;
         }

@@ -6,7 +6,7 @@ use norn_core::replica::Replica;
 use norn_env::rescue::Neglect;
 
 use super::view::{PublishedView, View};
-use crate::metrics::PartitionCount;
+use crate::metrics::{PartitionCount, PartitionRole};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Freshness {
@@ -73,7 +73,11 @@ impl Publisher {
 
     pub fn publish(&mut self, view: View, replica: &Replica) {
         self.freshness = Freshness::Current;
-        self.count.set(view.unavailable.is_none(), view.is_offline());
+        self.count.set(match view.unavailable {
+            None => PartitionRole::Leader,
+            Some(_) if view.is_offline() => PartitionRole::Offline,
+            Some(_) => PartitionRole::Other,
+        });
         self.count_replication(replica);
         self.published.publish(view);
     }

@@ -7,7 +7,7 @@ use super::node::Node;
 use super::world::World;
 use crate::controller::{Request, Response};
 use crate::metadata::{FlushMode, PartitionEpoch, KNOWN_MEMBER};
-use crate::replica::{AlterOutcome, Event, ResignOutcome};
+use crate::replica::{AlterOutcome, Event, LogStatus, ResignOutcome};
 
 /// A request on its way.
 #[derive(Debug)]
@@ -144,7 +144,7 @@ impl World {
         &mut self,
         at: usize,
         leader_epoch: LeaderEpoch,
-        is_offline: bool,
+        log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) {
         let (topic, partition) = Cluster::topic();
@@ -155,7 +155,7 @@ impl World {
             node,
             broker_epoch,
             leader_epoch,
-            is_offline,
+            is_offline: log == LogStatus::Offline,
             successors,
         };
         self.requests.push(Pending { from: at, incarnation, request, number: None });

@@ -13,7 +13,7 @@ use super::links::Link;
 use super::node::{Node, SlotRequest};
 use super::requests::Pending;
 use crate::metadata::FlushMode;
-use crate::replica::{Acks, Action, Event, Replica, Settings, Slot};
+use crate::replica::{Acks, Action, Event, LogStatus, Replica, Settings, Slot};
 
 /// Steps with faults.
 const CHAOS_STEPS: u64 = 600;
@@ -437,8 +437,10 @@ impl World {
                 }
             }
             Action::Answer { slot, result } => self.answered(at, slot, result.ok())?,
-            Action::Resign { epoch, is_offline } => self.resign(at, epoch, is_offline, None),
-            Action::ResignTo { epoch, successors, .. } => self.resign(at, epoch, false, Some(successors)),
+            Action::Resign { epoch, log } => self.resign(at, epoch, log, None),
+            Action::ResignTo { epoch, successors, .. } => {
+                self.resign(at, epoch, LogStatus::Online, Some(successors))
+            }
             Action::ReportSlowDisk { .. } | Action::ReportNoSuccessor | Action::GiveUpEligibility => {}
             Action::AppendReceived => {
                 let records = std::mem::take(arrived);

@@ -18,7 +18,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId};
 
 use super::Leader;
 use crate::replica::membership::is_excluded_as_slow;
-use crate::replica::message::{Action, ResignOutcome};
+use crate::replica::message::{Action, LogStatus, ResignOutcome};
 use crate::replica::shared::Shared;
 
 /// How long a leader waits for a successor. Its producers with `acks=1` wait meanwhile.
@@ -115,7 +115,7 @@ impl Leader {
     pub(super) fn resign_if_stalled(&mut self, shared: &Shared, now: Instant, actions: &mut Vec<Action>) {
         if self.resigns_at(shared).is_some_and(|at| at <= now) {
             self.resignation = Resignation::Forced;
-            actions.push(Action::Resign { epoch: self.epoch(), is_offline: false });
+            actions.push(Action::Resign { epoch: self.epoch(), log: LogStatus::Online });
         }
     }
 

@@ -12,7 +12,7 @@ fn a_leader_resigns_after_the_stall_timeout() {
     node.now = node.at(9_999);
     assert_eq!(node.step(Event::Tick), []);
     node.now = node.at(10_000);
-    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
+    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), log: LogStatus::Online }]);
 }
 
 #[test]
@@ -35,7 +35,7 @@ fn a_leader_resigns_at_an_early_stall() {
     node.now = node.at(1_000);
     node.step(Event::StalledEarly(true));
     assert_eq!(node.replica.next_deadline(), Some(node.now));
-    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), is_offline: false }]);
+    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), log: LogStatus::Online }]);
 }
 
 #[test]

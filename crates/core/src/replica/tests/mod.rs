@@ -22,8 +22,8 @@ use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
 
 use super::{
-    Acks, Action, AlterOutcome, Body, DiskReport, EpochEnd, Event, Message, OpenId, OpenedLog, Replica,
-    Settings, Slot,
+    Acks, Action, AlterOutcome, Body, DiskReport, EpochEnd, Event, LogStatus, Message, OpenId, OpenedLog,
+    Replica, Settings, Slot,
 };
 use crate::metadata::{FlushMode, Partition, PartitionEpoch, KNOWN_MEMBER};
 
@@ -372,7 +372,7 @@ fn a_failed_flush_resigns_from_the_epoch_for_good() {
     let mut node = Node::leading(sync(), &[1], &[1]);
     node.append(5);
     node.wait(1, Acks::All, 0, 4);
-    let resign = |epoch| Action::Resign { epoch: LeaderEpoch(epoch), is_offline: true };
+    let resign = |epoch| Action::Resign { epoch: LeaderEpoch(epoch), log: LogStatus::Offline };
     assert_eq!(node.step(Event::StorageFailed), [refused(1, ErrorCode::KafkaStorageError), resign(5)]);
     assert_eq!(node.replica.admit(Acks::None), Err(ErrorCode::KafkaStorageError));
     assert_eq!(node.replica.leads_in(), None);

@@ -243,8 +243,8 @@ impl History {
                     assert!(model.leads());
                     assert_eq!((epoch.0, start.0), (model.epoch, model.end));
                 }
-                Action::Resign { epoch, is_offline } => {
-                    assert!(is_offline && model.failed && epoch.0 == model.epoch)
+                Action::Resign { epoch, log } => {
+                    assert!(log == LogStatus::Offline && model.failed && epoch.0 == model.epoch)
                 }
                 other => panic!("{other:?}"),
             }

@@ -95,7 +95,7 @@ fn a_leader_whose_writes_hang_does_not_wait_for_a_successor() {
     block(&mut node);
     node.step(Event::OperationStarted);
     node.step(Event::StalledEarly(true));
-    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: EPOCH, is_offline: false }]);
+    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: EPOCH, log: LogStatus::Online }]);
 }
 
 proptest! {
