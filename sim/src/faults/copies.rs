@@ -17,7 +17,7 @@ use norn_env::sim::DiskCtl;
 
 use super::injector::FaultInjector;
 use super::Fault;
-use crate::tape::{set_listeners, BrokerNode};
+use crate::tape::{set_listeners, BrokerNode, Serves};
 use crate::world::tier::times::Times;
 use crate::world::{addresses, host_numbers, on_host, tier, BrokerHost, Newest};
 
@@ -73,8 +73,7 @@ impl FaultInjector {
         let mut hosts = vec![];
         for ((index, original), dirs) in (first..).zip(&originals).zip(disks) {
             let mut config = original.settings();
-            let is_broker = true;
-            set_listeners(&mut config, index, is_broker);
+            set_listeners(&mut config, index, Serves::PeersAndClients);
             config.entry("controller.quorum.voters".to_owned()).and_modify(|listed| {
                 if count > 1 {
                     listed.clone_from(&voters)

@@ -255,8 +255,7 @@ fn newcomer_config(
     config.remove("controller.quorum.voters");
     config.insert(BOOTSTRAP_SERVERS.to_owned(), others.collect::<Vec<_>>().join(","));
     config.insert("node.id".to_owned(), (index + 1).to_string());
-    let is_broker = true;
-    set_listeners(&mut config, index, is_broker);
+    set_listeners(&mut config, index, Serves::PeersAndClients);
     config
 }
 
@@ -264,15 +263,23 @@ fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
     config.insert(ROLES.to_owned(), role.to_owned());
     // By default the internal topics begin on the brokers that have started, but the checkers expect all replicas from the beginning.
     config.entry("offsets.topic.replication.factor".to_owned()).or_insert_with(|| "3".to_owned());
-    set_listeners(config, index, role == "broker");
+    set_listeners(config, index, if role == "broker" { Serves::PeersAndClients } else { Serves::Peers });
+}
+
+/// Who connects to a node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Serves {
+    Peers,
+    PeersAndClients,
 }
 
 /// Sets the listeners of a host.
 /// Nodes know each other by names, and clients know them by addresses.
-pub fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, is_broker: bool) {
+pub fn set_listeners(config: &mut BTreeMap<String, String>, index: usize, serves: Serves) {
     let ip = broker_ip(index);
     let id = index + 1;
-    let for_clients = if is_broker { format!("PLAINTEXT://{ip}:9092,") } else { String::new() };
+    let for_clients =
+        if serves == Serves::PeersAndClients { format!("PLAINTEXT://{ip}:9092,") } else { String::new() };
     config.insert("listeners".to_owned(), format!("{for_clients}CONTROLLER://{ip}:5001"));
     config.insert("advertised.listeners".to_owned(), format!("{for_clients}CONTROLLER://broker-{id}:5001"));
     config.insert("controller.listener.names".to_owned(), "CONTROLLER".to_owned());

@@ -101,8 +101,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     let has_listener = index >= voters || index.is_multiple_of(2);
     let addresses: Vec<String> = (1..=voters).map(|id| format!("{id}@broker-{id}:5001")).collect();
     if has_listener {
-        let is_broker = true;
-        super::changes::set_listeners(&mut config, index, is_broker);
+        super::changes::set_listeners(&mut config, index, super::Serves::PeersAndClients);
     }
 
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);

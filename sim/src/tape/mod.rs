@@ -43,7 +43,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-pub use changes::{set_listeners, BOOTSTRAP_SERVERS};
+pub use changes::{set_listeners, Serves, BOOTSTRAP_SERVERS};
 pub use class::Class;
 pub use config::broker_ip;
 pub use dense::{is_dense, MIXED_FROM};
@@ -383,7 +383,7 @@ impl Tape {
         let config = &mut self.world.brokers[0].config;
         config.retain(|name, _| name != "controller.quorum.voters" && !name.ends_with(".replication.factor"));
         if config.remove(changes::ROLES).is_some() {
-            changes::set_listeners(config, 0, true);
+            changes::set_listeners(config, 0, Serves::PeersAndClients);
         }
         self.clients.replication_factor = 1;
         self

@@ -119,9 +119,8 @@ async fn add_or_verify(
 }
 
 async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, deadline: Instant) -> i16 {
-    let knows_fenced = true;
     match transactions.submit(id, request, deadline).await {
-        Ok(submitted) => code_of(&submitted.owner().await, knows_fenced),
+        Ok(submitted) => submitted.owner().await.err().map_or(0, |error| error.code()),
         Err(error) => error.code(),
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use norn_env::task;
-use norn_env::tls::{ClientTls, TlsOptions};
+use norn_env::tls::{ClientTls, HostCheck, TlsOptions};
 
 use super::login::Login;
 use super::login_settings;
@@ -101,10 +101,10 @@ async fn tls(properties: &Properties, platform: Platform) -> Result<ClientTls, C
         ));
     }
 
-    let host_check = properties.stated("ssl.endpoint.identification.algorithm").map(str::to_ascii_lowercase);
-    let verifies_host = match host_check.as_deref() {
-        None | Some("https") => true,
-        Some("" | "none") => false,
+    let algorithm = properties.stated("ssl.endpoint.identification.algorithm").map(str::to_ascii_lowercase);
+    let host_check = match algorithm.as_deref() {
+        None | Some("https") => HostCheck::Verify,
+        Some("" | "none") => HostCheck::Skip,
         Some(_) => return Err(invalid("ssl.endpoint.identification.algorithm", "https, none or empty")),
     };
     let mut options = TlsOptions {
@@ -128,5 +128,5 @@ async fn tls(properties: &Properties, platform: Platform) -> Result<ClientTls, C
     if let Some(path) = properties.get("ssl.crl.location") {
         options.crls = revocation_lists(&path, &read_file(&path, Path::new(&path)).await?)?;
     }
-    Ok(ClientTls::new(&options, verifies_host)?)
+    Ok(ClientTls::new(&options, host_check)?)
 }

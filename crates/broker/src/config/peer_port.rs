@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_env::tls::ClientAuth;
+use norn_env::tls::{ClientAuth, HostCheck};
 
 use super::error::ConfigError;
 use super::findings::{invalid, unsupported};
@@ -98,7 +98,8 @@ pub(crate) fn peer_tls(
     let rules = PeerRules {
         users: entries(listed).filter_map(user_of).map(str::to_owned).collect(),
         admits_own_subject: stated.is_none(),
-        host: Some(advertised.host.clone()).filter(|host| settings.verifies_host && !host.is_empty()),
+        host: Some(advertised.host.clone())
+            .filter(|host| settings.host_check == HostCheck::Verify && !host.is_empty()),
         is_optional: values.flag(OPTIONAL),
     };
     Ok(Some((settings, rules)))

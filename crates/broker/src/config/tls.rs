@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use norn_env::tls::{self, ClientAuth};
+use norn_env::tls::{self, ClientAuth, HostCheck};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
@@ -44,7 +44,7 @@ pub struct TlsSettings {
     pub(crate) protocols: Vec<String>,
     pub(crate) cipher_suites: Vec<String>,
     /// Whether outgoing connections verify the host name in the peer's certificate.
-    pub(crate) verifies_host: bool,
+    pub(crate) host_check: HostCheck,
     pub(crate) rules: PrincipalRules,
     pub(crate) allows_subject_changes: bool,
     pub(crate) allows_name_changes: bool,
@@ -63,7 +63,7 @@ impl TlsSettings {
         let protocols = supported(values, PROTOCOLS, &tls::PROTOCOLS.map(str::to_owned))?;
         let cipher_suites = supported(values, CIPHER_SUITES, &tls::cipher_suites())?;
         let client_auth = client_auth(values)?;
-        let verifies_host = verifies_host(values)?;
+        let host_check = host_check(values)?;
         check_built_in(values)?;
 
         let interval_ms = values.number("internal.ssl.reload.interval.ms").unwrap_or_default();
@@ -74,7 +74,7 @@ impl TlsSettings {
             client_auth,
             protocols,
             cipher_suites,
-            verifies_host,
+            host_check,
             rules,
             allows_subject_changes: values.flag("ssl.allow.dn.changes"),
             allows_name_changes: values.flag("ssl.allow.san.changes"),
@@ -127,10 +127,10 @@ fn client_auth(values: &Values) -> Result<ClientAuth, Box<ConfigError>> {
     }
 }
 
-fn verifies_host(values: &Values) -> Result<bool, Box<ConfigError>> {
+fn host_check(values: &Values) -> Result<HostCheck, Box<ConfigError>> {
     match values.value(IDENTIFICATION).unwrap_or_default().to_ascii_lowercase().as_str() {
-        "https" => Ok(true),
-        "" => Ok(false),
+        "https" => Ok(HostCheck::Verify),
+        "" => Ok(HostCheck::Skip),
         _ => Err(Box::new(invalid(values, IDENTIFICATION, "https, or empty"))),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use norn_core::{
     controller::{Failure, NodeRequest, Request, Response},
-    metadata::{Balance, Image},
+    metadata::Image,
     nodes::{self, Layout, Mover, Step},
 };
 use norn_env::{
@@ -80,9 +80,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
-            let balance = image.node_changes().balance == Balance::Running;
+            let objective = nodes::Objective::of(&image);
             let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
-            let plan = task::compute(true, || nodes::plan(&layout(), balance));
+            let plan = task::compute(true, || nodes::plan(&layout(), objective));
             obstacles.set(nodes::obstacles(&image, &plan));
             mover.set_plan(plan, &image, clock::now());
         }

@@ -209,7 +209,7 @@ pub(super) fn segments_from(log: &LogView, offset: Offset) -> Vec<Span> {
 pub(super) async fn spans_from(log: &LogView, offset: Offset) -> Vec<Span> {
     let mut spans = segments_from(log, offset);
     if let Some(first) = spans.first_mut() {
-        let located = log.locate(offset.max(log.start), 1, WHOLE_LOG, true).await;
+        let located = log.locate(offset.max(log.start), 1, WHOLE_LOG).await;
         first.bytes = located.ok().flatten().map_or(0, |range| first.bytes.saturating_sub(range.pos));
     }
     spans

@@ -109,8 +109,7 @@ impl ClassicGroup {
         };
         if keeps_generation {
             self.keep_session(&request.member_id, ctx);
-            let skip_assignment = false;
-            let response = self.join_response(&request.member_id, skip_assignment);
+            let response = self.join_response(&request.member_id);
             ctx.reply(slot, Response::Join(response));
         } else {
             self.await_rebalance(slot, request, ctx);
@@ -233,18 +232,13 @@ impl ClassicGroup {
         ctx.set_session(&self.id, &replaced.new_id, session_timeout);
         if let Some(pending) = pending {
             let response = if pending.knows_skip_assignment {
-                let skip_assignment = true;
-                self.join_response(&replaced.new_id, skip_assignment)
+                let skip_assignment = self.is_leader(&replaced.new_id);
+                JoinResponse { skip_assignment, ..self.join_response(&replaced.new_id) }
             } else {
                 // An older client would compute an assignment if the response named it as the leader, and a Stable
                 // group does not accept one.
                 let leader = replaced.leader.unwrap_or_else(no_member);
-                let skip_assignment = false;
-                JoinResponse {
-                    leader,
-                    members: Vec::new(),
-                    ..self.join_response(&replaced.new_id, skip_assignment)
-                }
+                JoinResponse { leader, members: Vec::new(), ..self.join_response(&replaced.new_id) }
             };
             ctx.reply(pending.slot, Response::Join(response));
         }
@@ -269,7 +263,7 @@ impl ClassicGroup {
     }
 
     /// The response that describes the current generation to a member.
-    pub(super) fn join_response(&self, member_id: &Arc<str>, skip_assignment: bool) -> JoinResponse {
+    pub(super) fn join_response(&self, member_id: &Arc<str>) -> JoinResponse {
         let leads = self.is_leader(member_id);
         JoinResponse {
             error: None,
@@ -277,7 +271,7 @@ impl ClassicGroup {
             protocol_type: self.protocol_type.clone(),
             protocol_name: self.protocol.clone(),
             leader: self.leader.clone().unwrap_or_else(no_member),
-            skip_assignment: skip_assignment && leads,
+            skip_assignment: false,
             member_id: member_id.clone(),
             members: if leads { self.joined_members() } else { Vec::new() },
         }

@@ -108,8 +108,7 @@ impl ClassicGroup {
             let pending = member.awaiting_join.take();
             ctx.set_session(&self.id, &member_id, member.session_timeout());
             if let Some(pending) = pending {
-                let skip_assignment = false;
-                let response = self.join_response(&member_id, skip_assignment);
+                let response = self.join_response(&member_id);
                 ctx.reply(pending.slot, Response::Join(response));
             }
             self.pending_sync.insert(member_id);

@@ -4,7 +4,14 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::NodeId;
 
-use super::{layout::Layout, listed, planner::plan, status::obstacles, usage::Usage, Roster};
+use super::{
+    layout::Layout,
+    listed,
+    planner::{plan, Objective},
+    status::obstacles,
+    usage::Usage,
+    Roster,
+};
 use crate::controller::{check_remaining_brokers, check_store_remains, NodeError, NodeRequest};
 use crate::metadata::{Departure, Image};
 
@@ -53,7 +60,7 @@ pub fn check_removal(
     check_remaining_brokers(image, node)?;
     check_store_remains(image, node)?;
     let staying = check_remaining_voters(image, roster, node)?;
-    let mut plan = plan(&Layout::of(image, usage).without(node), false);
+    let mut plan = plan(&Layout::of(image, usage).without(node), Objective::Evacuate);
     plan.stranded.retain(|stranded| stranded.node == node);
     if !plan.stranded.is_empty() {
         return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan).join("; ") });

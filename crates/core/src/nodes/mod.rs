@@ -29,7 +29,7 @@ pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, St
 pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{Mover, MOVES_PER_BROKER};
-pub use planner::{plan, plan_growth, Plan, PlannedMove};
+pub use planner::{plan, plan_growth, Objective, Plan, PlannedMove};
 pub(crate) use promotion::bootstraps_alone;
 pub use promotion::check_promotion;
 pub use status::{blocked_removals, describe, describe_plan_for, obstacles};

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Mobility, Placed, Role};
 use super::loads::{Effect, Loads};
-use crate::metadata::ReplicaCount;
+use crate::metadata::{Balance, Image, ReplicaCount};
 
 /// A planned reassignment of one partition: different replicas, or the same ones in another order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -104,9 +104,28 @@ impl Goal {
     }
 }
 
-/// Plans to empty the leaving brokers. With `balance`, also adds the replicas that internal topics lack, and evens out the
-/// available brokers.
-pub fn plan(layout: &Layout, balance: bool) -> Plan {
+/// What a plan achieves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Objective {
+    /// Empties the leaving brokers.
+    Evacuate,
+    /// Also adds the replicas that internal topics lack, and evens out the available brokers.
+    Balance,
+}
+
+impl Objective {
+    /// The objective that the operator has set.
+    pub fn of(image: &Image) -> Objective {
+        if image.node_changes().balance == Balance::Running {
+            Objective::Balance
+        } else {
+            Objective::Evacuate
+        }
+    }
+}
+
+/// Plans the moves that achieve the objective.
+pub fn plan(layout: &Layout, objective: Objective) -> Plan {
     let before = largest_first(layout);
     let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
     let mut loads = Loads::new(layout);
@@ -114,6 +133,7 @@ pub fn plan(layout: &Layout, balance: bool) -> Plan {
     for partition in &mut after {
         stranded.extend(evacuate(&mut loads, partition));
     }
+    let balance = objective == Objective::Balance;
     if balance {
         for partition in after.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
             let factor = layout.factors.get(&partition.topic).copied().unwrap_or(0);

@@ -6,7 +6,7 @@ use norn_protocol::types::NodeId;
 
 use super::api::{Answer, MoveStatus, NodeState, NodeStatus};
 use super::departure::check_remaining_voters;
-use super::planner::{plan, Obstacle, Plan, PlannedMove};
+use super::planner::{plan, Objective, Obstacle, Plan, PlannedMove};
 use super::{layout::Layout, usage::Usage, Roster};
 use crate::controller::{check_store_remains, lack_of_store};
 use crate::health::Partitions;
@@ -69,8 +69,7 @@ pub fn describe_plan_for(
         warnings.push(format!("tiered replicas stay uneven, since {}", lack_of_store(&without_store)));
     }
 
-    let balance = true;
-    let moves = plan(layout, balance).moves.into_iter().filter_map(status).collect();
+    let moves = plan(layout, Objective::Balance).moves.into_iter().filter_map(status).collect();
     Answer { warnings, moves, ..describe(image, roster, usage, listener) }
 }
 
@@ -165,7 +164,7 @@ fn wait_for_store(image: &Image, node: NodeId) -> Option<String> {
 /// The plan that empties the leaving brokers.
 fn evacuation(image: &Image, usage: &Usage) -> Plan {
     if image.node_changes().leaving().any(|(node, _)| image.replicas_on(node).all > 0) {
-        plan(&Layout::of(image, usage), false)
+        plan(&Layout::of(image, usage), Objective::Evacuate)
     } else {
         Plan::default()
     }

@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::layout::{Host, Mobility, Placed, Role};
 use super::planner::Obstacle;
-use super::{plan, plan_growth, Command, Layout, Plan, Space};
+use super::{plan, plan_growth, Command, Layout, Objective, Plan, Space};
 
 const DISK: u64 = 10_000;
 
@@ -154,7 +154,7 @@ proptest! {
         for partition in &mut layout.partitions {
             partition.is_tiered = partition.topic == tiered;
         }
-        for planned in plan(&layout, true).moves {
+        for planned in plan(&layout, Objective::Balance).moves {
             prop_assert!(planned.topic != tiered || planned.added().all(|node| layout.hosts[&node].has_store));
         }
     }
@@ -162,7 +162,7 @@ proptest! {
     #[test]
     fn each_plan_improves_the_order_so_that_balances_end_and_never_oscillate(mut layout in layouts()) {
         for round in 0.. {
-            let planned = plan(&layout, true);
+            let planned = plan(&layout, Objective::Balance);
             if planned.moves.is_empty() {
                 break;
             }
@@ -179,12 +179,12 @@ proptest! {
             host.space = None;
         host.spare_logs = None;
         }
-        prop_assert_eq!(plan(&after(&layout, &plan(&layout, true)), true).moves, vec![]);
+        prop_assert_eq!(plan(&after(&layout, &plan(&layout, Objective::Balance)), Objective::Balance).moves, vec![]);
     }
 
     #[test]
     fn a_removal_moves_what_has_to_go_and_names_what_cannot(layout in layouts()) {
-        let planned = plan(&layout, false);
+        let planned = plan(&layout, Objective::Evacuate);
         let is_leaving = |node: &NodeId| layout.hosts[node].role == Role::Leaving;
         for step in &planned.moves {
             prop_assert!(step.from.iter().all(|node| is_leaving(node) || step.to.contains(node)), "{:?}", step);
@@ -198,7 +198,7 @@ proptest! {
         for host in layout.hosts.values_mut().filter(|host| host.role == Role::Leaving) {
             host.role = Role::Down;
         }
-        for (old, new) in layout.partitions.iter().zip(after(&layout, &plan(&layout, true)).partitions) {
+        for (old, new) in layout.partitions.iter().zip(after(&layout, &plan(&layout, Objective::Balance)).partitions) {
             prop_assert!(old.mobility == Mobility::Free || *old == new);
             let mut dead = old.replicas.iter().filter(|node| layout.hosts[*node].role == Role::Down);
             prop_assert!(dead.all(|node| new.replicas.contains(node)));
@@ -211,7 +211,7 @@ proptest! {
         topics in prop::collection::vec((1..60_i32, 0..9_u64), 1..5),
     ) {
         let layout = founded(&vec![Role::Available; 3 + added], &topics);
-        let planned = plan(&layout, true);
+        let planned = plan(&layout, Objective::Balance);
         let next = after(&layout, &planned);
         prop_assert!(spread(&counts(&next, 3, |_| true)) <= 1);
         prop_assert!(spread(&counts(&next, 1, |_| true)) <= 2, "{:?}", counts(&next, 1, |_| true));
@@ -222,7 +222,7 @@ proptest! {
 #[test]
 fn a_new_broker_gets_its_share_of_the_large_topic_too() {
     let layout = founded(&[Role::Available; 4], &[(50, 0), (12, 100)]);
-    let next = after(&layout, &plan(&layout, true));
+    let next = after(&layout, &plan(&layout, Objective::Balance));
     assert_eq!(counts(&next, 3, |partition| partition.bytes > 0), [9; 4]);
     assert_eq!(counts(&next, 1, |partition| partition.bytes > 0), [3; 4]);
 }
@@ -233,7 +233,7 @@ fn racks_come_before_space_and_space_before_counts() {
         &[Role::Leaving, Role::Available, Role::Available, Role::Available, Role::Available],
         &[(6, 10)],
     );
-    let replicas = |layout: &Layout| counts(&after(layout, &plan(layout, false)), 3, |_| true);
+    let replicas = |layout: &Layout| counts(&after(layout, &plan(layout, Objective::Evacuate)), 3, |_| true);
     assert_eq!(replicas(&layout), [0, 6, 6, 3, 3]);
     layout.hosts.get_mut(&NodeId(4)).unwrap().space = Some(Space { total: DISK, free: DISK / 10 });
     assert_eq!(replicas(&layout), [0, 6, 6, 0, 6]);
@@ -249,13 +249,13 @@ fn brokers_that_share_one_full_disk_are_balanced_too() {
     for host in layout.hosts.values_mut() {
         host.space = Some(Space { total: DISK, free: DISK / 10 });
     }
-    assert_eq!(counts(&after(&layout, &plan(&layout, true)), 3, |_| true), [9; 4]);
+    assert_eq!(counts(&after(&layout, &plan(&layout, Objective::Balance)), 3, |_| true), [9; 4]);
 }
 
 #[test]
 fn each_obstacle_is_named() {
     let obstacles = |layout: &Layout| {
-        plan(layout, false).stranded.iter().map(|replica| replica.obstacle).collect::<Vec<_>>()
+        plan(layout, Objective::Evacuate).stranded.iter().map(|replica| replica.obstacle).collect::<Vec<_>>()
     };
     let mut layout = founded(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
     assert_eq!(obstacles(&layout), [Obstacle::NoBroker]);
@@ -289,8 +289,8 @@ proptest! {
     fn only_a_balance_adds_replicas_and_it_adds_all_that_brokers_can_take(mut layout in layouts()) {
         let internal = TopicId(Uuid::from_u128(1));
         layout.factors.insert(internal, 3);
-        prop_assert!(plan(&layout, false).moves.iter().all(|step| step.to.len() == step.from.len()));
-        let next = after(&layout, &plan(&layout, true));
+        prop_assert!(plan(&layout, Objective::Evacuate).moves.iter().all(|step| step.to.len() == step.from.len()));
+        let next = after(&layout, &plan(&layout, Objective::Balance));
         let is_unlimited = |host: &&Host| host.role == Role::Available && host.space.is_none() && host.spare_logs.is_none();
         let least = layout.hosts.values().filter(is_unlimited).count().min(3);
         for partition in next.partitions.iter().filter(|partition| partition.topic == internal && partition.mobility == Mobility::Free) {

@@ -140,10 +140,17 @@ impl Sweep {
         }
     }
 
-    fn resume(&mut self, now: Instant, has_progressed: bool) {
+    fn resume_at(&mut self, at: Instant) {
         self.is_waiting = false;
-        self.at = Some(if has_progressed { now } else { now + SWEEP_PAUSE });
+        self.at = Some(at);
     }
+}
+
+/// Whether the node has memory for the growth that requests cause.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Memory {
+    Available,
+    Exhausted,
 }
 
 impl Coordinator {
@@ -160,13 +167,12 @@ impl Coordinator {
         let before = invariants::Before::new(self, &event, actions);
         match event {
             Event::Requests { slot, requests } => {
-                let may_grow = true;
-                self.requests(slot, requests, may_grow, wall, actions)
+                self.requests(slot, requests, Memory::Available, wall, actions)
             }
             Event::Appended { token, result } => self.appended(token, result, now, exists, actions),
             Event::TopicsDeleted => self.sweep.wake(now),
             Event::TopicsChecked { deleted } => {
-                self.sweep.resume(now, !deleted.is_empty());
+                self.sweep.resume_at(if deleted.is_empty() { now + SWEEP_PAUSE } else { now });
                 self.sweep.deleted.extend(deleted);
             }
             Event::DeadlineReached => {
@@ -210,8 +216,7 @@ impl Coordinator {
     /// are `Unavailable`, and their callers repeat them.
     pub fn refuse(&mut self, event: Event, wall: Millis, actions: &mut Vec<Action>) {
         let Event::Requests { slot, requests } = event else { unreachable!("only a request has a growth") };
-        let may_grow = false;
-        self.requests(slot, requests, may_grow, wall, actions);
+        self.requests(slot, requests, Memory::Exhausted, wall, actions);
     }
 
     fn growth_of(&self, key: &ShareKey, request: &Request) -> Growth {
@@ -238,7 +243,7 @@ impl Coordinator {
         &mut self,
         slot: Slot,
         requests: Vec<(ShareKey, Request)>,
-        may_grow: bool,
+        memory: Memory,
         wall: Millis,
         actions: &mut Vec<Action>,
     ) {
@@ -247,7 +252,7 @@ impl Coordinator {
         let mut bytes = 0;
         for (key, request) in requests {
             let only_reads = matches!(request, Request::Read | Request::Summarize);
-            let lacks_memory = !may_grow && self.growth_of(&key, &request).bytes > 0;
+            let lacks_memory = memory == Memory::Exhausted && self.growth_of(&key, &request).bytes > 0;
             let decision = if key.group.len() > NAME_LEN_MAX {
                 Err(StateError::Invalid)
             } else if !only_reads && (lacks_memory || bytes > APPEND_BYTES_MAX || self.busy.contains(&key)) {
@@ -322,7 +327,7 @@ impl Coordinator {
             Some((slot, outcomes)) => {
                 actions.push(Action::Reply { slot, response: result.map(|()| outcomes) })
             }
-            None => self.sweep.resume(now, result.is_ok()),
+            None => self.sweep.resume_at(if result.is_ok() { now } else { now + SWEEP_PAUSE }),
         }
     }
 
@@ -348,8 +353,7 @@ impl Coordinator {
             })
             .collect();
         if records.is_empty() {
-            let has_progressed = false;
-            return self.sweep.resume(now, has_progressed);
+            return self.sweep.resume_at(now + SWEEP_PAUSE);
         }
         self.busy.extend(records.iter().map(|record| record.key.clone()));
         self.sweep.is_waiting = true;

@@ -11,6 +11,13 @@ use super::event::Request;
 use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
 use crate::Millis;
 
+/// The version of the transaction protocol (KIP-890).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Protocol {
+    V1,
+    V2,
+}
+
 /// The inputs of the rules, besides the state.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Facts {
@@ -100,9 +107,7 @@ pub(super) fn time_out(txn: &mut Transaction, facts: Facts) -> Verdict {
     if !raise_for_markers(txn, Some(producer), facts) {
         return Verdict::NeedsId;
     }
-    let is_commit = false;
-    let is_version_2 = false;
-    prepare(txn, producer.epoch, is_commit, is_version_2, facts.wall);
+    prepare(txn, producer.epoch, State::PrepareAbort, Protocol::V1, facts.wall);
     Verdict::Changed
 }
 
@@ -135,9 +140,7 @@ fn init(
         if !raise_for_markers(txn, expected, facts) {
             return Ok(Verdict::NeedsId);
         }
-        let is_commit = false;
-        let is_version_2 = false;
-        prepare(txn, owner.epoch, is_commit, is_version_2, facts.wall);
+        prepare(txn, owner.epoch, State::PrepareAbort, Protocol::V1, facts.wall);
         return Ok(Verdict::AbortsFirst);
     }
 
@@ -178,8 +181,7 @@ fn end_version_1(
 ) -> Result<Verdict, ErrorCode> {
     check_owner(txn, producer)?;
     if txn.state == State::Ongoing {
-        let is_version_2 = false;
-        prepare(txn, producer.epoch, is_commit, is_version_2, wall);
+        prepare(txn, producer.epoch, prepared(is_commit), Protocol::V1, wall);
         Ok(Verdict::Changed)
     } else if txn.state.is_commit() != Some(is_commit) {
         Err(ErrorCode::InvalidTxnState)
@@ -222,8 +224,7 @@ fn end_version_2(
     if !has_begun {
         txn.started_at = facts.wall;
     }
-    let is_version_2 = true;
-    prepare(txn, producer.epoch, is_commit, is_version_2, facts.wall);
+    prepare(txn, producer.epoch, prepared(is_commit), Protocol::V2, facts.wall);
     Ok(Verdict::Changed)
 }
 
@@ -240,11 +241,19 @@ fn raise_for_markers(txn: &mut Transaction, previous: Option<Producer>, facts: F
 }
 
 /// Decides the outcome of the transaction whose batches have `epoch`.
-fn prepare(txn: &mut Transaction, epoch: ProducerEpoch, is_commit: bool, is_version_2: bool, wall: Millis) {
-    if !is_commit {
+fn prepare(txn: &mut Transaction, epoch: ProducerEpoch, state: State, protocol: Protocol, wall: Millis) {
+    if state == State::PrepareAbort {
         txn.aborts.note(epoch, &txn.partitions);
     }
-    txn.state = if is_commit { State::PrepareCommit } else { State::PrepareAbort };
+    txn.state = state;
     txn.updated_at = wall;
-    txn.is_version_2 = is_version_2;
+    txn.is_version_2 = protocol == Protocol::V2;
+}
+
+fn prepared(is_commit: bool) -> State {
+    if is_commit {
+        State::PrepareCommit
+    } else {
+        State::PrepareAbort
+    }
 }

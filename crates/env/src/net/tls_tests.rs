@@ -14,7 +14,7 @@ use crate::clock::{now, sleep, timeout_at};
 use crate::disk::{Disk, Open};
 use crate::testing::run;
 use crate::tls::tests::Authority;
-use crate::tls::{starts_handshake, ClientAuth, ClientTls, ServerTls, TlsOptions, PROTOCOLS};
+use crate::tls::{starts_handshake, ClientAuth, ClientTls, HostCheck, ServerTls, TlsOptions, PROTOCOLS};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ async fn handshake(
     server: &TlsOptions,
     auth: ClientAuth,
 ) -> (io::Result<Stream>, io::Result<Stream>) {
-    let client_tls = ClientTls::new(client, true).unwrap();
+    let client_tls = ClientTls::new(client, HostCheck::Verify).unwrap();
     let server_tls = ServerTls::new(server, auth).unwrap();
     let (client, server) = tcp().await;
     join(client.connect_tls(&client_tls, "localhost"), server.accept_tls(&server_tls)).await
@@ -90,7 +90,7 @@ fn data_that_arrives_with_the_handshake_is_read() {
     run(|| async {
         let options = Authority::new("ours").options();
         let (client, server) = tcp().await;
-        let client_tls = ClientTls::new(&options, true).unwrap();
+        let client_tls = ClientTls::new(&options, HostCheck::Verify).unwrap();
         let server_tls = ServerTls::new(&options, ClientAuth::None).unwrap();
         // One task makes both sides, so the server reads only when the client has written its last flight and the data.
         let send = async {
@@ -202,7 +202,7 @@ fn a_client_that_ignores_the_host_still_checks_the_authority() {
         let server = Authority::new("ours").options();
         let server_tls = ServerTls::new(&server, ClientAuth::None).unwrap();
         for (options, is_trusted) in [(server, true), (Authority::new("theirs").options(), false)] {
-            let client_tls = ClientTls::new(&options, false).unwrap();
+            let client_tls = ClientTls::new(&options, HostCheck::Skip).unwrap();
             let (client, server) = tcp().await;
             let (client, _server) =
                 join(client.connect_tls(&client_tls, "other"), server.accept_tls(&server_tls)).await;
@@ -233,7 +233,7 @@ fn a_plaintext_peer_is_named() {
             }
             assert!(starts_handshake(&first));
         };
-        let client_tls = ClientTls::new(&options, true).unwrap();
+        let client_tls = ClientTls::new(&options, HostCheck::Verify).unwrap();
         assert_fails(
             join(client.connect_tls(&client_tls, "localhost"), close).await.0,
             "does not answer with TLS",

@@ -53,7 +53,8 @@ impl TlsOptions {
             ClientVerifier::new(self, ClientAuth::Required)?.verify_client_cert(own, issuers, now);
         as_client.map_err(TlsError::Certificate)?;
         let name = server_name(host.unwrap_or("localhost"))?;
-        let verifier = ServerVerifier::new(self, host.is_some())?;
+        let host_check = if host.is_some() { HostCheck::Verify } else { HostCheck::Skip };
+        let verifier = ServerVerifier::new(self, host_check)?;
         verifier.verify_server_cert(own, issuers, &name, &[], now).map(drop).map_err(TlsError::Certificate)
     }
 }
@@ -122,17 +123,25 @@ impl ServerTls {
     }
 }
 
+/// Whether a client compares the server's certificate with the host that it connects to.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum HostCheck {
+    Verify,
+    /// A trusted certificate for any name is accepted.
+    Skip,
+}
+
 /// The client-side TLS configuration. Cheap to clone.
 #[derive(Clone)]
 pub struct ClientTls(pub(crate) Arc<ClientConfig>);
 
 impl ClientTls {
-    /// Configures a client. If `verifies_host` is false, it accepts a trusted certificate for any name.
-    pub fn new(options: &TlsOptions, verifies_host: bool) -> Result<ClientTls, TlsError> {
+    /// Configures a client.
+    pub fn new(options: &TlsOptions, host_check: HostCheck) -> Result<ClientTls, TlsError> {
         let (provider, versions) = suites::select(options);
         let builder = ClientConfig::builder_with_details(provider, Arc::new(WallClock));
         let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
-        let verifier = Arc::new(ServerVerifier::new(options, verifies_host)?);
+        let verifier = Arc::new(ServerVerifier::new(options, host_check)?);
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &options.identity {
             Some(identity) => builder.with_client_cert_resolver(identity.certified()?),

@@ -13,16 +13,17 @@ use super::error::{convert_webpki_error, TlsError};
 use super::options::{ClientAuth, TlsOptions};
 use super::trust::Trust;
 use super::version1::Readable;
+use super::HostCheck;
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
     trust: Trust,
-    verifies_host: bool,
+    host_check: HostCheck,
 }
 
 impl ServerVerifier {
-    pub(super) fn new(options: &TlsOptions, verifies_host: bool) -> Result<ServerVerifier, TlsError> {
-        Ok(ServerVerifier { trust: Trust::new(options)?, verifies_host })
+    pub(super) fn new(options: &TlsOptions, host_check: HostCheck) -> Result<ServerVerifier, TlsError> {
+        Ok(ServerVerifier { trust: Trust::new(options)?, host_check })
     }
 }
 
@@ -36,7 +37,7 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(convert_webpki_error)?;
-        if self.verifies_host {
+        if self.host_check == HostCheck::Verify {
             verify_server_name(&ParsedCertificate::try_from(&Readable::new(own).der)?, name)?;
         }
         Ok(ServerCertVerified::assertion())

@@ -13,8 +13,7 @@ impl LogView {
         let Some(segment) = self.segment_of(offset) else { return Err(out_of_range) };
         let limit = FilePosition { segment: segment.base(), byte: segment.size() };
         let max_bytes = 0;
-        let min_one = true;
-        let byte = match self.locate(offset, max_bytes, limit, min_one).await {
+        let byte = match self.locate(offset, max_bytes, limit).await {
             Ok(Some(range)) => range.pos,
             Ok(None) => return Err(ReadError::Truncated),
             Err(ReadError::Corrupt { position, .. }) => position,

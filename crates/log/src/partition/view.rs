@@ -64,8 +64,7 @@ impl LogView {
 
     /// Finds the batch that contains `offset` and the complete batches after it, up to `max_bytes` and to `limit`,
     /// the file position of the high watermark. The range may be shorter: it ends with its segment, and where the
-    /// next bytes have to be verified first. `None` if `offset` is at the limit, or if its batch is larger than
-    /// `max_bytes` and `min_one` is not set.
+    /// next bytes have to be verified first. The first batch may exceed `max_bytes`. `None` if `offset` is at the limit.
     ///
     /// Readers get only bytes that this process wrote, or whose CRCs it has verified.
     pub async fn locate(
@@ -73,13 +72,14 @@ impl LogView {
         offset: Offset,
         max_bytes: u64,
         limit: FilePosition,
-        min_one: bool,
     ) -> Result<Option<FileRange>, ReadError> {
-        self.locate_range(offset, max_bytes, limit, min_one, None).await
+        self.locate_range(offset, max_bytes, limit, true, None).await
     }
 
     /// Like [`LogView::locate`], for a range that the caller sends without verifying it. No header in it has changed, and pages
     /// that came from the disk again were verified. Reads through the range's file fail if the disk returns other bytes later.
+    ///
+    /// Without `min_one`, the result is also `None` if the first batch is larger than `max_bytes`.
     ///
     /// A request that waits for more records locates a growing range again and again. It passes the length of its last one as
     /// `located_bytes`, whose headers are not read again.
@@ -131,8 +131,7 @@ impl LogView {
         max_bytes: u64,
         limit: FilePosition,
     ) -> Result<Option<Bytes>, ReadError> {
-        let min_one = true;
-        let Some(range) = self.locate(offset, max_bytes, limit, min_one).await? else { return Ok(None) };
+        let Some(range) = self.locate(offset, max_bytes, limit).await? else { return Ok(None) };
         self.read_range_verified(&range).await.map(Some)
     }
 

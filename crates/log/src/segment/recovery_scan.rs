@@ -129,9 +129,6 @@ pub(crate) async fn recovery_scan(
         scanned: 0,
     };
     let scanner = BatchScanner::new(file, from, first, len, CHUNK_LONG);
-    let needs_entry = true;
-    let unverified = None;
-    let verify_to = 0;
     let mut scan = RecoveryScan {
         scanner,
         file,
@@ -142,9 +139,9 @@ pub(crate) async fn recovery_scan(
         epochs,
         interval,
         result,
-        needs_entry,
-        unverified,
-        verify_to,
+        needs_entry: true,
+        unverified: None,
+        verify_to: 0,
     };
     let mut has_ended = false;
     while !has_ended {

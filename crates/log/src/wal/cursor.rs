@@ -25,9 +25,10 @@ impl Cursor {
     /// The new records, up to a gap or a corrupt segment. `read` gives the content of a file from a position on, if it exists.
     pub fn advance(&mut self, read: &dyn Fn(&str, u64) -> Option<Bytes>) -> Vec<Record> {
         let mut records = vec![];
-        let may_be_torn = true;
         while let Some(bytes) = read(&self.file_name, self.position) {
-            let Ok(recovered) = segment::recover(self.next_sequence, &bytes, may_be_torn) else { break };
+            let Ok(recovered) = segment::recover(self.next_sequence, &bytes, segment::Place::Last) else {
+                break;
+            };
             records.extend(recovered.records);
             self.position += recovered.end;
             self.next_sequence = recovered.next_sequence;

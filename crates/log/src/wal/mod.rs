@@ -243,7 +243,8 @@ async fn read_segments(
         let length = file.len().await.map_err(WalError::disk("reading", &path))?;
         let bytes = file.read_at(0, length as usize).await.map_err(WalError::disk("reading", &path))?;
         let last = n + 1 == names.len();
-        let recovered = segment::recover(first_sequence, &bytes, last).map_err(|error| match error {
+        let place = if last { segment::Place::Last } else { segment::Place::Sealed };
+        let recovered = segment::recover(first_sequence, &bytes, place).map_err(|error| match error {
             segment::SegmentError::Corrupt { at, what } => corrupt(at, what),
             segment::SegmentError::Newer { version } => WalError::Newer { file: path.clone(), version },
         })?;

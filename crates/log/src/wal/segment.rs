@@ -66,14 +66,21 @@ pub enum SegmentError {
     Newer { version: u8 },
 }
 
+/// A segment's place in the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Place {
+    Sealed,
+    Last,
+}
+
 /// Recovers the records of a segment. Only the last segment may have a torn tail, since a new one is created only
 /// when all frames of its predecessor are durable.
-pub fn recover(first_sequence: u64, bytes: &Bytes, last: bool) -> Result<Recovered, SegmentError> {
+pub fn recover(first_sequence: u64, bytes: &Bytes, place: Place) -> Result<Recovered, SegmentError> {
     let scan = frames::scan(bytes, 0, Some(first_sequence));
     let at = scan.end as u64;
     let torn = match scan.tail {
         Tail::Clean => None,
-        Tail::Torn if last => Some(bytes.len() as u64 - at),
+        Tail::Torn if place == Place::Last => Some(bytes.len() as u64 - at),
         Tail::Torn => return Err(SegmentError::Corrupt { at, what: "a later segment exists" }),
         Tail::Corrupt { .. } => return Err(SegmentError::Corrupt { at, what: "a later frame is valid" }),
         Tail::Newer { version } => return Err(SegmentError::Newer { version }),

@@ -33,7 +33,7 @@ proptest! {
     fn a_truncated_last_segment_keeps_its_complete_batches(data in batches(), end in any::<prop::sample::Index>()) {
         let bytes = segment_bytes(9, &data);
         let end = end.index(bytes.len() + 1);
-        let found = segment::recover(9, &Bytes::copy_from_slice(&bytes[..end]), true).unwrap();
+        let found = segment::recover(9, &Bytes::copy_from_slice(&bytes[..end]), segment::Place::Last).unwrap();
         let whole = (found.next_sequence - 9) as usize;
         prop_assert_eq!(found.records, data[..whole].concat());
         prop_assert_eq!(found.end as usize, segment_bytes(9, &data[..whole]).len());
@@ -46,12 +46,12 @@ proptest! {
         let mut bytes = segment_bytes(9, &data);
         let at = at.index(bytes.len());
         bytes[at] ^= 1 << bit;
-        match segment::recover(9, &bytes.clone().into(), true) {
+        match segment::recover(9, &bytes.clone().into(), segment::Place::Last) {
             Ok(found) => prop_assert_eq!(found.records, data[..data.len() - 1].concat()),
             Err(SegmentError::Corrupt { at: corrupt_at, .. }) => prop_assert!(corrupt_at as usize <= at),
             Err(newer) => prop_assert!(false, "{:?}", newer),
         }
-        let sealed = segment::recover(9, &bytes.into(), false);
+        let sealed = segment::recover(9, &bytes.into(), segment::Place::Sealed);
         prop_assert!(matches!(sealed, Err(SegmentError::Corrupt { .. })), "no segment but the last has a torn tail");
     }
 }

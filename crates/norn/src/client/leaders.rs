@@ -22,8 +22,7 @@ impl Leaders {
         topics: impl IntoIterator<Item = &'a str>,
         operation: Operation,
     ) -> Result<Leaders, ClientError> {
-        let creates = false;
-        let (leaders, error) = Leaders::request(client, topics, operation, creates).await?;
+        let (leaders, error) = Leaders::request(client, topics, operation).await?;
         match error {
             Some(error) => Err(error),
             None => Ok(leaders),
@@ -35,28 +34,22 @@ impl Leaders {
         client: &mut Client,
         topics: impl IntoIterator<Item = &'a str>,
     ) -> Result<Leaders, ClientError> {
-        let creates = false;
-        Ok(Leaders::request(client, topics, Operation::Describe, creates).await?.0)
+        Ok(Leaders::request(client, topics, Operation::Describe).await?.0)
     }
 
     /// Reads the topic's leaders, and asks the broker to create the topic if auto-creation is enabled.
     pub async fn create(client: &mut Client, topic: &str) -> Result<Leaders, ClientError> {
-        let creates = true;
-        let (leaders, error) = Leaders::request(client, [topic], Operation::Create, creates).await?;
-        match error {
-            Some(error) => Err(error),
-            None => Ok(leaders),
-        }
+        Leaders::read(client, [topic], Operation::Create).await
     }
 
     async fn request<'a>(
         client: &mut Client,
         topics: impl IntoIterator<Item = &'a str>,
         operation: Operation,
-        creates: bool,
     ) -> Result<(Leaders, Option<ClientError>), ClientError> {
         let topic = |name: &str| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let topics = topics.into_iter().collect::<BTreeSet<_>>().into_iter().map(topic).collect();
+        let creates = operation == Operation::Create;
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(creates);
         let mut leaders = Leaders::default();

@@ -17,6 +17,14 @@ const TIMEOUT_MS: i32 = 15_000;
 /// An offset for each partition.
 pub type Offsets = BTreeMap<Partition, i64>;
 
+/// Kafka's isolation level, with its value in requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Isolation {
+    ReadUncommitted = 0,
+    /// A partition ends at its last stable offset.
+    ReadCommitted = 1,
+}
+
 /// A position in one partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Located {
@@ -33,18 +41,18 @@ impl Located {
     }
 }
 
-/// Resolves a position in each partition. With `read_committed`, a partition's end is its last stable offset.
+/// Resolves a position in each partition.
 pub async fn locate(
     client: &mut Client,
     partitions: &BTreeSet<Partition>,
     position: Position,
-    read_committed: bool,
+    isolation: Isolation,
 ) -> Result<BTreeMap<Partition, Located>, ClientError> {
     let leaders =
         Leaders::read(client, partitions.iter().map(|(topic, _)| topic.as_str()), Operation::Describe)
             .await?;
     let mut all = async |timestamp: i64| {
-        let (offsets, error) = list(client, &leaders, partitions, timestamp, read_committed).await;
+        let (offsets, error) = list(client, &leaders, partitions, timestamp, isolation).await;
         match error {
             Some(error) => Err(error),
             None => Ok(offsets),
@@ -79,7 +87,7 @@ pub async fn list(
     leaders: &Leaders,
     partitions: &BTreeSet<Partition>,
     timestamp: i64,
-    read_committed: bool,
+    isolation: Isolation,
 ) -> (Offsets, Option<ClientError>) {
     let mut offsets = Offsets::new();
     let mut worst = None;
@@ -92,7 +100,7 @@ pub async fn list(
             .map(|(name, asked)| ListOffsetsTopic::default().with_name(name).with_partitions(asked));
         ListOffsetsRequest::default()
             .with_replica_id((-1).into())
-            .with_isolation_level(i8::from(read_committed))
+            .with_isolation_level(isolation as i8)
             .with_timeout_ms(TIMEOUT_MS)
             .with_topics(topics.collect())
     };

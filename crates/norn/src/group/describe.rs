@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use serde_json::{json, Value};
 
 use super::read::{Described, Group, Member};
-use crate::client::offsets::{self, Offsets, EARLIEST, LATEST};
+use crate::client::offsets::{self, Isolation, Offsets, EARLIEST, LATEST};
 use crate::client::{until_ready, Client, ClientError, Leaders, Partition};
 use crate::columns::{count, Columns, Format};
 use crate::output::printable;
@@ -72,12 +72,12 @@ async fn describe_one(
     let partitions: BTreeSet<Partition> = committed.keys().chain(assigned).cloned().collect();
     // Partitions without a leader, and those of deleted topics, have no end offset.
     let leaders = Leaders::of_existing(client, partitions.iter().map(|(topic, _)| topic.as_str())).await?;
-    let read_committed = false;
-    let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, read_committed).await;
+    let (ends, _) = offsets::list(client, &leaders, &partitions, LATEST, Isolation::ReadUncommitted).await;
     let mut committed = committed.clone();
     if *kind == GroupType::Share {
         // Deleted records count as consumed, but a leader stores the new start offset only while the group has members.
-        let (log_starts, _) = offsets::list(client, &leaders, &partitions, EARLIEST, read_committed).await;
+        let (log_starts, _) =
+            offsets::list(client, &leaders, &partitions, EARLIEST, Isolation::ReadUncommitted).await;
         for (partition, start) in &mut committed {
             *start = log_starts.get(partition).map_or(*start, |log_start| i64::max(*log_start, *start));
         }

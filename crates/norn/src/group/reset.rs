@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use serde_json::json;
 
 use super::{read::Group, start_offsets};
-use crate::client::offsets::{self, Offsets};
+use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{through_failover, Client, ClientError, Committer, Leaders, Partition};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
@@ -60,10 +60,10 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     }
 
     let position = asked.to.unwrap_or(Position::Start);
-    let read_committed = false;
-    let located =
-        through_failover(async || offsets::locate(&mut client, &partitions, position, read_committed).await)
-            .await?;
+    let located = through_failover(async || {
+        offsets::locate(&mut client, &partitions, position, Isolation::ReadUncommitted).await
+    })
+    .await?;
     let mut offsets = Offsets::new();
     let mut columns = Columns::new(&["TOPIC", "PARTITION", "COMMITTED", "NEW", "LAG"]);
     for (partition, at) in located {

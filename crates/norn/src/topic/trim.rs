@@ -7,7 +7,7 @@ use norn_core::acl::Operation;
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use crate::client::offsets::{self, Offsets};
+use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{through_failover, ByTopic, Client, ClientError, Grant, Leaders};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
@@ -43,9 +43,8 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
     let topic = asked.topic.as_str();
     let partitions =
         Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
-    let read_committed = false;
     let located = through_failover(async || {
-        offsets::locate(&mut client, &partitions, asked.before, read_committed).await
+        offsets::locate(&mut client, &partitions, asked.before, Isolation::ReadUncommitted).await
     })
     .await?;
     let mut left = Offsets::new();

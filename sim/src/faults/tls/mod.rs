@@ -10,8 +10,8 @@ use norn_env::task::Tasks;
 
 use super::injector::FaultInjector;
 use super::Fault;
+use crate::world::security::{BrokerClock, Keys, Visitor};
 pub use crate::world::security::{KeyHarm, UnknownPeer};
-use crate::world::security::{Keys, Visitor};
 
 pub const KINDS: [&str; 6] =
     ["tls-rotation", "tls-expiry", "tls-file-damage", "tls-stall", "tls-stranger", "secure-cluster"];
@@ -54,8 +54,8 @@ impl FaultInjector {
             Fault::TlsStranger { broker, at_peer_port, stranger } => {
                 self.note(fault);
                 let visitor = visitor(broker, at_peer_port);
-                let is_steady = false;
-                let admitted = clock::timeout_at(self.end, visitor.try_as(stranger, is_steady)).await;
+                let admitted =
+                    clock::timeout_at(self.end, visitor.try_as(stranger, BrokerClock::MayJump)).await;
                 if let Ok(Some(finding)) = admitted {
                     self.fault_log.lock().findings.push(finding);
                 }

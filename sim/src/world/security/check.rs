@@ -13,7 +13,7 @@ use norn_env::clock;
 use norn_env::sim::{NetCtl, Stream};
 use norn_env::task::Tasks;
 
-use super::visitor::{UnknownPeer, Visitor};
+use super::visitor::{BrokerClock, UnknownPeer, Visitor};
 use super::Secured;
 use crate::report::Finding;
 use crate::world::idle::Busy;
@@ -111,8 +111,7 @@ async fn admission(visitor: &Visitor) -> Option<Finding> {
         return Some(Finding::new("liveness", detail));
     }
     for stranger in UnknownPeer::ALL {
-        let is_steady = true;
-        if let Some(finding) = visitor.try_as(stranger, is_steady).await {
+        if let Some(finding) = visitor.try_as(stranger, BrokerClock::Steady).await {
             return Some(finding);
         }
     }

@@ -10,7 +10,7 @@ use norn_env::clock;
 use norn_env::sim::node;
 use norn_env::sync::Mutex;
 use norn_env::testing::{remove_file, write_file};
-use norn_env::tls::{certificates_of_pem, ClientTls, TlsOptions};
+use norn_env::tls::{certificates_of_pem, ClientTls, HostCheck, TlsOptions};
 use serde::{Deserialize, Serialize};
 
 use super::authority::{lasting, Authority, Credentials};
@@ -122,7 +122,7 @@ impl Keys {
         let roots = self.with(|state| certificates_of_pem(state.trusted.as_bytes()));
         let identity = credentials.map(|credential| credential.identity());
         let roots = roots.expect("it was just encoded");
-        ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, true)
+        ClientTls::new(&TlsOptions { identity, roots, ..TlsOptions::default() }, HostCheck::Verify)
             .expect("the TLS options are valid")
     }
 

@@ -29,7 +29,7 @@ use norn_clients::client::{Access, AccessSource};
 use norn_env::sim::provided::provide;
 use norn_env::sync::Mutex;
 pub use settings::Stage;
-pub use visitor::{UnknownPeer, Visitor};
+pub use visitor::{BrokerClock, UnknownPeer, Visitor};
 
 use crate::report::Finding;
 use crate::run::secrets;

@@ -50,6 +50,13 @@ pub enum UnknownPeer {
     Expired,
 }
 
+/// Whether a broker's clock may jump back during a visit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BrokerClock {
+    Steady,
+    MayJump,
+}
+
 impl UnknownPeer {
     pub const ALL: [Self; 5] =
         [Self::Plaintext, Self::NoCertificate, Self::Client, Self::OtherAuthority, Self::Expired];
@@ -88,11 +95,10 @@ impl Visitor {
         keys::subject(&self.keys.tls, self.host.index)
     }
 
-    /// Reports if the port accepts credentials that it must reject. `is_steady` says that the broker's clock cannot jump back
-    /// meanwhile.
-    pub async fn try_as(&self, stranger: UnknownPeer, is_steady: bool) -> Option<Finding> {
+    /// Reports if the port accepts credentials that it must reject.
+    pub async fn try_as(&self, stranger: UnknownPeer, broker_clock: BrokerClock) -> Option<Finding> {
         let broker_ms = clock::wall_ms() + ClockCtl::current().error_ms(self.host.key);
-        let expired_ms = broker_ms - if is_steady { 2_000 } else { DAY_MS };
+        let expired_ms = broker_ms - if broker_clock == BrokerClock::Steady { 2_000 } else { DAY_MS };
         let credentials = match stranger {
             UnknownPeer::Plaintext | UnknownPeer::NoCertificate => None,
             UnknownPeer::Client => Some(self.keys.issue(NAME, lasting())),

@@ -11,7 +11,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use norn_env::clock::{self, Duration};
 use norn_env::net::Stream;
-use norn_env::tls::{ClientTls, TlsOptions};
+use norn_env::tls::{ClientTls, HostCheck, TlsOptions};
 use norn_env::{files, task, text};
 
 use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, TrustStore};
@@ -178,8 +178,7 @@ async fn client_tls(
         };
         options.crls = revocation_lists(&store, &files::read(path).await.map_err(unreadable)?)?;
     }
-    let verifies_host = true;
-    Ok(ClientTls::new(&options, verifies_host).map_err(io::Error::other)?)
+    Ok(ClientTls::new(&options, HostCheck::Verify).map_err(io::Error::other)?)
 }
 
 async fn request(stream: Stream, uri: &Uri, form: Option<&Form>) -> Result<Bytes, FetchError> {

@@ -82,7 +82,7 @@ impl KeySet {
             ServerTls::new(&options, settings.client_auth).map_err(|error| blame(&error, settings))?;
         let Some(peers) = peers else { return Ok(KeySet { contents, certificate, server, client: None }) };
         let client =
-            ClientTls::new(&options, settings.verifies_host).map_err(|error| blame(&error, settings))?;
+            ClientTls::new(&options, settings.host_check).map_err(|error| blame(&error, settings))?;
         if let Err(error) = options.check_own_identity(peers.host.as_deref()) {
             return Err(KeysError::NotForPeers { file, cause: error.to_string() });
         }

@@ -7,10 +7,10 @@ use proptest::prelude::*;
 
 use super::reassignment::{form, reassign};
 use super::*;
-use crate::metadata::{Balance, MoveWait};
+use crate::metadata::MoveWait;
 use crate::nodes::{
-    blocked_removals, check_removal, next_steps, plan, unmet_defaults, DefaultFactor, Layout, Mover, Roster,
-    Step, Usage, MOVES_PER_BROKER,
+    blocked_removals, check_removal, next_steps, plan, unmet_defaults, DefaultFactor, Layout, Mover,
+    Objective, Roster, Step, Usage, MOVES_PER_BROKER,
 };
 
 fn change(request: NodeRequest) -> Request {
@@ -64,8 +64,8 @@ impl World {
         self.now += Duration::from_secs(1);
         let image = self.cluster.image().clone();
         if self.mover.needs_plan(&image, self.now) {
-            let balance = image.node_changes().balance == Balance::Running;
-            self.mover.set_plan(plan(&Layout::of(&image, &Usage::default()), balance), &image, self.now);
+            let objective = Objective::of(&image);
+            self.mover.set_plan(plan(&Layout::of(&image, &Usage::default()), objective), &image, self.now);
         }
         if let Some(request) = self.mover.next_request(&image, self.now) {
             self.cluster.ask(change(request));
@@ -204,7 +204,7 @@ fn a_cancellation_takes_back_the_planned_moves_only() {
     world.cluster.item(reassign(1, Some(&[2, 3, 4]), false)).unwrap();
     world.cluster.ask(remove(1));
     world.supervise();
-    let late = plan(&Layout::of(world.cluster.image(), &Usage::default()), false).moves;
+    let late = plan(&Layout::of(world.cluster.image(), &Usage::default()), Objective::Evacuate).moves;
     assert_eq!((world.moving(), late.len()), (1 + MOVES_PER_BROKER, 11 - MOVES_PER_BROKER));
     world.cluster.ask(change(NodeRequest::CancelRemoval { node: NodeId(1) }));
     world.cluster.ask(change(NodeRequest::Move { moves: late }));

@@ -9,7 +9,7 @@ use norn_protocol::ErrorCode;
 
 use super::classic_format;
 use super::group::ConsumerGroup;
-use super::held::{Api, AssignmentRequest};
+use super::held::{Api, AssignmentRequest, Respond};
 use super::reconcile::can_acquire;
 use super::request::RemovalCause;
 use super::state::Member;
@@ -69,8 +69,7 @@ impl ConsumerGroup {
         ctx.timers.cancel(&self.rebalance_timer(&id));
 
         let asked = AssignmentRequest { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
-        let may_wait = true;
-        self.answer_or_hold(&id, asked, may_wait, ctx);
+        self.answer_or_hold(&id, asked, Respond::WithTarget, ctx);
         self.advance(ctx);
     }
 

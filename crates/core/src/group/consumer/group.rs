@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::ErrorCode;
 
-use super::held::{Api, AssignmentRequest, HeldRequests};
+use super::held::{Api, AssignmentRequest, HeldRequests, Respond};
 use super::migration;
 use super::planner::Planner;
 use super::reconcile;
@@ -308,12 +308,12 @@ impl ConsumerGroup {
         self.state.stage(Some(member), Record::from_consumer_group(&self.id, records));
     }
 
-    /// Answers a member. With `may_wait`, the answer waits until the member's target is computed.
+    /// Responds to a member, or holds its request.
     pub(super) fn answer_or_hold(
         &mut self,
         id: &Arc<str>,
         asked: AssignmentRequest,
-        may_wait: bool,
+        respond: Respond,
         ctx: &mut StepContext,
     ) {
         // The member's earlier request reports outdated partitions, and the client no longer waits for its response.
@@ -324,7 +324,7 @@ impl ConsumerGroup {
         }
 
         // After a rollback, no target assignment is being computed, so there is nothing to wait for.
-        if !may_wait || !head.needs_target() || self.planner.is_paused() {
+        if respond == Respond::AtOnce || !head.needs_target() || self.planner.is_paused() {
             return self.answer(id, asked, ctx);
         }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use norn_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
-use super::held::{Api, AssignmentRequest};
+use super::held::{Api, AssignmentRequest, Respond};
 use super::reconcile::partitions;
 use super::request::{ConsumerHeartbeat, HeartbeatAnswer, RemovalCause, AWAY_EPOCH, JOIN_EPOCH};
 use crate::group::action::{Refusal, Response};
@@ -142,7 +142,8 @@ impl ConsumerGroup {
         let needs_match = pattern
             .is_some_and(|pattern| self.planner.patterns.seen(&pattern, request.describer, is_new, ctx.now));
         let claimed = if joins { Some(Default::default()) } else { request.owned };
-        self.answer_or_hold(&id, AssignmentRequest { slot, api, claimed }, joins || needs_target, ctx);
+        let respond = if joins || needs_target { Respond::WithTarget } else { Respond::AtOnce };
+        self.answer_or_hold(&id, AssignmentRequest { slot, api, claimed }, respond, ctx);
         if joins || needs_target || needs_match {
             self.advance(ctx);
         } else {

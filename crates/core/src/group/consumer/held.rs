@@ -17,6 +17,14 @@ const HOLD_MAX: Duration = Duration::from_millis(500);
 /// The maximum number of held requests that one step answers, since each answer reconciles a member.
 const RELEASED_AT_ONCE_MAX: usize = 32;
 
+/// When a member gets its response.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Respond {
+    AtOnce,
+    /// Once the member's target assignment is computed.
+    WithTarget,
+}
+
 /// A request whose response depends on the member's next assignment.
 #[derive(Debug)]
 pub(super) struct AssignmentRequest {

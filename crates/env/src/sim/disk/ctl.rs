@@ -11,7 +11,7 @@ use super::faults::{Failure, Latency};
 use super::inspection::DiskView;
 use super::node::{DiskStats, Node};
 use super::throttle::{Throttle, Throughput};
-use super::tree::Tree;
+use super::tree::{EntryKind, Tree};
 use super::unsynced::{NameChange, QUEUED_MAX};
 use super::{DiskOp, DiskSim};
 
@@ -239,16 +239,14 @@ impl DiskCtl {
         self.0.with(node, |node| {
             node.volumes.iter_mut().any(|(root, volume)| {
                 let below = path.strip_prefix(root.as_str()).and_then(|rest| rest.strip_prefix('/'));
-                let is_dir = false;
-                below.is_some_and(|below| volume.tree.remove(below, is_dir).is_ok())
+                below.is_some_and(|below| volume.tree.remove(below, EntryKind::File).is_ok())
             })
         })
     }
 
     /// Removes a directory without files.
     pub fn remove_empty_dir(&self, node: u64, path: &str) {
-        let is_dir = true;
-        self.in_tree(node, path, |tree, below| tree.remove(below, is_dir));
+        self.in_tree(node, path, |tree, below| tree.remove(below, EntryKind::Dir));
     }
 
     /// Creates or overwrites a file, as an operator may while no process runs.

@@ -17,6 +17,7 @@ use super::inspection::ChangeKind;
 use super::node::{length, prefix, Node};
 use super::submit::{Effect, Process, Underway};
 use super::trap::DiskCall;
+use super::tree::EntryKind;
 use super::tree::{errno, Ino};
 use super::DiskSim;
 use crate::disk::pending_reads::PendingReads;
@@ -147,8 +148,8 @@ impl Disk {
         let dir = path.to_owned();
         let found =
             self.run(DiskOp::Meta, path, move |node, root| node.volume(root).tree.below(&dir)).await?;
-        for (path, is_dir) in found {
-            self.remove_one(&path, is_dir).await?;
+        for (path, kind) in found {
+            self.remove_one(&path, kind).await?;
         }
         Ok(())
     }
@@ -172,8 +173,7 @@ impl Disk {
     }
 
     pub(crate) async fn remove(&self, path: &str) -> io::Result<()> {
-        let is_dir = false;
-        self.remove_one(path, is_dir).await
+        self.remove_one(path, EntryKind::File).await
     }
 
     pub(crate) async fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -198,12 +198,12 @@ impl Disk {
         self.run(DiskOp::Meta, "", |node, root| Ok(node.space(root, PLENTY))).await
     }
 
-    async fn remove_one(&self, path: &str, is_dir: bool) -> io::Result<()> {
+    async fn remove_one(&self, path: &str, kind: EntryKind) -> io::Result<()> {
         let name = path.to_owned();
         self.process.announce(DiskCall::Remove, &self.full(path));
         self.run(DiskOp::Meta, path, move |node, root| {
             node.trace("remove", &name, 0, &[]);
-            node.volume(root).tree.remove(&name, is_dir)?;
+            node.volume(root).tree.remove(&name, kind)?;
             node.show(root, &name, ChangeKind::Removal);
             Ok(())
         })

@@ -36,6 +36,13 @@ impl Node {
     }
 }
 
+/// What a removal expects at its path.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum EntryKind {
+    File,
+    Dir,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Tree {
     dirs: BTreeMap<Ino, Dir>,
@@ -194,13 +201,13 @@ impl Tree {
     }
 
     /// Removes a file's name, or an empty directory.
-    pub(super) fn remove(&mut self, path: &str, is_dir: bool) -> io::Result<()> {
+    pub(super) fn remove(&mut self, path: &str, kind: EntryKind) -> io::Result<()> {
         let ino = self.lookup(path)?;
         let at = self.place(path)?;
-        match (self.dirs.get(&ino), is_dir) {
-            (Some(_), false) => return Err(errno(libc::EISDIR)),
-            (None, true) => return Err(errno(libc::ENOTDIR)),
-            (Some(dir), true) if !dir.names.is_empty() => return Err(errno(libc::ENOTEMPTY)),
+        match (self.dirs.get(&ino), kind) {
+            (Some(_), EntryKind::File) => return Err(errno(libc::EISDIR)),
+            (None, EntryKind::Dir) => return Err(errno(libc::ENOTDIR)),
+            (Some(dir), EntryKind::Dir) if !dir.names.is_empty() => return Err(errno(libc::ENOTEMPTY)),
             _ => {}
         }
         self.set_name(&at, None);
@@ -208,14 +215,15 @@ impl Tree {
         Ok(())
     }
 
-    /// Returns the paths to remove, in order, to delete the directory, each with whether it is a directory.
-    pub(super) fn below(&self, path: &str) -> io::Result<Vec<(String, bool)>> {
-        let mut found = vec![(path.to_owned(), true)];
+    /// Returns the paths to remove, in order, to delete the directory.
+    pub(super) fn below(&self, path: &str) -> io::Result<Vec<(String, EntryKind)>> {
+        let mut found = vec![(path.to_owned(), EntryKind::Dir)];
         let mut next = 0;
-        while let Some((path, is_dir)) = found.get(next).cloned() {
-            if is_dir {
+        while let Some((path, kind)) = found.get(next).cloned() {
+            if kind == EntryKind::Dir {
                 for entry in self.list(&path)? {
-                    found.push((join(&path, &entry.name), entry.is_dir));
+                    let kind = if entry.is_dir { EntryKind::Dir } else { EntryKind::File };
+                    found.push((join(&path, &entry.name), kind));
                 }
             }
             next += 1;

@@ -72,6 +72,13 @@ fn may_split(id: u64, len: usize, one_in: NonZeroU64) -> bool {
     len > PACKET_BYTES || mix(id).is_multiple_of(one_in.get())
 }
 
+/// How the kernel closes a connection that has no unread bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Closing {
+    Fin,
+    Reset,
+}
+
 impl State {
     pub(super) fn new(config: NetConfig, random: Stream, trace: Arc<Trace>, now: Instant) -> Self {
         let mut state = Self {
@@ -354,11 +361,10 @@ impl State {
     /// Closes the connection for the process at `side`. As in Linux, unread bytes cause a reset; otherwise the kernel
     /// still sends what was written, then an end of file.
     pub(super) fn close(&mut self, id: u64, side: Side) {
-        let politely = true;
-        self.release(id, side, politely);
+        self.release(id, side, Closing::Fin);
     }
 
-    fn release(&mut self, id: u64, side: Side, politely: bool) {
+    fn release(&mut self, id: u64, side: Side, closing: Closing) {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         let end = &mut conn.ends[side];
         if !end.held {
@@ -371,7 +377,7 @@ impl State {
         let unread = conn.pipes[1 - side].unread();
         conn.pipes[1 - side].forget_received();
         if end.open {
-            if politely && unread == 0 {
+            if closing == Closing::Fin && unread == 0 {
                 self.send_fin(id, side);
             } else {
                 end.open = false;
@@ -398,8 +404,8 @@ impl State {
         }
         for (id, side) in self.ends_of(node) {
             if powered {
-                let politely = self.random.chance(self.config.kill_fin_probability);
-                self.release(id, side, politely);
+                let sends_fin = self.random.chance(self.config.kill_fin_probability);
+                self.release(id, side, if sends_fin { Closing::Fin } else { Closing::Reset });
             } else {
                 self.vanish(id, side);
             }

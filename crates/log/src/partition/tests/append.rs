@@ -78,9 +78,9 @@ fn a_batch_above_the_requested_size_is_returned_completely_or_not_at_all() {
         let (mut log, _) = open(&root, &small(), None).await;
         append(&mut log, 1, 900, 0).await;
         let view = log.view();
-        let range = view.locate(Offset(0), 10, limit(&log), true).await.unwrap().unwrap();
+        let range = view.locate(Offset(0), 10, limit(&log)).await.unwrap().unwrap();
         assert!(range.len > 900);
-        assert!(view.locate(Offset(0), 10, limit(&log), false).await.unwrap().is_none());
+        assert!(view.locate_to_send(Offset(0), 10, limit(&log), false, 0).await.unwrap().is_none());
     });
 }
 

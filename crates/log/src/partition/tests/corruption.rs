@@ -243,7 +243,7 @@ fn own_writes_are_never_verified_and_others_once() {
         let mut bytes = read_raw(&root, &segment_name(0)).await;
         bytes[70] ^= 1;
         write_raw(&root, &segment_name(0), bytes).await;
-        assert!(log.view().locate(Offset(0), 100_000, limit(&log), true).await.is_ok());
+        assert!(log.view().locate(Offset(0), 100_000, limit(&log)).await.is_ok());
     });
 }
 

@@ -124,7 +124,7 @@ fn limit(log: &PartitionLog) -> FilePosition {
 
 /// The batches that one fetch at `offset` returns.
 async fn fetch(view: &LogView, offset: i64, max: u64, limit: FilePosition) -> Result<Vec<Batch>, ReadError> {
-    let Some(range) = view.locate(Offset(offset), max, limit, true).await? else { return Ok(Vec::new()) };
+    let Some(range) = view.locate(Offset(offset), max, limit).await? else { return Ok(Vec::new()) };
     let bytes = range.file.read_at(range.pos, range.len as usize).await.unwrap();
     assert_eq!(bytes.len() as u64, range.len);
     let batches = Batch::split_all(bytes).expect("only complete, valid batches are returned");

@@ -61,7 +61,7 @@ fn other_records_at_the_place_of_truncated_ones_are_not_corrupt() {
 
         let mut truncated = 0;
         for offset in 0..80 {
-            match before.locate(Offset(offset), 100, limit, true).await {
+            match before.locate(Offset(offset), 100, limit).await {
                 Err(ReadError::Truncated) if offset >= 40 => truncated += 1,
                 found => assert!(found.is_ok(), "at {offset}: {found:?}"),
             }

@@ -13,7 +13,7 @@ use norn_protocol::ErrorCode;
 
 use super::ledger::EarlierEnds;
 use super::log::{record_count, Log, Logs, Topic};
-use crate::client::offsets::{self, Offsets};
+use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{retrying, str_bytes, Client, ClientError, Leaders, Partition};
 use crate::position::Position;
 
@@ -67,7 +67,9 @@ pub async fn ends(client: &mut Client) -> Result<EarlierEnds, ClientError> {
     let mut ends = EarlierEnds::new();
     for topic in topics(client).await? {
         let partitions = topic.partitions.iter().map(|index| (topic.name.clone(), *index)).collect();
-        for ((_, index), located) in offsets::locate(client, &partitions, Position::Start, false).await? {
+        for ((_, index), located) in
+            offsets::locate(client, &partitions, Position::Start, Isolation::ReadUncommitted).await?
+        {
             ends.insert((topic.id, index), located.end);
         }
     }
@@ -159,7 +161,9 @@ impl LogReader<'_> {
 
     async fn log_start(&mut self, partition: &Partition) -> Result<i64, ClientError> {
         let partitions = BTreeSet::from([partition.clone()]);
-        let locate = async || offsets::locate(self.client, &partitions, Position::Start, false).await;
+        let locate = async || {
+            offsets::locate(self.client, &partitions, Position::Start, Isolation::ReadUncommitted).await
+        };
         Ok(retrying(TIMEOUT, locate).await?.get(partition).map_or(0, |located| located.start))
     }
 

@@ -9,6 +9,7 @@ use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::ErrorCode;
 
+use crate::client::offsets::Isolation;
 use crate::client::offsets::Offsets;
 use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT};
 
@@ -22,7 +23,7 @@ const METADATA_AGE_MAX: Duration = Duration::from_secs(5);
 pub struct Fetcher {
     pub client: Client,
     pub leaders: Leaders,
-    pub read_committed: bool,
+    pub isolation: Isolation,
     pub timeout: Duration,
     topics: BTreeSet<String>,
     refresh_at: Instant,
@@ -38,22 +39,12 @@ impl Fetcher {
         client: Client,
         topics: BTreeSet<String>,
         leaders: Leaders,
-        read_committed: bool,
+        isolation: Isolation,
         timeout: Duration,
     ) -> Fetcher {
         let refresh_at = clock::now() + METADATA_AGE_MAX;
         let retry = Retry::new(timeout);
-        Fetcher {
-            client,
-            leaders,
-            read_committed,
-            timeout,
-            topics,
-            refresh_at,
-            retry,
-            is_behind: true,
-            round: 0,
-        }
+        Fetcher { client, leaders, isolation, timeout, topics, refresh_at, retry, is_behind: true, round: 0 }
     }
 
     /// Fetches once from these offsets. Returns the partitions that have records or whose offset is out of range, which may be
@@ -112,7 +103,7 @@ impl Fetcher {
             (partition, asked.with_partition_max_bytes(PARTITION_BYTES_MAX))
         });
         let round = self.round;
-        let isolation = i8::from(self.read_committed);
+        let isolation = self.isolation as i8;
         let wait_ms = if self.is_behind { 0 } else { WAIT_MS };
         let request = |topics: ByTopic<FetchPartition>| {
             let turn = round / topics.len();

@@ -13,6 +13,7 @@ use norn_core::acl::Operation;
 use norn_env::clock::Duration;
 use norn_env::task::{self, Shutdown};
 
+use crate::client::offsets::Isolation;
 use crate::client::offsets::Offsets;
 use crate::client::{committed, retrying, while_silent, Leaders};
 use crate::failed::Failed;
@@ -93,7 +94,8 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
         asked.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
     };
     let range = Range { from: asked.from, until: asked.until, exit_at_end: asked.exit_at_end };
-    let fetcher = Fetcher::new(client, topics.clone(), leaders, asked.read_committed, timeout);
+    let isolation = if asked.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+    let fetcher = Fetcher::new(client, topics.clone(), leaders, isolation, timeout);
     let mut reader = Reader::new(fetcher, Printer::new(layout, asked.count), range);
     let (_watch, mut interrupted) = interrupt::catch()?;
     if let Some(group) = &asked.group {

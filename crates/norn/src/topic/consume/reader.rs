@@ -12,7 +12,7 @@ use norn_protocol::ErrorCode;
 use super::batches::Batches;
 use super::fetcher::Fetcher;
 use super::printer::Printer;
-use crate::client::offsets::{self, Located, Offsets};
+use crate::client::offsets::{self, Isolation, Located, Offsets};
 use crate::client::{retrying, ClientError, Committer, Partition};
 use crate::failed::Failed;
 use crate::output::warn;
@@ -84,12 +84,12 @@ impl Reader {
         committer: Option<Committer>,
     ) -> Result<(), Failed> {
         let until = match self.range.until {
-            Some(until) => self.locate(partitions, until, self.fetcher.read_committed).await?,
+            Some(until) => self.locate(partitions, until, self.fetcher.isolation).await?,
             None => BTreeMap::new(),
         };
         self.next = Offsets::new();
         self.limits = Offsets::new();
-        for (partition, at) in self.locate(partitions, self.range.from, self.fetcher.read_committed).await? {
+        for (partition, at) in self.locate(partitions, self.range.from, self.fetcher.isolation).await? {
             let limits =
                 [until.get(&partition).map(|until| until.offset), self.range.exit_at_end.then_some(at.end)];
             if let Some(limit) = limits.into_iter().flatten().min() {
@@ -249,9 +249,9 @@ impl Reader {
     /// Resets an out-of-range offset to the nearest valid one. Retention, a trim or an unclean election may have removed the next
     /// offset.
     async fn return_into_range(&mut self, partition: Partition) -> Result<(), ClientError> {
-        let read_committed = false;
-        let located =
-            self.locate(&BTreeSet::from([partition.clone()]), Position::Start, read_committed).await?;
+        let located = self
+            .locate(&BTreeSet::from([partition.clone()]), Position::Start, Isolation::ReadUncommitted)
+            .await?;
         let Some((at, next)) = located.get(&partition).zip(self.next.get_mut(&partition)) else {
             return Ok(());
         };
@@ -272,10 +272,10 @@ impl Reader {
         &mut self,
         partitions: &BTreeSet<Partition>,
         position: Position,
-        read_committed: bool,
+        isolation: Isolation,
     ) -> Result<BTreeMap<Partition, Located>, ClientError> {
         let Fetcher { client, timeout, .. } = &mut self.fetcher;
-        retrying(*timeout, async || offsets::locate(client, partitions, position, read_committed).await).await
+        retrying(*timeout, async || offsets::locate(client, partitions, position, isolation).await).await
     }
 
     fn limit(&self, partition: &Partition) -> i64 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::calls::{Caller, To};
 use super::offsets::{self, GROUP};
-use super::producer::{Producer, Txn};
+use super::producer::{Exposure, Producer, Txn};
 use super::reader::Reader;
 use super::writer::pause_after_refusal;
 use crate::check::{Lookup, TopicPartition};
@@ -114,8 +114,7 @@ impl Copier {
         if consumed.is_empty() {
             self.committed = Some((committed, lookup));
         } else {
-            let may_be_exposed = false;
-            let mut txn = self.producer.begin(actor, may_be_exposed);
+            let mut txn = self.producer.begin(actor, Exposure::Never);
             match self.copy(actor, &mut txn, &consumed, lookup).await {
                 Ok(true) => {
                     let ends = consumed.into_iter().map(|(tp, offsets)| (tp, offsets.end));

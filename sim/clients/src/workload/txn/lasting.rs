@@ -10,7 +10,7 @@ use kafka_protocol::ResponseError::{self, *};
 
 use super::calls::Caller;
 use super::offsets::{self, GROUP};
-use super::producer::{Producer, Txn};
+use super::producer::{Exposure, Producer, Txn};
 use super::writer::pause_after_refusal;
 use crate::check::TopicPartition;
 use crate::workload::actor::Actor;
@@ -52,8 +52,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
             }
         }
 
-        let may_be_exposed = false;
-        let mut txn = producer.begin(actor, may_be_exposed);
+        let mut txn = producer.begin(actor, Exposure::Never);
         match transact(actor, &mut producer, &mut txn, written, &output).await {
             Ok(()) if !producer.is_exposed() => break,
             Ok(()) => {}

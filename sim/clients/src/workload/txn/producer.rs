@@ -52,6 +52,13 @@ pub struct Producer {
     renewed: Duration,
 }
 
+/// Whether a transaction may be exposed to its producer's late requests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Exposure {
+    Never,
+    Possible,
+}
+
 impl Producer {
     pub fn new(actor: &Actor, plan: &ProducerPlan, id: Arc<str>) -> Self {
         Self {
@@ -145,7 +152,8 @@ impl Producer {
 
     /// Begins a transaction. With `may_be_exposed`, it is sometimes exposed to late duplicates, which version 1 cannot
     /// distinguish from its own requests.
-    pub fn begin(&mut self, actor: &Actor, may_be_exposed: bool) -> Txn {
+    pub fn begin(&mut self, actor: &Actor, exposure: Exposure) -> Txn {
+        let may_be_exposed = exposure == Exposure::Possible;
         let lacks_fence = self.protocol == Protocol::V1 && actor.manners.repeat_percent > 0;
         if may_be_exposed && lacks_fence && actor.works() && actor.cluster.rng().chance(EXPOSED) {
             self.has_strays = true;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::producer::{Producer, Txn};
+use super::producer::{Exposure, Producer, Txn};
 use crate::check::TopicPartition;
 use crate::workload::actor::Actor;
 use crate::workload::errors::UNSUPPORTED_VERSION;
@@ -81,8 +81,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         }
 
         let ending = Ending::draw(actor, &producer);
-        let may_be_exposed = true;
-        let mut txn = producer.begin(actor, may_be_exposed);
+        let mut txn = producer.begin(actor, Exposure::Possible);
         match transact(actor, &mut producer, &plan, &mut txn, &partitions, ending).await {
             Ok(()) if is_last => break,
             Ok(()) if ending == Ending::Restart => {
@@ -98,8 +97,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     }
     if let Some(tp) = partitions.first().filter(|_| !producer.is_exposed() && actor.cluster.rng().chance(0.3))
     {
-        let may_be_exposed = false;
-        let mut txn = producer.begin(actor, may_be_exposed);
+        let mut txn = producer.begin(actor, Exposure::Never);
         let _ = producer.write(actor, &mut txn, tp).await;
     }
 }
