@@ -106,8 +106,9 @@ pub enum ResignOutcome {
     Unsupported,
 }
 
-/// An input of the replica.
+/// An input of the replica. A test fails unless the random histories draw each variant.
 #[derive(Clone, PartialEq, Eq, Debug)]
+#[cfg_attr(test, derive(strum::IntoStaticStr, strum::VariantNames))]
 pub enum Event {
     /// The image has this state of the partition, and this broker's own registration. An older state than before is ignored.
     Assigned(Arc<Partition>),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::dice::{mix, Dice};
-use crate::replica::{EpochStart, Event, OpenedLog};
+use crate::replica::{Cleaned, EpochStart, Event, OpenedLog};
 
 /// A record. `chain` follows from it and all records before it, so that two logs that have one record in common are equal up
 /// to it.
@@ -53,6 +53,8 @@ pub(super) struct Disk {
     pub records: Vec<Record>,
     durable: i64,
     pub high_watermark: i64,
+    /// The checkpoint of compaction. No two records have the same key, so the cleaner removes none.
+    pub cleaned: Option<Cleaned>,
     /// Under way.
     pub writes: Vec<Write>,
     flushes: VecDeque<Flush>,

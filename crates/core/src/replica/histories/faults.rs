@@ -1,11 +1,12 @@
 //! What happens to whole nodes: crashes, shutdowns, starts, failed disks, sessions that end.
 
+use super::conditions::Conditions;
 use super::disk::Disk;
 use super::node::Node;
 use super::world::World;
 use crate::controller::{Registration, Request};
 use crate::metadata::FlushMode;
-use crate::replica::{Event, Replica};
+use crate::replica::{Cleaned, Event, Handover, Replica};
 
 impl World {
     /// The process of a node ends. A process that is killed leaves what it has written; a loss of power does not.
@@ -24,6 +25,7 @@ impl World {
         node.hangs_until = 0;
         node.is_shutting_down = false;
         node.slots.clear();
+        node.conditions = Conditions::default();
         self.note(|_| format!("node {} crashes", at + 1));
         for other in 0..self.nodes.len() {
             self.link(at, other).clear();
@@ -78,7 +80,8 @@ impl World {
             self.cluster.eligible.remove(&node.id);
         }
 
-        let replica = Replica::new(node.id, self.settings, node.disk.open());
+        let cleaned = node.disk.cleaned.unwrap_or(Cleaned::NONE);
+        let replica = Replica::new(node.id, self.settings, node.disk.open()).with_cleaned(cleaned);
         node.high_watermark = replica.bounds().high_watermark.0;
         node.replica = Some(replica);
 
@@ -88,7 +91,7 @@ impl World {
         self.note(|world| {
             format!("node {} starts, wiped: {is_wiped}: {:?}", at + 1, world.cluster.partition())
         });
-        Ok(())
+        self.maybe_begin_repair(at)
     }
 
     /// A node begins a controlled shutdown, and runs on for a while. It keeps only a leadership that nobody can take over.
@@ -97,6 +100,8 @@ impl World {
         self.totals.shutdowns += 1;
         self.nodes[at].is_shutting_down = true;
         self.note(|_| format!("node {id} shuts down"));
+        let waits_until = self.within(1000);
+        self.event(at, Event::HandOver(Handover::Shutdown { waits_until }))?;
         self.cluster.ask(Request::BeginShutdown { node: id, broker_epoch, fence: false });
         let partition = self.cluster.partition();
         if partition.leader == Some(id) && partition.isr.len() > 1 {

@@ -2,7 +2,7 @@
 
 use super::node::Node;
 use super::world::World;
-use crate::replica::Replica;
+use crate::replica::{Headroom, Replica};
 
 /// Rounds of 20 ms.
 const HEAL_ROUNDS: u64 = 500;
@@ -28,6 +28,8 @@ impl World {
             if self.nodes[at].replica.is_none() {
                 self.start_node(at)?;
             }
+            self.set_headroom(at, Headroom::Enough)?;
+            self.end_repair(at)?;
         }
 
         let acked = self.check.acked;
@@ -64,6 +66,28 @@ impl World {
         }
         self.delete_records(leader)?;
         self.heal()
+    }
+
+    /// In some histories, the leader's disk then fills up. Another replica takes over, and the partition heals again.
+    pub fn fill_leader(&mut self) -> Result<(), String> {
+        let are_all_up = self.nodes.iter().all(|node| node.replica.is_some());
+        let partition = self.cluster.partition();
+        let Some(leader) = partition.leader else { return Ok(()) };
+        if !are_all_up || partition.isr.len() < 2 || !self.dice.one_in(8) {
+            return Ok(());
+        }
+
+        self.totals.full_leaders += 1;
+        let headroom = [Headroom::Low, Headroom::Exhausted][self.dice.index(2)];
+        self.set_headroom((leader.0 - 1) as usize, headroom)?;
+        for _ in 0..HEAL_ROUNDS {
+            self.now_ms += 20;
+            self.quiet_round(None)?;
+            if self.cluster.partition().leader != Some(leader) {
+                return self.heal();
+            }
+        }
+        Err(format!("disk-health: node {leader} leads with a full disk: {:?}", self.cluster.partition()))
     }
 
     /// One that never returns, where others are enough and one of them has every committed record (KIP-966).

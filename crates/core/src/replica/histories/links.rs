@@ -6,7 +6,7 @@ use super::disk::Record;
 use super::node::Node;
 use super::world::World;
 use crate::metadata::FlushMode;
-use crate::replica::{Body, Event, Message, Replica};
+use crate::replica::{Body, Event, Message};
 
 /// Messages on one connection; beyond, they are lost.
 const MESSAGES_MAX: usize = 32;
@@ -118,9 +118,9 @@ impl World {
 
     /// Whether there was a message that the follower takes now.
     pub fn deliver_to_follower(&mut self, from: usize, to: usize, is_lost: bool) -> Result<bool, String> {
-        let is_writing = self.nodes[to].replica.as_ref().is_none_or(Replica::is_writing);
+        let is_busy = self.nodes[to].is_busy();
         let queue = &mut self.link(from, to).to_follower;
-        let next = queue.pop_front_if(|(message, _)| !is_writing || !matches!(message.body, Body::Append(_)));
+        let next = queue.pop_front_if(|(message, _)| !is_busy || !matches!(message.body, Body::Append(_)));
         let Some((message, records)) = next else { return Ok(false) };
         if !is_lost {
             let from = self.nodes[from].id;
@@ -145,6 +145,9 @@ impl World {
                 return Err(format!("log-start: node {} sends records that it has deleted", from + 1));
             }
             Body::Append(append) => self.nodes[from].disk.read(append.prev.end.0, append.end.0),
+            Body::Ack { disk, .. } if disk.status.headroom() != self.nodes[from].conditions.headroom => {
+                return Err(format!("disk-health: node {} misreports its free space", from + 1));
+            }
             _ => vec![],
         };
         let is_leader = matches!(message.body, Body::Open { .. } | Body::Diverged { .. } | Body::Append(_));

@@ -1,13 +1,15 @@
 //! Whole partitions in memory: replicas with simulated logs, connections that lose messages and break, and the real
 //! controller. Random schedules of crashes, controlled shutdowns, power losses, replaced disks, failing and hanging writes,
-//! fences and late images. Each third seed runs once more with reassignments. A history depends on its seed alone.
+//! fences, late images, and the [`conditions`] of running replicas.
+//! Each third seed runs once more with reassignments. A history depends on its seed alone.
 //!
 //! Checked are: `committed-prefix`, `log-matching`, `one-leader-per-epoch`, `hw-monotonic`, `acked-durable`, `log-start`,
-//! `isr-subset`, and `liveness`: once the faults have ended all replicas are in sync and equal, and new records are
-//! committed.
+//! `isr-subset`, `disk-health`: a leader whose disk hangs or is full gives way, and `liveness`: once the faults have ended all
+//! replicas are in sync and equal, and new records are committed.
 
 mod check;
 mod cluster;
+mod conditions;
 pub(crate) mod dice;
 mod disk;
 mod faults;
@@ -16,9 +18,15 @@ mod links;
 mod moves;
 mod node;
 mod requests;
+mod task;
 mod world;
 
+use std::collections::BTreeSet;
+
+use strum::VariantNames;
 use world::World;
+
+use super::Event;
 
 /// The number of histories at the full size.
 const HISTORIES: u32 = 2_000;
@@ -51,6 +59,21 @@ fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history(
     if seeds().end - seeds().start >= u64::from(HISTORIES) {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
+}
+
+#[test]
+fn the_histories_draw_every_event() {
+    let cluster = cluster::Founded::new();
+    let mut missing: BTreeSet<&str> = Event::VARIANTS.iter().copied().collect();
+    for seed in 1..=u64::from(HISTORIES) {
+        let mut world = World::new(seed, &cluster);
+        assert_eq!(world.run(), Ok(()), "seed {seed}");
+        missing.retain(|name| !world.drawn.contains(name));
+        if missing.is_empty() {
+            return;
+        }
+    }
+    panic!("no history draws {missing:?}");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use norn_protocol::types::NodeId;
 
 use super::cluster::Cluster;
+use super::conditions::Conditions;
 use super::disk::Disk;
 use super::node::Node;
 use super::world::World;
@@ -43,6 +44,7 @@ impl World {
         node.producing = None;
         node.high_watermark = 0;
         node.slots.clear();
+        node.conditions = Conditions::default();
         node.replica = Some(Replica::new(node.id, self.settings, node.disk.open()));
         self.totals.deleted_replicas += 1;
         self.note(|_| format!("node {} deletes its replica", at + 1));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
+use super::conditions::Conditions;
 use super::disk::Disk;
 use crate::replica::Replica;
 
@@ -48,6 +49,7 @@ pub(super) struct Node {
     pub slots: BTreeMap<u64, SlotRequest>,
     /// The high watermark that it has shown since its start.
     pub high_watermark: i64,
+    pub conditions: Conditions,
 }
 
 impl Node {
@@ -69,7 +71,18 @@ impl Node {
             producing: None,
             slots: BTreeMap::new(),
             high_watermark: 0,
+            conditions: Conditions::default(),
         }
+    }
+
+    /// Whether it runs, and its disk completes work at this time.
+    pub fn disk_responds(&self, now_ms: u64) -> bool {
+        self.replica.is_some() && !self.has_failed && self.hangs_until <= now_ms
+    }
+
+    /// Whether it cannot begin to use its log now.
+    pub fn is_busy(&self) -> bool {
+        self.conditions.operation.is_some() || self.replica.as_ref().is_none_or(Replica::is_writing)
     }
 
     /// Whether its process has to end before the replica can be in sync again.

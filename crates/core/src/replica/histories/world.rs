@@ -1,6 +1,7 @@
 //! The nodes of a history, what is on its way between them, and the schedule.
 
-use std::collections::VecDeque;
+use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, Offset};
@@ -12,8 +13,8 @@ use super::disk::{Record, Write};
 use super::links::Link;
 use super::node::{Node, SlotRequest};
 use super::requests::Pending;
-use crate::metadata::FlushMode;
-use crate::replica::{Acks, Action, Event, LogStatus, Replica, Settings, Slot};
+use crate::metadata::{FlushMode, Partition, Tier};
+use crate::replica::{Acks, Event, Replica, Settings, Slot};
 
 /// Steps with faults.
 const CHAOS_STEPS: u64 = 600;
@@ -60,7 +61,10 @@ totals!(
     late_registrations,
     unsynced_losses,
     moves,
-    deleted_replicas
+    deleted_replicas,
+    stalled_leaders,
+    full_leaders,
+    failed_repairs
 );
 
 /// One history; see the module.
@@ -86,9 +90,13 @@ pub(super) struct World {
     rounds_one_in: u64,
     /// One start in `wiped_one_in` finds an empty disk.
     pub wiped_one_in: u64,
+    /// One step in `conditions_one_in` changes a node's [conditions](super::conditions).
+    pub conditions_one_in: u64,
+    /// The kinds of event that a replica has taken.
+    pub drawn: BTreeSet<&'static str>,
     pub totals: Totals,
     pub trace: Vec<String>,
-    is_traced: bool,
+    pub is_traced: bool,
     pub digest: u64,
 }
 
@@ -121,6 +129,8 @@ impl World {
             frequent: FREQUENT[dice.index(FREQUENT.len())],
             wiped_one_in: [2, 6][dice.index(2)],
             rounds_one_in: [4, 10, 30][dice.index(3)],
+            conditions_one_in: [8, 40, 400][dice.index(3)],
+            drawn: BTreeSet::new(),
             totals: Totals::default(),
             trace: vec![],
             is_traced: std::env::var_os("NORN_TRACE").is_some(),
@@ -134,12 +144,14 @@ impl World {
         (0..self.nodes.len()).try_for_each(|at| self.start_node(at))?;
         for _ in 0..CHAOS_STEPS {
             self.maybe_move();
+            self.maybe_change_conditions()?;
             self.chaos()?;
             self.cluster.check()?;
             self.check_candidates()?;
         }
         self.heal()?;
-        self.overtake_follower()
+        self.overtake_follower()?;
+        self.fill_leader()
     }
 
     /// Whoever the controller may elect has every committed record, whatever happens next.
@@ -262,20 +274,38 @@ impl World {
         if !partition.replicas.contains(&self.nodes[at].id) {
             return self.delete_replica(at);
         }
-        self.event(at, Event::Assigned(partition))
+        self.assign(at, partition)
+    }
+
+    /// Now and then an election comes with a tier. It has only committed records of the elected log, so that log stays as it is.
+    fn assign(&mut self, at: usize, partition: Arc<Partition>) -> Result<(), String> {
+        let Some(replica) = &self.nodes[at].replica else { return Ok(()) };
+        let is_new_epoch =
+            replica.partition().is_none_or(|known| known.leader_epoch < partition.leader_epoch);
+        let is_elected = is_new_epoch && partition.leader == Some(self.nodes[at].id);
+        if !is_elected || replica.is_writing() || self.dice.one_in(2) {
+            return self.event(at, Event::Assigned(partition));
+        }
+
+        let tier = Box::new(Tier { end: replica.bounds().high_watermark, ..Tier::default() });
+        self.event(at, Event::ElectedWithTier { partition, tier })?;
+        if self.nodes[at].replica.as_ref().is_some_and(Replica::is_writing) {
+            return Err(format!("committed-prefix: node {} resets a log that continues its tier", at + 1));
+        }
+        Ok(())
     }
 
     pub fn tick(&mut self, at: usize) -> Result<(), String> {
         let due = self.nodes[at].replica.as_ref().and_then(Replica::next_deadline);
         if due.is_none_or(|due| due > self.now()) {
-            return Ok(());
+            return self.check_stalled_leader(at);
         }
         self.event(at, Event::Tick)?;
         let next = self.nodes[at].replica.as_ref().and_then(Replica::next_deadline);
         if next.is_some_and(|next| next <= self.now()) {
             Err(format!("liveness: node {} is due again at once", at + 1))
         } else {
-            Ok(())
+            self.check_stalled_leader(at)
         }
     }
 
@@ -283,7 +313,7 @@ impl World {
     pub fn produce(&mut self, at: usize) -> Result<(), String> {
         let Some(replica) = &self.nodes[at].replica else { return Ok(()) };
         let (Some(epoch), Ok(()), false) =
-            (replica.leads_in(), replica.admit(Acks::All), replica.is_writing())
+            (replica.leads_in(), replica.admit(Acks::All), self.nodes[at].is_busy())
         else {
             return Ok(());
         };
@@ -308,6 +338,10 @@ impl World {
         else {
             return Ok(());
         };
+        if self.nodes[at].conditions.operation.is_some() {
+            return Ok(());
+        }
+
         let bounds = replica.bounds();
         let start =
             bounds.start.plus(self.dice.below((bounds.high_watermark.0 - bounds.start.0 + 1) as u64) as i64);
@@ -326,11 +360,15 @@ impl World {
     }
 
     pub fn end_write(&mut self, at: usize) -> Result<(), String> {
-        let node = &mut self.nodes[at];
-        if node.has_failed || node.hangs_until > self.now_ms || node.replica.is_none() {
+        if !self.nodes[at].disk_responds(self.now_ms) {
             return Ok(());
         }
+        self.end_early_stall(at)?;
+        if let Some(operation) = self.nodes[at].conditions.operation.take() {
+            return self.end_operation(at, operation);
+        }
 
+        let node = &mut self.nodes[at];
         let Some(write) = node.disk.take_write(&mut self.dice) else { return Ok(()) };
         if let Write::Append { at, records } = &write {
             self.check.wrote(node.id, &node.disk, *at, records)?;
@@ -351,144 +389,13 @@ impl World {
     }
 
     pub fn end_flush(&mut self, at: usize) -> Result<(), String> {
-        let node = &mut self.nodes[at];
-        if node.has_failed || node.hangs_until > self.now_ms || node.replica.is_none() {
+        if !self.nodes[at].disk_responds(self.now_ms) {
             return Ok(());
         }
-        match node.disk.end_flush() {
+        self.end_early_stall(at)?;
+        match self.nodes[at].disk.end_flush() {
             Some(event) => self.event(at, event),
             None => Ok(()),
-        }
-    }
-
-    pub fn event(&mut self, at: usize, event: Event) -> Result<(), String> {
-        self.step(at, event, vec![])
-    }
-
-    /// Hands an event to a node, unless it is down, and does what the replica says. `arrived`: the records of an Append.
-    pub fn step(&mut self, at: usize, event: Event, mut arrived: Vec<Record>) -> Result<(), String> {
-        let mut events = VecDeque::from([event]);
-        while let Some(event) = events.pop_front() {
-            let now = self.now();
-            let Some(replica) = &mut self.nodes[at].replica else { return Ok(()) };
-            let mut actions = vec![];
-            if self.is_traced {
-                self.trace.push(format!("{} ms: node {}: {event:?}", self.now_ms, at + 1));
-            }
-            replica.step(event, now, &mut actions);
-            for action in actions {
-                self.note(|_| format!("    {action:?}"));
-                self.perform(at, action, &mut arrived, &mut events)?;
-            }
-
-            let node = &mut self.nodes[at];
-            let is_synced = node.replica.as_ref().is_some_and(Replica::needs_syncs) && !node.has_failed;
-            if is_synced && node.disk.start_flush() {
-                events.push_back(Event::FlushStarted);
-            }
-        }
-        if self.dice.one_in(16) {
-            self.check_complete(at)
-        } else {
-            Ok(())
-        }
-    }
-
-    /// A replica has done all that follows from what it knows: nobody waits for the next event.
-    fn check_complete(&mut self, at: usize) -> Result<(), String> {
-        let now = self.now();
-        let unchanged = Event::Configured(self.settings);
-        let Some(replica) = &mut self.nodes[at].replica else { return Ok(()) };
-        let mut actions = vec![];
-        replica.step(unchanged, now, &mut actions);
-        let epochs = replica.epochs();
-        if let Some(action) = actions.first() {
-            return Err(format!("liveness: node {} has left undone: {action:?}", at + 1));
-        }
-
-        // What a failed log has of the last operation is not known before its next start.
-        let is_known = !replica.is_writing() && !self.nodes[at].has_failed;
-        if !is_known || epochs == self.nodes[at].disk.epochs() {
-            Ok(())
-        } else {
-            Err(format!("log-matching: node {} does not have the epochs {epochs:?}", at + 1))
-        }
-    }
-
-    fn perform(
-        &mut self,
-        at: usize,
-        action: Action,
-        arrived: &mut Vec<Record>,
-        events: &mut VecDeque<Event>,
-    ) -> Result<(), String> {
-        let is_async = self.settings.flush_mode == FlushMode::Async;
-        let node = &mut self.nodes[at];
-        match action {
-            Action::StartEpoch { epoch, .. } => {
-                self.totals.leaders += 1;
-                self.check.leads((node.id, node.broker_epoch), epoch, &node.disk)?;
-            }
-            Action::AdvanceHighWatermark(Offset(to)) => {
-                self.check.committed(node.id, &node.disk, node.high_watermark, to)?;
-                node.high_watermark = to;
-                if self.dice.one_in(2) {
-                    node.disk.high_watermark = to;
-                }
-            }
-            Action::Answer { slot, result } => self.answered(at, slot, result.ok())?,
-            Action::Resign { epoch, log } => self.resign(at, epoch, log, None),
-            Action::ResignTo { epoch, successors, .. } => {
-                self.resign(at, epoch, LogStatus::Online, Some(successors))
-            }
-            Action::ReportSlowDisk { .. } | Action::ReportNoSuccessor | Action::GiveUpEligibility => {}
-            Action::AppendReceived => {
-                let records = std::mem::take(arrived);
-                node.disk.writes.push(Write::Append { at: node.disk.end(), records });
-            }
-            Action::Truncate { lost, .. } | Action::Restart { lost, .. } if lost > 0 && !is_async => {
-                return Err(format!("committed-prefix: node {} truncates {lost} committed records", node.id));
-            }
-            Action::Truncate { end, high_watermark, .. } => {
-                self.totals.truncations += 1;
-                node.high_watermark = high_watermark.0;
-                node.disk.writes.push(Write::Truncate { end: end.0 });
-            }
-            Action::Restart { start, .. } => {
-                self.totals.restarts += 1;
-                node.high_watermark = start.0;
-                node.disk.writes.push(Write::Restart { start: start.0 });
-            }
-            Action::Pad { .. } => unreachable!("no history has a tier"),
-            Action::DeleteRecords { start } => {
-                node.disk.delete_before(start.0);
-                events.push_back(Event::LogStartMoved { start });
-            }
-            Action::TakeOffline(reason) => {
-                return Err(format!("committed-prefix: node {}: {reason}", node.id))
-            }
-            Action::Send { to, message } => self.post(at, (to.0 - 1) as usize, message)?,
-            Action::AlterPartition { request: number, leader_epoch, partition_epoch, isr } => {
-                self.check_joiners(leader_epoch, &isr)?;
-                self.alter_partition(at, number, leader_epoch, partition_epoch, isr);
-            }
-        }
-        Ok(())
-    }
-
-    fn answered(&mut self, at: usize, slot: Slot, result: Option<Offset>) -> Result<(), String> {
-        let asked = self.nodes[at].slots.remove(&slot.0).ok_or("liveness: a slot was answered twice")?;
-        match (asked, result) {
-            (SlotRequest::Record { offset, value }, Some(_)) => {
-                self.totals.acked += 1;
-                self.check.acked(offset, value)
-            }
-            (SlotRequest::DeleteRecords, Some(Offset(start))) => {
-                self.totals.deleted += 1;
-                self.check.deleted = self.check.deleted.max(start);
-                Ok(())
-            }
-            (_, None) => Ok(()),
         }
     }
 }
