@@ -24,7 +24,7 @@ use norn_protocol::{
     ErrorCode,
 };
 use tokio::sync::oneshot::error::TryRecvError;
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::{info, warn};
 
 use crate::{
@@ -144,8 +144,6 @@ async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instan
     let asked = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
     match calls.call(node, DrainRequest { leaders: asked.collect() }, deadline).await {
         Ok(answer) => answer.drained,
-        // A node before version 0.3 cannot drain. Treat its leaders as drained, so that leadership can still move.
-        Err(status) if status.code() == Code::Unimplemented => vec![true; leaders.len()],
         Err(_) => vec![],
     }
 }

@@ -7,7 +7,6 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     controller::{Failure, Request},
-    metadata::FeatureLevel,
     quota::{QuotaChange, QuotaError},
 };
 use norn_env::clock::Instant;
@@ -84,8 +83,6 @@ async fn alter(
     if changes.is_empty() {
         return Ok(ItemResults::Each(vec![].into_iter()));
     }
-    let image = controller.current_image(deadline).await?;
-    image.require_level(FeatureLevel::SECURITY, "Changing quotas").map_err(Failure::from)?;
     Ok(ItemResults::from(controller.request(Request::AlterQuotas { changes, validate_only }, deadline).await))
 }
 

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     controller::{ControllerError, Failure, PartitionMove, ReassignmentError, Request, ITEMS_MAX},
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     nodes::listed,
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
@@ -50,11 +50,10 @@ pub(super) async fn handle(
                 .with_partition_index(requested.partition_index)
                 .with_error_message(None);
             match to_forward(&image, topic.name.as_str(), requested, may_change_factor) {
-                Ok(Some(asked)) => {
+                Ok(asked) => {
                     places.push((topics.len(), partitions.len()));
                     moves.push(asked);
                 }
-                Ok(None) => {}
                 Err(error) => fail(&mut result, &error.into(), &mut messages),
             }
             partitions.push(result);
@@ -77,13 +76,13 @@ pub(super) async fn handle(
     call.ready(&response.with_error_message(None).with_responses(topics))
 }
 
-/// The move that the controller has to decide on; `None` if nothing has to change.
+/// The move that the controller has to decide on.
 fn to_forward(
     image: &Image,
     name: &str,
     requested: &ReassignablePartition,
     may_change_factor: bool,
-) -> Result<Option<PartitionMove>, ControllerError> {
+) -> Result<PartitionMove, ControllerError> {
     let topic = image.topic_by_name(name).ok_or_else(|| ReassignmentError::UnknownTopic(name.to_owned()))?;
     let partition = PartitionIndex(requested.partition_index);
     if topic.partition(partition).is_none() {
@@ -91,12 +90,11 @@ fn to_forward(
     }
     let target = requested.replicas.as_ref().map(|nodes| nodes.iter().map(|node| NodeId(node.0)).collect());
     let asked = PartitionMove { topic: topic.id, partition, target };
-    // Validate locally first: an invalid target may be arbitrarily long, and a controller at a lower feature level does not
-    // support the request.
-    if asked.target.is_some() || !image.has_level(FeatureLevel::NODE_CHANGES) {
+    // Validate locally first, since an invalid target may be arbitrarily long.
+    if asked.target.is_some() {
         asked.check(image, may_change_factor)?;
     }
-    Ok(image.has_level(FeatureLevel::NODE_CHANGES).then_some(asked))
+    Ok(asked)
 }
 
 fn change(call: &Call, image: &Image, asked: &PartitionMove) -> Change {

@@ -26,9 +26,7 @@ use norn_protocol::{
 
 use super::{
     common::{
-        coordinators::share_group::{
-            change_offsets, denial, error_fields, prepare_state_topic, require_level,
-        },
+        coordinators::share_group::{change_offsets, denial, error_fields, prepare_state_topic},
         request::strings::shared_str,
     },
     Call, Responder, TopicCreator, Yielder,
@@ -50,9 +48,6 @@ pub(super) async fn handle(
 ) -> Reply {
     let responder = call.responder();
     let group_id = request.group_id;
-    if let Err(refusal) = require_level(&call, controller).await {
-        return Reply::Ready(encode(responder, vec![], Err(refusal)));
-    }
 
     // The client may have created a topic just now, through another broker.
     let image = controller.catch_up().await;

@@ -20,14 +20,13 @@ use uuid::Uuid;
 use super::{
     common::{
         authorization::access::failure,
-        coordinators::group::{ask_coordinator, client_host, client_id, require_level, COORDINATOR_TIMEOUT},
+        coordinators::group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
         request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
     Call, Responder, Yielder,
 };
 use crate::{
     config::{Config, GroupProtocols},
-    controller::Controller,
     coordinator::Coordinators,
     server::{self, Reply},
 };
@@ -43,16 +42,11 @@ pub(super) async fn handle(
     call: Call,
     request: ConsumerGroupHeartbeatRequest,
     coordinators: &Coordinators,
-    controller: &Controller,
     config: &Config,
 ) -> Reply {
     let responder = call.responder();
     let protocols = &config.group_protocols;
-    let admitted = match require_protocol(&call, controller, protocols).await {
-        Ok(()) => admit(&call, &request, protocols).await,
-        Err(refusal) => Err(refusal),
-    };
-    let heartbeat = match admitted {
+    let heartbeat = match admit(&call, &request, protocols).await {
         Ok(heartbeat) => Box::new(heartbeat),
         Err(refusal) => return Reply::Ready(encode(responder, Err(refusal))),
     };
@@ -71,25 +65,17 @@ pub(super) async fn handle(
     .await
 }
 
-async fn require_protocol(
-    call: &Call,
-    controller: &Controller,
-    protocols: &GroupProtocols,
-) -> Result<(), Refusal> {
-    if !protocols.consumer_enabled {
-        let message = "The broker's group.coordinator.rebalance.protocols does not include consumer: use \
-             group.protocol=classic.";
-        return Err(Refusal::new(ErrorCode::UnsupportedVersion, message));
-    }
-    require_level(call, controller, "group.protocol=consumer").await
-}
-
 /// Authorizes and validates the request, and converts it for the coordinator.
 async fn admit(
     call: &Call,
     request: &ConsumerGroupHeartbeatRequest,
     protocols: &GroupProtocols,
 ) -> Result<ConsumerHeartbeat, Refusal> {
+    if !protocols.consumer_enabled {
+        let message = "The broker's group.coordinator.rebalance.protocols does not include consumer: use \
+             group.protocol=classic.";
+        return Err(Refusal::new(ErrorCode::UnsupportedVersion, message));
+    }
     let mut names = BTreeSet::new();
     let mut yielder = Yielder::default();
     for name in request.subscribed_topic_names.iter().flatten() {

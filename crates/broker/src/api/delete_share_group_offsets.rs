@@ -20,7 +20,7 @@ use norn_protocol::{
 
 use super::{
     common::{
-        coordinators::share_group::{change_offsets, denial, error_fields, require_level},
+        coordinators::share_group::{change_offsets, denial, error_fields},
         request::strings::{shared_str, str_bytes},
     },
     Call, Responder, Yielder,
@@ -39,9 +39,6 @@ pub(super) async fn handle(
 ) -> Reply {
     let responder = call.responder();
     let group_id = request.group_id;
-    if let Err(refusal) = require_level(&call, controller).await {
-        return Reply::Ready(encode(responder, vec![], Err(refusal)));
-    }
 
     let image = controller.image();
     let mut topics = BTreeSet::new();

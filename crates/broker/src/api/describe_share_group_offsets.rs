@@ -16,7 +16,7 @@ use norn_core::{
     acl::{Operation, Resource},
     group::{
         share::{PartitionKey, StoredPartitions},
-        Coordinator, Refusal,
+        Coordinator,
     },
     metadata::Image,
     share_state::{Outcome, Request, ShareKey, Snapshot, StateError},
@@ -28,7 +28,7 @@ use super::{
     common::{
         coordinators::{
             group::{query_group, COORDINATOR_TIMEOUT},
-            share_group::{denial, error_fields, require_level},
+            share_group::{denial, error_fields},
         },
         limits::listing::{response_full_message, Listing, RESPONSE_FULL},
         request::strings::{shared_str, str_bytes},
@@ -56,7 +56,6 @@ pub(super) async fn handle(
     controller: &Controller,
     budgets: &Budgets,
 ) -> Reply {
-    let level = require_level(&call, controller).await;
     let responder = call.responder();
     let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
@@ -72,13 +71,12 @@ pub(super) async fn handle(
             let described = async {
                 let stored =
                     query_group(&access, &coordinators, deadline, &id, Coordinator::share_partitions).await;
-                let stored =
-                    match level.clone().and_then(|()| stored.map_err(Refusal::from)).map_err(error_fields) {
-                        Ok(stored) => stored,
-                        Err((code, message)) => {
-                            return response().with_error_code(code).with_error_message(message)
-                        }
-                    };
+                let stored = match stored.map_err(error_fields) {
+                    Ok(stored) => stored,
+                    Err((code, message)) => {
+                        return response().with_error_code(code).with_error_message(message)
+                    }
+                };
                 let image = controller.image();
                 let mut topics = match topics {
                     Some(topics) => named(topics, &access, &image).await,

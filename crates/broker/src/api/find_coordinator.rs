@@ -20,10 +20,7 @@ use super::{
     common::authorization::access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
-use crate::{
-    controller::Controller, groups::OFFSETS_TOPIC, partition::require_transactions, server::Reply,
-    status::Board,
-};
+use crate::{controller::Controller, groups::OFFSETS_TOPIC, server::Reply, status::Board};
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;
@@ -111,10 +108,6 @@ async fn prepare_topic(
             Ok(OFFSETS_TOPIC)
         }
         KEY_TRANSACTION => {
-            require_transactions(controller, deadline)
-                .await
-                .map_err(failure)?
-                .map_err(|low| unsupported(low.to_string()))?;
             creator.prepare_transaction_topic(deadline).await.map_err(failure)?;
             Ok(TRANSACTION_STATE_TOPIC)
         }

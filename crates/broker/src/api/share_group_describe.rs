@@ -19,10 +19,7 @@ use norn_protocol::ErrorCode;
 
 use super::{
     common::{
-        coordinators::{
-            group::{query_group, COORDINATOR_TIMEOUT},
-            share_group::require_level,
-        },
+        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
         limits::listing::{response_full_message, Listing, RESPONSE_FULL},
         request::strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     },
@@ -37,7 +34,6 @@ pub(super) async fn handle(
     controller: &Controller,
     budgets: &Budgets,
 ) -> Reply {
-    let level = require_level(&call, controller).await;
     let responder = call.responder();
     let deadline = call.received + COORDINATOR_TIMEOUT;
     let access = call.access.clone();
@@ -55,7 +51,7 @@ pub(super) async fn handle(
                 let found =
                     query_group(&access, &coordinators, deadline, id, Coordinator::describe_share_group)
                         .await;
-                let described = match level.clone().and_then(|()| found?) {
+                let described = match found.unwrap_or_else(|code| Err(code.into())) {
                     Ok(group) => fill(group, &access, &controller.image()).await,
                     Err(refusal) => Err(refusal),
                 };

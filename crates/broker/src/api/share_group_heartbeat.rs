@@ -21,14 +21,13 @@ use super::{
     common::{
         coordinators::{
             group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
-            share_group::{denial, error_fields, prepare_state_topic, require_level},
+            share_group::{denial, error_fields, prepare_state_topic},
         },
         request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
     Call, Responder, TopicCreator, Yielder,
 };
 use crate::{
-    controller::Controller,
     coordinator::Coordinators,
     server::{self, Reply},
 };
@@ -37,12 +36,10 @@ pub(super) async fn handle(
     call: Call,
     request: ShareGroupHeartbeatRequest,
     coordinators: &Coordinators,
-    controller: &Controller,
     creator: &TopicCreator,
 ) -> Reply {
     let responder = call.responder();
     let admitted = async {
-        require_level(&call, controller).await?;
         let heartbeat = admit(&call, &request).await?;
         coordinators.for_key(&request.group_id)?;
         prepare_state_topic(&call, creator).await?;

@@ -1,4 +1,4 @@
-//! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards. `transaction.version` follows it.
+//! UpdateFeatures (key 57, KIP-584). Only `norn.version` can change, and only upwards.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -99,7 +99,7 @@ async fn update(
         .collect();
     let upgrade = Upgrade { level, voters, exempt: exempt(request)?, validate_only: request.validate_only };
 
-    // The controller checks this too, but a controller of version 0.2 does not support the request.
+    // The controller checks this too, but one of version 0.2 would not understand the request.
     let checked = upgrade.check(&image);
     checked.map_err(|error| {
         invalid(format!("Invalid update version {level} for feature {NORN_VERSION}. {error}"))

@@ -12,7 +12,6 @@ use kafka_protocol::messages::{
 };
 use norn_core::{
     acl::{Operation, Resource},
-    metadata::FeatureLevel,
     producer::{Cause, Ending},
     txn::TRANSACTION_STATE_TOPIC,
 };
@@ -104,9 +103,6 @@ impl Aborts {
 
     async fn in_partition(&self, topic: &str, index: i32, ending: Ending) -> Result<(), ErrorCode> {
         let marker = ending.marker;
-        if !self.replicas.controller.image().has_level(FeatureLevel::EXACTLY_ONCE) {
-            return Err(ErrorCode::UnsupportedVersion);
-        }
         if marker.is_commit || !marker.producer_id.is_some() || marker.producer_epoch.0 < 0 {
             return Err(ErrorCode::InvalidRequest);
         }

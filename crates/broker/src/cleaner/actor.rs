@@ -10,7 +10,6 @@ use std::{
     sync::Arc,
 };
 
-use norn_core::metadata::FeatureLevel;
 use norn_env::{
     clock::{self, Duration, Instant},
     duty::Duty,
@@ -111,13 +110,11 @@ pub(super) struct Cleaner {
     inbox: CleanerInbox,
     due: Due,
     failed: BTreeMap<PartitionId, Failed>,
-    /// Whether the operator was told that the feature level is too low.
-    has_named_level: bool,
 }
 
 impl Cleaner {
     pub fn new(id: CleanerId, node: Arc<Node>, inbox: CleanerInbox) -> Cleaner {
-        Cleaner { id, node, inbox, due: Due::default(), failed: BTreeMap::new(), has_named_level: false }
+        Cleaner { id, node, inbox, due: Due::default(), failed: BTreeMap::new() }
     }
 
     pub async fn run(mut self) {
@@ -126,12 +123,12 @@ impl Cleaner {
         let mut was_running = false;
         let duty = Duty::new("cleaner rounds");
         loop {
+            images.mark_unchanged();
             let settings = self.node.settings();
-            let has_level = images.borrow_and_update().has_level(FeatureLevel::EXACTLY_ONCE);
-            let is_running = settings.is_enabled && has_level;
+            let is_running = settings.is_enabled;
             let woken = self.inbox.take();
             if !is_running {
-                self.pause(!has_level && !woken.is_empty());
+                self.pause();
             } else if !was_running || checked_at + settings.backoff <= clock::now() {
                 self.check_all().await;
                 checked_at = clock::now();
@@ -155,7 +152,7 @@ impl Cleaner {
                 select! {
                     () = self.inbox.changed() => {}
                     _ = clock::idle_until(checked_at + settings.backoff), if is_running => {}
-                    // The level or a setting may have changed.
+                    // A setting may have changed.
                     Ok(()) = images.changed() => {}
                 }
             };
@@ -177,21 +174,13 @@ impl Cleaner {
         debug_assert!(is_running || self.due.logs.is_empty(), "a disabled cleaner must have no logs due");
     }
 
-    /// Clears the schedule. `is_level_missed` means that a compacted log is not being cleaned because the feature level is too
-    /// low.
-    fn pause(&mut self, is_level_missed: bool) {
+    /// Clears the schedule.
+    fn pause(&mut self) {
         (self.due, self.failed) = Default::default();
         self.node.setup.metrics.cleaner.update(self.id, |status| {
             status.logs.clear();
             status.ran_at = None;
         });
-        if is_level_missed && !self.has_named_level {
-            self.has_named_level = true;
-            let image = self.node.setup.controller.image();
-            if let Err(too_low) = image.require_level(FeatureLevel::EXACTLY_ONCE, "Compaction") {
-                info!("{too_low}");
-            }
-        }
     }
 
     async fn check_all(&mut self) {

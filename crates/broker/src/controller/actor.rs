@@ -286,9 +286,9 @@ impl ControllerActor {
     fn request(&mut self, submission: Submission) {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
-        let Submission { header, capacity, request, reply } = submission;
+        let Submission { header, request, reply } = submission;
         self.unanswered.insert(ticket, reply);
-        self.step(Event::Requested(Asked { ticket, header, capacity, request }));
+        self.step(Event::Requested(Asked { ticket, header, request }));
     }
 
     /// Passes an event to the state machine, and executes its actions.

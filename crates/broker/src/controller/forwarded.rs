@@ -1,7 +1,8 @@
 //! The encoding of requests that one node forwards to the controller on another: JSON with the names of their Rust types.
 
 use bytes::Bytes;
-use norn_core::controller::{DiskReport, LogCapacity, Request, RequestHeader};
+use norn_core::controller::{DiskReport, Request, RequestHeader};
+use norn_protocol::types::NodeId;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -9,6 +10,7 @@ use serde_json::Value;
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Forwarded<R = Request> {
     pub header: Option<RequestHeader>,
+    /// Only builds below feature level 5 set this field. The controller ignores it.
     pub capacity: Option<LogCapacity>,
     pub request: R,
 }
@@ -25,6 +27,13 @@ pub(super) enum EncodedDiskReport {
 #[derive(Serialize, Deserialize)]
 pub(super) enum TaggedDiskReport {
     DisksFull(DiskReport),
+}
+
+/// How many logs the sender can have open.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(super) struct LogCapacity {
+    node: NodeId,
+    logs_max: usize,
 }
 
 /// Why a forwarded request is not executed.

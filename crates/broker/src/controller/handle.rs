@@ -268,9 +268,8 @@ impl Controller {
     /// Requests another ISR for a partition that this broker leads.
     pub async fn alter_isr(&self, change: IsrChange) -> AlterOutcome {
         let this = self.clone();
-        let may_batch = self.image().has_level(FeatureLevel::GROUPS);
         let send = move |request, deadline| this.send_isr_changes(request, deadline);
-        self.inner.isr_batches.alter(change, may_batch, send).await
+        self.inner.isr_batches.alter(change, send).await
     }
 
     /// Sends ISR changes once a read of the metadata has shown that this node receives messages.

@@ -18,19 +18,15 @@ const ALTER_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct IsrBatches(Batches<IsrChange, AlterOutcome>);
 
 impl IsrBatches {
-    /// Requests a change. `send` is called if the change starts a new batch. Without `may_batch`, it is sent alone and at once.
+    /// Requests a change. `send` is called if the change starts a new batch.
     pub async fn alter<F>(
         &self,
         change: IsrChange,
-        may_batch: bool,
         send: impl FnOnce(Request, Instant) -> F + Send + 'static,
     ) -> AlterOutcome
     where
         F: Future<Output = Result<Response, RequestError>> + Send + 'static,
     {
-        if !may_batch {
-            return request(vec![change], send).await[0];
-        }
         let (position, batch) = self.0.join(change, move |changes| request(changes, send));
         batch.await[position]
     }
@@ -75,7 +71,7 @@ mod tests {
     use crate::controller::batches::ITEMS_MAX;
 
     /// The sizes of the requests for `count` changes at once. The controller rejects those of odd partitions.
-    async fn request_sizes(count: i32, may_batch: bool) -> Vec<usize> {
+    async fn request_sizes(count: i32) -> Vec<usize> {
         let batches = IsrBatches::default();
         let sizes = Arc::new(Mutex::new(vec![]));
         let leader_epoch = LeaderEpoch(0);
@@ -102,11 +98,7 @@ mod tests {
                     }
                 }
             };
-            batches.alter(
-                IsrChange { topic, partition, leader_epoch, partition_epoch, isr: vec![] },
-                may_batch,
-                send,
-            )
+            batches.alter(IsrChange { topic, partition, leader_epoch, partition_epoch, isr: vec![] }, send)
         };
         for (index, outcome) in
             join_all((0..count).map(alter).collect::<Vec<_>>()).await.into_iter().enumerate()
@@ -118,12 +110,11 @@ mod tests {
     }
 
     #[test]
-    fn changes_share_requests_if_the_level_allows_it_and_each_gets_its_own_outcome() {
+    fn changes_share_requests_and_each_gets_its_own_outcome() {
         norn_env::testing::run(|| async {
-            let sizes = request_sizes(2500, true).await;
+            let sizes = request_sizes(2500).await;
             assert!(sizes.len() < 250 && sizes.iter().all(|size| *size <= ITEMS_MAX), "{sizes:?}");
             assert_eq!(sizes.iter().sum::<usize>(), 2500);
-            assert_eq!(request_sizes(5, false).await, [1; 5]);
         });
     }
 }

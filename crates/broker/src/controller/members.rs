@@ -1,9 +1,6 @@
 //! Changes the members of the metadata quorum from any node: sends the change to the leader until it has an answer.
 
-use norn_core::{
-    controller::Failure,
-    metadata::{Endpoint, FeatureLevel},
-};
+use norn_core::{controller::Failure, metadata::Endpoint};
 use norn_env::{
     clock::{self, Instant},
     rescue::{Awaited, Retries},
@@ -59,12 +56,8 @@ impl Controller {
     }
 
     /// The members with every change that was acknowledged before this call.
-    ///
-    /// # Errors
-    /// Also if the feature level allows no change.
     pub async fn members_to_change(&self, deadline: Instant) -> Result<Members, RequestError> {
-        let image = self.current_image(deadline).await?;
-        image.require_level(FeatureLevel::NODE_CHANGES, "Changing the voters").map_err(Failure::from)?;
+        self.current_image(deadline).await?;
         Ok(self.members())
     }
 

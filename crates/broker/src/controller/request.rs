@@ -7,7 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use norn_core::{
-    controller::{Failure, LogCapacity, Request, RequestHeader, Response},
+    controller::{Failure, Request, RequestHeader, Response},
     metadata::{Broker, Image},
 };
 use norn_env::{
@@ -105,7 +105,6 @@ pub(crate) struct Remote {
 /// A request in the queue of the controller's task.
 pub(super) struct Submission {
     pub header: Option<RequestHeader>,
-    pub capacity: Option<LogCapacity>,
     pub request: Request,
     pub reply: oneshot::Sender<Reply>,
 }
@@ -187,9 +186,9 @@ impl RequestSender {
 
     /// Passes a request to the controller's task of this node.
     async fn submit(&self, request: Forwarded, deadline: Instant) -> Result<Reply, RequestError> {
-        let Forwarded { header, capacity, request } = request;
+        let Forwarded { header, request, .. } = request;
         let (reply, receiver) = oneshot::channel();
-        let submission = Submission { header, capacity, request, reply };
+        let submission = Submission { header, request, reply };
         let name = || "the controller's full queue".into();
         queue::send(&self.queue, submission, deadline, name).await.map_err(|error| match error {
             SendError::Closed => RequestError::Stopped,

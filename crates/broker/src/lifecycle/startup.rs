@@ -234,7 +234,6 @@ fn start_replication(
         metrics: partitions.metrics.clone(),
         reachability: peers.liveness.reachability.clone(),
         transport: peers.transport.clone(),
-        named: peers.named.clone(),
     };
     let services = [
         Receiver::new(connections.clone(), &MemoryPlan::of(config, dirs)).register(peers),

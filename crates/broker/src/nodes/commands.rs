@@ -2,7 +2,6 @@
 
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
-    metadata::FeatureLevel,
     nodes::{self, Answer, Command, DefaultFactor, Layout},
 };
 use norn_env::{
@@ -29,9 +28,6 @@ pub(crate) async fn execute(
     deadline: Instant,
 ) -> Result<Answer, Failure> {
     let image = controller.current_image(deadline).await?;
-    if !matches!(command, Command::List {}) {
-        image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
-    }
     if matches!(command, Command::Remove { .. } | Command::Balance {} | Command::PlanBalance {}) {
         confirm_reach(controller, deadline).await;
     }
@@ -147,7 +143,6 @@ pub(crate) async fn unregister(
     deadline: Instant,
 ) -> Result<(), Failure> {
     let image = controller.current_image(deadline).await?;
-    image.require_level(FeatureLevel::NODE_CHANGES, "Unregistering a broker")?;
     if image.replicas_on(node).all == 0 && roster(controller).voters.contains(&node) {
         return Err(NodeError::Votes { node }.into());
     }

@@ -10,7 +10,7 @@ use norn_core::{
     controller::{
         ConfigEdit, ConfigOp, ConfigTarget, Failure, PartitionMove, Request, ResourceEdits, Response, Wanted,
     },
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     nodes::{plan_growth, InternalFactors, Layout, Usage},
 };
 use norn_env::{
@@ -41,7 +41,7 @@ impl Growth {
         let image = controller.image();
         let is_new = image.topic_by_name(replicas.topic).is_none();
         let is_short = replicas.expects_brokers && factor < replicas.wanted;
-        if is_new && is_short && image.has_level(FeatureLevel::NODE_CHANGES) {
+        if is_new && is_short {
             let growing =
                 task::spawn("growth of an internal topic", grow(controller.clone(), replicas, factor));
             self.0.lock().insert(replicas.topic, growing);

@@ -4,10 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use norn_core::nodes::InternalFactors;
-use norn_core::{
-    metadata::FeatureLevel,
-    nodes::{Space, Usage, UsageReport},
-};
+use norn_core::nodes::{Space, Usage, UsageReport};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -74,8 +71,7 @@ impl Meter {
         let image = controller.image();
         let own = controller.node();
         let deadline = clock::now() + REPORT_TIMEOUT;
-        let may_ask = image.has_level(FeatureLevel::NODE_CHANGES);
-        let others = image.registrations().filter(|other| may_ask && !other.fenced && other.node != own);
+        let others = image.registrations().filter(|other| !other.fenced && other.node != own);
         let reports = others.map(|other| async {
             let report = controller.calls().call(other.node, UsageRequest {}, deadline).await.ok()?;
             Some((other.node, report.into_report()))

@@ -63,7 +63,7 @@ pub(crate) use manager::committed::ShortLog;
 pub(crate) use manager::readiness::{wait_until_all_open, wait_until_led};
 pub(crate) use manager::{identify_logs, CloseReport, ManagerSetup, PartitionManager};
 pub(crate) use norn_core::replica::Acks;
-pub(crate) use producers::coordinator_call::{require_transactions, verify};
+pub(crate) use producers::coordinator_call::verify;
 pub use progress::{ReplicaProgress, ShownReplica};
 pub(crate) use read::offset_query::readable_offsets;
 pub(crate) use read::ready_set::ReadySet;

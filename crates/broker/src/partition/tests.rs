@@ -97,10 +97,10 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
         reports,
         remote: None,
     });
-    let form = Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 1 };
+    let form = Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 8 };
     sender.request(None, form, soon()).await.unwrap();
 
-    let features = FeatureRange { min: 1, max: 1 };
+    let features = FeatureRange { min: 1, max: 8 };
     let registration = Registration { node: NODE, incarnation, features, ..Registration::default() };
     let calls = Calls::new(NODE, incarnation, None);
     let controller = Controller::register(quorum, sender, calls, image, registration).await.unwrap();

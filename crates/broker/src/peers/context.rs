@@ -27,7 +27,6 @@ use super::{
     levels::Levels,
     liveness::Liveness,
     lost_data::{LogCheck, Side},
-    named::NamedBrokers,
     processes::{Company, Processes},
     repairs::MetadataRepairs,
     unknown_peers::UnknownPeers,
@@ -88,7 +87,6 @@ pub(crate) struct PeerContext {
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
     pub strangers: UnknownPeers,
-    pub named: NamedBrokers,
     pub services: Arc<Services>,
     /// The handler for incoming replication connections.
     pub replication: Slot<(FrameSource, FrameSink, Arc<PeerContext>), io::Result<()>>,
@@ -151,7 +149,6 @@ impl PeerContext {
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
             strangers: UnknownPeers::default(),
-            named: NamedBrokers::default(),
             services: Arc::default(),
             replication: Slot::empty(),
             request_timeout,

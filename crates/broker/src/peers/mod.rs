@@ -24,7 +24,6 @@ mod levels;
 mod liveness;
 mod lost_data;
 mod members;
-mod named;
 mod processes;
 mod raft_receiver;
 mod raft_sender;
@@ -38,7 +37,6 @@ mod vetting;
 
 pub(crate) use connection::{open, FrameSink, FrameSource, Piece, Purpose};
 pub(crate) use context::{PeerContext, PeerReport, REPORTS_MAX};
-pub(crate) use named::NamedBrokers;
 pub(crate) use recovered::greet_once;
 pub(crate) use renewal::renew_log;
 pub(crate) use start::{join, JoinedPeers, PeerSetup, PeerTasks};

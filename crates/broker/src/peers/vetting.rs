@@ -273,18 +273,6 @@ impl PeerContext {
         member.is_some_and(|member| !self.addresses.borrow().members().has_ended(&member))
     }
 
-    /// Returns whether a broker-only call may be served although it does not identify its process.
-    pub fn admits_unnamed_broker(&self) -> bool {
-        let own = NodeId(self.hello().from.node as i32);
-        let image = self.image.borrow().clone();
-        let is_unknown_peer = self.named.are_all(&image, own);
-        if is_unknown_peer {
-            self.strangers
-                .refused("(unnamed)", "it sent a call from a build that is older than that of every broker");
-        }
-        !is_unknown_peer
-    }
-
     /// Whether a call of this process may be served. A call may overtake both the greeting and the registration of its sender.
     pub async fn admits_caller(&self, node: u64, incarnation: Uuid, deadline: Instant) -> bool {
         if self.knows(node, incarnation) {

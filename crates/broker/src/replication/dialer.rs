@@ -4,11 +4,10 @@
 use std::{collections::BTreeMap, io};
 
 use futures::future::try_join_all;
-use norn_core::{health::Link, metadata::FeatureLevel};
+use norn_core::health::Link;
 use norn_env::{
     clock,
     rescue::{Awaited, Kind, Work},
-    select,
     task::{self, Handle, Tasks},
 };
 use norn_protocol::types::{BrokerEpoch, NodeId};
@@ -52,10 +51,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
     let mut backoff = Backoff::default();
     let reach = context.reachability.track(node, Link::Replication, 0);
     loop {
-        // A broker before version 0.3 treats each new connection as a replacement for the previous one.
-        let knows_lanes = context.images.borrow().has_level(FeatureLevel::GROUPS);
-        let count = if knows_lanes { context.threads.lanes } else { 1 };
-        let error = match connect_all(node, count, &context).await {
+        let error = match connect_all(node, context.threads.lanes, &context).await {
             Ok(lanes) => {
                 backoff = Backoff::default();
                 reach.opened();
@@ -76,7 +72,7 @@ async fn keep_connected(node: NodeId, context: Connections) {
     }
 }
 
-/// Runs a task for each lane, until one of them ends or the feature level allows more.
+/// Runs a task for each lane, until one of them ends.
 async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::Result<()> {
     let link = context.links.to(node);
     let count = lanes.len();
@@ -87,17 +83,9 @@ async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::R
         tasks.spawn(format!("replication to node {node}, lane {index}"), lane);
     }
 
-    let mut images = context.images.clone();
-    let raised = async { images.wait_for(|image| image.has_level(FeatureLevel::GROUPS)).await.is_ok() };
-    let ended = async {
-        select! {
-            ended = tasks.join_next() => ended.and_then(|(_, ended)| ended.ok()).unwrap_or(Ok(())),
-            true = raised, if count < context.threads.lanes => Ok(()),
-        }
-    };
-    let ended = task::idle(|| format!("the end of a connection to node {node}"), ended).await;
+    let ended = task::idle(|| format!("the end of a connection to node {node}"), tasks.join_next()).await;
     link.disconnected();
-    ended
+    ended.and_then(|(_, ended)| ended.ok()).unwrap_or(Ok(()))
 }
 
 /// Opens the first lane alone, so that a broker which is down is dialled only once.

@@ -54,7 +54,7 @@ use uuid::Uuid;
 
 use crate::{
     config::Threads, effective_config::EffectiveConfig, metrics::Metrics, partition::PartitionTable,
-    peers::NamedBrokers, security::tls::PeerTransport, status::Reachability,
+    security::tls::PeerTransport, status::Reachability,
 };
 
 /// After this idle time, the leader's side of a connection sends an empty frame, and the follower's side sends a receipt (a
@@ -79,7 +79,7 @@ fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
 pub(crate) struct Identity {
     pub node: NodeId,
     pub broker_epoch: BrokerEpoch,
-    /// The id of the process; `None` from a node before version 0.4.
+    /// The id of the process; `None` from a node before version 0.4, which is refused.
     pub incarnation: Option<Uuid>,
     pub cluster_id: String,
 }
@@ -98,7 +98,6 @@ pub(crate) struct Connections {
     pub metrics: Arc<Metrics>,
     pub reachability: Reachability,
     pub transport: PeerTransport,
-    pub named: NamedBrokers,
 }
 
 impl Identity {
@@ -106,7 +105,7 @@ impl Identity {
     /// other processes.
     fn is_registered(&self, image: &Image) -> bool {
         image.broker(self.node).is_some_and(|broker| {
-            broker.epoch == self.broker_epoch && self.incarnation.is_none_or(|own| own == broker.incarnation)
+            broker.epoch == self.broker_epoch && self.incarnation == Some(broker.incarnation)
         })
     }
 }
@@ -127,14 +126,10 @@ impl Connections {
         if registered.is_err() {
             norn_env::sometimes!("rare: the registration of a replication peer does not arrive");
         }
-        if !matches!(registered, Ok(true)) || (peer.incarnation.is_none() && self.named.contains(node, epoch))
-        {
+        if !matches!(registered, Ok(true)) {
             return Err(io::Error::other(format!(
                 "the process is not the one that is registered as node {node}"
             )));
-        }
-        if peer.incarnation.is_some() {
-            self.named.insert(node, epoch);
         }
         Ok(())
     }

@@ -428,7 +428,6 @@ mod tests {
             metrics: Metrics::new(&[]),
             reachability: Default::default(),
             transport: PeerTransport::load(&mut config).await.unwrap(),
-            named: Default::default(),
         }
     }
 

@@ -14,8 +14,7 @@
 //! Receipts affect only the timing of retries. They do not say that a record was written, and never advance
 //! the high watermark.
 //!
-//! A receipt is encoded as a `NotYet` for a partition that cannot exist, so a broker of version 0.2 ignores
-//! it. Such a broker also sends no receipts, and its delay counts as zero.
+//! A receipt is encoded as a `NotYet` for a partition that cannot exist.
 
 use std::collections::VecDeque;
 
@@ -35,7 +34,7 @@ const RESOLUTION: Duration = Duration::from_millis(50);
 /// The maximum number of tracked writes without a receipt. Later writes are merged into the last one.
 const WRITES_MAX: usize = 4096;
 
-/// A receipt is encoded as an answer for a partition that cannot exist, so that a broker without support for receipts drops it.
+/// A receipt is encoded as an answer for a partition that cannot exist.
 const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
 
 /// The frame which says how many messages have arrived on this connection. The number wraps.
@@ -59,7 +58,7 @@ struct State {
     /// For each write, the time at which its oldest message was queued, and the sequence number of its last message.
     writes: VecDeque<(Instant, u32)>,
     /// The longest transit time among the messages of the last receipt, whose answers may still be pending. It is `None` before
-    /// the first receipt, and a broker before version 0.3 never sends one.
+    /// the first receipt.
     last_transit: Option<Duration>,
 }
 

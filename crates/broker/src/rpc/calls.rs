@@ -23,8 +23,6 @@ pub(crate) trait Method: prost::Message + Clone + Default + 'static {
     const AWAITS_SERVICE: bool = false;
     /// Whether the method is idempotent, so that a call on a broken connection may be retried.
     const IS_REPEATABLE: bool = true;
-    /// Whether only brokers call this method, so that a caller that does not identify its process may be rejected.
-    const IS_OF_BROKERS: bool = false;
     /// Whether the response has records. It may then have any length, and its transfer may outlast the deadline.
     const HAS_RECORDS: bool = false;
     /// The name and the limit of a budget for concurrent calls of this method to other nodes.

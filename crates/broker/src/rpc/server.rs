@@ -110,7 +110,7 @@ async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http
     let route = context.services.route(request.uri().path());
     let is_admitted = match caller_of(request.headers()) {
         Some((node, incarnation)) => context.admits_caller(node, incarnation, deadline).await,
-        None => !route.is_some_and(|route| route.is_of_brokers) || context.admits_unnamed_broker(),
+        None => false,
     };
     if !is_admitted {
         return Status::permission_denied("the caller is not known as a node of this cluster").into_http();

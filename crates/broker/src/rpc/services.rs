@@ -58,7 +58,6 @@ impl<A: 'static, R: 'static> Slot<A, R> {
 /// What this node keeps for one method.
 pub(super) struct Route {
     pub path: &'static str,
-    pub is_of_brokers: bool,
     /// Decodes the call of another node, and encodes its answer.
     pub respond: fn(Arc<Services>, http::Request<Body>, Instant) -> server::Responding,
     slot: Box<dyn Any + Send + Sync>,
@@ -69,7 +68,6 @@ impl Route {
     pub fn for_method<M: Method>() -> Route {
         Route {
             path: M::PATH,
-            is_of_brokers: M::IS_OF_BROKERS,
             respond: server::respond::<M>,
             slot: Box::new(Slot::<(M, Instant), Answer<M>>::empty()),
             permits: M::PERMITS.map(|(name, limit)| Budget::of_pending_work(name, limit)),

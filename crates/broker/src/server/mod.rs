@@ -26,8 +26,7 @@
 //! - Offset commits and transaction requests, for a coordinator that is starting: 2 s, then
 //!   COORDINATOR_LOAD_IN_PROGRESS.
 //! - TxnOffsetCommit, for the transaction's coordinator: 5 s, then COORDINATOR_NOT_AVAILABLE.
-//! - Consumer and share groups, for the controller to confirm a feature level below 5 (25 s), or to create
-//!   `__share_group_state` (5 s): then COORDINATOR_NOT_AVAILABLE.
+//! - Share groups, for the controller to create `__share_group_state`: 5 s, then COORDINATOR_NOT_AVAILABLE.
 //!
 //! These waits are in a response's future, so they block only later responses:
 //!

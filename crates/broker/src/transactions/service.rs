@@ -19,7 +19,7 @@ use crate::{
     controller::Controller,
     coordinator::{await_response, CoordinatorHandle, Coordinators},
     groups::OFFSETS_TOPIC,
-    partition::{require_transactions, LeaderQuestion, Partition, PartitionTable},
+    partition::{LeaderQuestion, Partition, PartitionTable},
     rpc::{self, topic_id, FindOpen, Handler, Question, Target, TxnAnswer, TxnCall, Verify, WriteMarkers},
 };
 
@@ -50,13 +50,7 @@ impl Submitted {
 
 impl TxnCoordinators {
     /// Returns the coordinator of a transactional id. Waits briefly for one that is starting, which saves the client a backoff.
-    pub async fn for_key(
-        &self,
-        id: &str,
-        deadline: Instant,
-    ) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
-        let supported = require_transactions(&self.controller, deadline).await?;
-        supported.map_err(|_| ErrorCode::UnsupportedVersion)?;
+    pub async fn for_key(&self, id: &str) -> Result<CoordinatorHandle<TxnMachine>, ErrorCode> {
         self.coordinators.await_loaded(id).await;
         self.coordinators.for_key(id)
     }
@@ -70,7 +64,7 @@ impl TxnCoordinators {
         if id.is_empty() {
             return Err(ErrorCode::InvalidRequest);
         }
-        let coordinator = self.for_key(&id, deadline).await?;
+        let coordinator = self.for_key(&id).await?;
         let response = coordinator.submit(deadline, move |slot| Event::Request { slot, id, request }).await?;
         Ok(Submitted { response, coordinator_epoch: coordinator.epoch(), deadline })
     }

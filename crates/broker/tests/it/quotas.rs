@@ -59,16 +59,6 @@ fn valid_entries_are_kept_across_a_restart_and_invalid_ones_are_not() {
 }
 
 #[test]
-fn quotas_wait_for_their_feature_level() {
-    run(|dir| async move {
-        let node = Node::start(&dir, &[("internal.feature.level.max", "3")]).await;
-        let entries = vec![entry("user", "producer_byte_rate", Some(1.0))];
-        assert_eq!(alter(&mut node.connect().await, entries).await, [Some(ErrorCode::UnsupportedVersion)]);
-        node.stop().await;
-    });
-}
-
-#[test]
 fn a_producer_is_answered_at_once_and_then_paused_until_its_quota_changes() {
     run(|dir| async move {
         let node = Node::start(&dir, &[]).await;

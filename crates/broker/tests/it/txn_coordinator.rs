@@ -1,4 +1,4 @@
-//! Transaction coordinators: their topic, restarts, timeouts, expiry, lists, and the feature level.
+//! Transaction coordinators: their topic, restarts, timeouts, expiry, and lists.
 
 use std::time::Duration;
 
@@ -219,40 +219,4 @@ fn the_topic_syncs_whatever_the_defaults_are_and_whoever_has_created_it() {
             node.stop().await;
         });
     }
-}
-
-#[test]
-fn transactions_wait_for_their_feature_level() {
-    run(|path| async move {
-        Node::start(&path, &[("internal.feature.level.max", "2")]).await.stop().await;
-        let node = Node::start(&path, &[]).await;
-        let mut client = node.connect().await;
-        let found = client.ask(3, &find_request("p")).await;
-        assert_eq!(found.error_code, ErrorCode::UnsupportedVersion.code());
-        assert!(found.error_message.unwrap().contains("norn cluster upgrade"));
-
-        let named = ApiVersionsRequest::default()
-            .with_client_software_name(str_bytes("t"))
-            .with_client_software_version(str_bytes("1"));
-        let version = |response: &ApiVersionsResponse| {
-            let feature = response
-                .finalized_features
-                .iter()
-                .find(|feature| feature.name.as_str() == "transaction.version");
-            feature.map(|feature| feature.max_version_level)
-        };
-        let before = client.ask(4, &named).await;
-        let update = update_features_request::FeatureUpdateKey::default()
-            .with_feature(str_bytes("norn.version"))
-            .with_max_version_level(3);
-        let raise =
-            UpdateFeaturesRequest::default().with_feature_updates(vec![update]).with_timeout_ms(60_000);
-        assert_eq!(client.ask(1, &raise).await.error_code, 0);
-
-        let after = client.ask(4, &named).await;
-        assert_eq!((version(&before), version(&after)), (None, Some(2)));
-        assert!(after.finalized_features_epoch > before.finalized_features_epoch);
-        assert_eq!(Session::start(&node, "p").await.epoch, 0);
-        node.stop().await;
-    });
 }

@@ -19,16 +19,6 @@ pub struct Feature {
 }
 
 const METADATA_VERSION: &str = "metadata.version";
-const TRANSACTION_VERSION: &str = "transaction.version";
-
-/// The Kafka features that depend on the cluster's feature level. Each entry has the feature's name, the cluster level that
-/// enables it, and the feature's own level from then on.
-const FOLLOWING: [(&str, FeatureLevel, i16); 3] = [
-    // Clients use the second version of the transaction protocol (KIP-890).
-    (TRANSACTION_VERSION, FeatureLevel::EXACTLY_ONCE, 2),
-    ("group.version", FeatureLevel::GROUPS, 1),
-    ("share.version", FeatureLevel::GROUPS, 1),
-];
 
 /// The name of the cluster's [`FeatureLevel`] for Kafka's tools.
 pub const NORN_VERSION: &str = "norn.version";
@@ -36,19 +26,15 @@ pub const NORN_VERSION: &str = "norn.version";
 /// The features of a node that supports levels up to `highest`, in a cluster at `level`. `metadata.version` is always that of
 /// Kafka 4.0, so that clients use current APIs and expect nothing newer.
 pub fn features(highest: FeatureLevel, level: FeatureLevel) -> Vec<Feature> {
-    let supported = FOLLOWING.into_iter().filter(|(_, needed, _)| highest >= *needed);
-    let following = supported.map(|(name, needed, max)| Feature {
-        name,
-        min: 0,
-        max,
-        level: if level >= needed { max } else { 0 },
-    });
     let [min, max, level] = [FeatureLevel::FIRST, highest, level].map(|level| level.0 as i16);
-    let always = [
+    vec![
         Feature { name: METADATA_VERSION, min: 7, max: 25, level: 25 },
         Feature { name: NORN_VERSION, min, max, level },
-    ];
-    always.into_iter().chain(following).collect()
+        // Clients use the second version of the transaction protocol (KIP-890).
+        Feature { name: "transaction.version", min: 0, max: 2, level: 2 },
+        Feature { name: "group.version", min: 0, max: 1, level: 1 },
+        Feature { name: "share.version", min: 0, max: 1, level: 1 },
+    ]
 }
 
 /// One update of a request.
@@ -97,12 +83,7 @@ fn check(node: NodeId, features: &[Feature], name: &str, update: FeatureUpdate) 
                     .to_owned()
             }
             Some(feature) if level < feature.level => return Err(downgrade(feature, level, upgrade_type)),
-            Some(feature) => match FOLLOWING.iter().find(|(known, ..)| *known == name) {
-                Some((_, needed, max)) if level > feature.level => {
-                    format!("It becomes {max} when {NORN_VERSION} reaches {needed}: raise that with `norn cluster upgrade`.")
-                }
-                _ => return Ok(()),
-            },
+            Some(_) => return Ok(()),
         }
     };
     Err(format!("Invalid update version {level} for feature {name}. {reason}"))
@@ -165,16 +146,6 @@ mod tests {
                 .map(|kind| check_one(NORN_VERSION, level, kind).is_ok())
         };
         assert_eq!([0, 1, 2, 3, 4].map(is_valid), [[false; 3], [false; 3], [true; 3], [true; 3], [false; 3]]);
-    }
-
-    #[test]
-    fn the_version_of_transactions_follows_the_level_of_norn() {
-        let level = |highest, level| {
-            let features = features(FeatureLevel(highest), FeatureLevel(level));
-            features.iter().find(|feature| feature.name == TRANSACTION_VERSION).map(|feature| feature.level)
-        };
-        assert_eq!([level(2, 2), level(3, 2), level(3, 3)], [None, Some(0), Some(2)]);
-        assert!(check_one(TRANSACTION_VERSION, 2, UPGRADE).unwrap_err().contains("norn cluster upgrade"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
 use crate::acl::{Acl, InvalidAcl, Mode, ACLS_MAX, MODE_SETTING};
-use crate::metadata::{FeatureLevel, Image, MirrorRecord, Record};
+use crate::metadata::{Image, MirrorRecord, Record};
 
 /// The reason why the controller rejects a request that concerns ACLs.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -48,7 +48,6 @@ impl AclError {
 /// Atomically adds the ACLs that do not exist yet. An ALLOW ACL must not take effect without a DENY ACL of the same request.
 pub(super) fn create(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, ControllerError> {
     let image = draft.image();
-    image.require_level(FeatureLevel::SECURITY, "Storing ACLs")?;
     for acl in &acls {
         acl.validate().map_err(AclError::from)?;
     }
@@ -89,8 +88,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, acls: Vec<Acl>) -> Result<Response, 
 }
 
 /// Checks a change of the mode for one broker, or for all where `node` is `None`.
-pub(super) fn check_mode_change(image: &Image, node: Option<NodeId>) -> Result<(), ControllerError> {
-    image.require_level(FeatureLevel::SECURITY, "Changing authorizer.mode")?;
+pub(super) fn check_mode_change(node: Option<NodeId>) -> Result<(), ControllerError> {
     if node.is_some() {
         return Err(AclError::ModeOfOneBroker.into());
     }

@@ -18,10 +18,9 @@ use super::{tiers, ControllerConfig, NO_CONFIGS};
 use crate::acl::MODE_SETTING;
 use crate::metadata::{
     bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
-    ConfigResource, ConfigTable, ConfigType, FeatureLevel, GroupDefaults, Image, Record, TopicConfig,
-    UpdateMode, GROUP_CONFIGS, TOPIC_CONFIGS,
+    ConfigResource, ConfigTable, ConfigType, GroupDefaults, Image, Record, TopicConfig, UpdateMode,
+    GROUP_CONFIGS, TOPIC_CONFIGS,
 };
-use crate::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE, UNLIMITED};
 use serde::{Deserialize, Serialize};
 
 /// The operation of one edit (Kafka's `AlterConfigOp.OpType`).
@@ -168,7 +167,6 @@ pub fn check_group_change(
 
 /// The changes of a group's settings.
 fn group_changes(image: &Image, group: &str, wanted: &Wanted) -> Result<Vec<ConfigChange>, ControllerError> {
-    image.require_level(FeatureLevel::GROUPS, "Changing the settings of a group")?;
     let none = &NO_CONFIGS;
     let present = image.group_configs(group).unwrap_or(none);
     let layers = ConfigLayers { topic: present, broker: none, cluster: none, file: none };
@@ -230,11 +228,9 @@ fn broker_changes(
     }
     let inherited =
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
-    let changes = without_early_rates(image, changes(table, present, &inherited, &edits)?)?;
-    let changes = without_early_cleaner(image, table, changes)?;
-    let changes = tiers::without_early_settings(image, table, changes)?;
+    let changes = changes(table, present, &inherited, &edits)?;
     if changes.iter().any(|change| change.name == MODE_SETTING) {
-        check_mode_change(image, node)?;
+        check_mode_change(node)?;
     }
 
     // Topics inherit these settings, and each must stay valid with the new values.
@@ -262,47 +258,6 @@ fn broker_changes(
 
     bounds::check_configs(image, present, &changes)?;
     Ok((resource, changes))
-}
-
-/// Rejects a throttle rate until the feature level guarantees that every broker enforces it. A value that means "no limit" is
-/// accepted but not stored.
-fn without_early_rates(
-    image: &Image,
-    mut changes: Vec<ConfigChange>,
-) -> Result<Vec<ConfigChange>, ControllerError> {
-    let Err(too_low) = image.require_level(FeatureLevel::NODE_CHANGES, "Throttling replication") else {
-        return Ok(changes);
-    };
-    let is_rate =
-        |change: &ConfigChange| [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].contains(&change.name.as_str());
-    changes.retain(|change| !is_rate(change) || change.value.as_deref() != Some(UNLIMITED));
-    if changes.iter().any(is_rate) {
-        Err(too_low.into())
-    } else {
-        Ok(changes)
-    }
-}
-
-/// Rejects a cleaner setting until the feature level enables compaction. A value without effect at the current level is accepted
-/// but not stored.
-fn without_early_cleaner(
-    image: &Image,
-    table: &ConfigTable,
-    mut changes: Vec<ConfigChange>,
-) -> Result<Vec<ConfigChange>, ControllerError> {
-    let Err(too_low) = image.require_level(FeatureLevel::EXACTLY_ONCE, "Compaction") else {
-        return Ok(changes);
-    };
-    let is_of_cleaner = |change: &ConfigChange| change.name.starts_with("log.cleaner.");
-    let changes_nothing = |ConfigChange { name, value }: &ConfigChange| {
-        name == "log.cleaner.enable" || table.get(name).is_ok_and(|def| def.default == value.as_deref())
-    };
-    changes.retain(|change| !(is_of_cleaner(change) && changes_nothing(change)));
-    if changes.iter().any(is_of_cleaner) {
-        Err(too_low.into())
-    } else {
-        Ok(changes)
-    }
 }
 
 /// The edits that turn the settings `present` into exactly `wanted` (AlterConfigs). The authorizer mode changes only if the

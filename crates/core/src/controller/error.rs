@@ -90,8 +90,7 @@ pub enum ControllerError {
     BatchTooLarge,
     /// The broker would run out of memory, and would do so again after each restart.
     #[error(
-        "Broker {node} can hold only {available} more partition(s), not {logs}: give it more memory, or add brokers. A build \
-         below feature level 5 needs a higher limit of open files (ulimit -n) instead."
+        "Broker {node} can hold only {available} more partition(s), not {logs}: give it more memory, or add brokers."
     )]
     TooManyReplicas { node: NodeId, logs: usize, available: usize },
     /// A change of an internal topic that only `change.internal.topics.enable` allows.

@@ -6,7 +6,6 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::bounds;
-use super::configs::{ConfigTarget, ResourceEdits};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Request, Response};
@@ -79,7 +78,6 @@ pub(super) fn complete_registration(
     retention: RetentionDefaults,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
-    image.require_level(FeatureLevel::SAFE_DEFAULTS, "Registering a broker's settings")?;
     bounds::check_authorization(&authorization)?;
     if image.broker_in(node, epoch)?.authorization.is_none() {
         let authorization = RegisteredAuthorization::of_unknown_age(authorization);
@@ -88,78 +86,39 @@ pub(super) fn complete_registration(
     Ok(Response::Done)
 }
 
+/// Rejects a request that the cluster's level does not allow. Brokers of an old release may send any request to a controller that
+/// waits for the upgrade. It only keeps their partitions available, and writes no record that they could not read.
+pub(super) fn check_request(image: &Image, request: &Request) -> Result<(), LevelTooLow> {
+    if image.cluster_id().is_none() {
+        return Ok(());
+    }
+    image.require_level(request.level(), "This request")
+}
+
 impl Request {
-    /// Returns the lowest feature level at which every controller supports this request. Below that level, the request must not
-    /// be sent.
+    /// Returns the lowest feature level at which this request may be sent and executed.
     pub fn level(&self) -> FeatureLevel {
-        if matches!(
-            self,
+        match self {
             Request::ResignLeadership { successors: Some(_), .. }
-                | Request::ElectLeaders { drained: Some(_), .. }
-                | Request::CompleteRegistration { .. }
-        ) {
-            return FeatureLevel::SAFE_DEFAULTS;
-        }
-        if matches!(self, Request::ReportDisks(_)) {
-            return FeatureLevel::SAFEGUARDS;
-        }
-        if let Request::Tier(request) = self {
-            return request.level();
-        }
-        if matches!(self, Request::RestoreDeleted { .. }) {
-            return FeatureLevel::GUARDED_STORE;
-        }
-        if matches!(self, Request::RestoreTopic { .. }) {
-            return FeatureLevel::TIERS_AND_MIRRORS;
-        }
-        if matches!(self, Request::ChangeMirrors(_)) {
-            return FeatureLevel::CHECKED_MIRRORS;
-        }
-        if matches!(self, Request::AlterPartitions { .. }) {
-            return FeatureLevel::GROUPS;
-        }
-
-        let is_of_group = |edits: &ResourceEdits| matches!(edits.target, ConfigTarget::Group(_));
-        if matches!(self, Request::AlterConfigs { resources, .. } if resources.iter().any(is_of_group)) {
-            return FeatureLevel::GROUPS;
-        }
-        if matches!(
-            self,
-            Request::ChangeUsers(_)
-                | Request::CreateAcls { .. }
-                | Request::DeleteAcls { .. }
-                | Request::AlterQuotas { .. }
-                | Request::Charged { .. }
-        ) {
-            return FeatureLevel::SECURITY;
-        }
-
-        let is_first = matches!(
-            self,
+            | Request::ElectLeaders { drained: Some(_), .. }
+            | Request::CompleteRegistration { .. } => FeatureLevel::SAFE_DEFAULTS,
+            Request::Tier(request) => request.level(),
             Request::FormCluster { .. }
-                | Request::RegisterBroker(_)
-                | Request::UnfenceBroker { .. }
-                | Request::BeginShutdown { .. }
-                | Request::SetDirectories { .. }
-                | Request::AssignDirectories { .. }
-                | Request::CreateTopics { .. }
-                | Request::CreatePartitions { .. }
-                | Request::DeleteTopics { .. }
-                | Request::AlterConfigs { .. }
-                | Request::AllocateProducerIds { .. }
-                | Request::AlterPartition { .. }
-                | Request::ResignLeadership { .. }
-                | Request::ReplicaOnline { .. }
-                | Request::ReplicaLost { .. }
-                | Request::ElectLeaders { .. }
-                | Request::Barrier
-                // The request's sender has seen that all nodes support a higher level.
-                | Request::Upgrade(_)
-        );
-        if is_first {
-            FeatureLevel::FIRST
-        } else {
-            FeatureLevel::NODE_CHANGES
+            | Request::Upgrade(_)
+            | Request::RegisterBroker(_)
+            | Request::UnfenceBroker { .. }
+            | Request::BeginShutdown { .. }
+            | Request::SetDirectories { .. }
+            | Request::AssignDirectories { .. }
+            | Request::AllocateProducerIds { .. }
+            | Request::AlterPartition { .. }
+            | Request::AlterPartitions { .. }
+            | Request::ResignLeadership { .. }
+            | Request::ReplicaOnline { .. }
+            | Request::ReplicaLost { .. }
+            | Request::ElectLeaders { .. }
+            | Request::Barrier => FeatureLevel::FIRST,
+            _ => FeatureLevel::LOWEST_SERVED,
         }
     }
 }

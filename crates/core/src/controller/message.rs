@@ -156,14 +156,12 @@ const ITEMS_AT_ONCE: usize = 32;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Ticket(pub u64);
 
-/// An incoming request, with its correlation id and its sender's header and log capacity.
+/// An incoming request, with its correlation id and its sender's header.
 #[derive(Clone, Debug)]
 pub struct Asked {
     pub ticket: Ticket,
     /// Identifies retries; `None` for requests that are harmless to repeat, such as a registration.
     pub header: Option<RequestHeader>,
-    /// How many logs the sender can have open.
-    pub capacity: Option<LogCapacity>,
     pub request: Request,
 }
 
@@ -176,13 +174,6 @@ pub struct RequestHeader {
     /// Whether an earlier copy of the request may still be on its way.
     #[serde(default)]
     pub is_retry: bool,
-}
-
-/// How many logs a broker can have open now. Only builds below feature level 5 send it, since their file descriptors bound them.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct LogCapacity {
-    pub node: NodeId,
-    pub logs_max: usize,
 }
 
 /// Whether all data directories of a broker are short of space. The controller keeps the report in the broker's session.

@@ -9,7 +9,7 @@ use uuid::Uuid;
 use super::bounds;
 use super::draft::Draft;
 use super::message::Failure;
-use crate::metadata::{FeatureLevel, Image, MirrorRecord, NoteKind, Record, Topic, NOTE_BYTES};
+use crate::metadata::{Image, MirrorRecord, NoteKind, Record, Topic, NOTE_BYTES};
 use crate::mirror::definition::one_line;
 use crate::mirror::losses;
 
@@ -96,7 +96,7 @@ fn recopy(draft: &mut Draft<'_>, mirror: &str, topics: Vec<String>) -> Result<()
 pub(super) fn deletion(image: &Image, topic: &Topic) -> Vec<Record> {
     let Some(origin) = topic.origin() else { return vec![] };
     let mirror = origin.mirror.as_str();
-    if !image.has_level(FeatureLevel::CHECKED_MIRRORS) || image.mirror(mirror).is_none() {
+    if image.mirror(mirror).is_none() {
         return vec![];
     }
 

@@ -82,7 +82,7 @@ fn update_topic(
                 CreatableTopic { name, id, partitions, replication_factor, assignments: vec![], configs };
             let protect_internal = true;
             let Response::Topics(mut created) =
-                topics::create_topics(config, draft, meter, None, &[topic], protect_internal, &[])
+                topics::create_topics(config, draft, meter, &[topic], protect_internal, &[])
             else {
                 unreachable!("a creation has a result for each topic")
             };
@@ -109,7 +109,7 @@ fn update_topic(
             require_active_broker(draft.image())?;
             let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
             let mut placement = Placement::new(draft.image());
-            topics::grow(config, draft, &mut placement, None, &asked)?;
+            topics::grow(config, draft, &mut placement, &asked)?;
         }
         TopicChange::Configure { id, configs } => {
             configure(config, draft, id, edits(configs, unset), copied)?

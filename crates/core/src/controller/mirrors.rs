@@ -18,7 +18,7 @@ use super::mutations::Meter;
 use super::{bounds, ControllerConfig};
 use crate::acl::{Acl, Permission, ACLS_MAX};
 use crate::metadata::{
-    Exclusions, FeatureLevel, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
+    Exclusions, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
 };
 use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::{self, one_line, MirrorError, PRODUCER_ID_STEP};
@@ -116,7 +116,6 @@ pub(super) fn decide(
     meter: &mut Meter<'_>,
     request: MirrorRequest,
 ) -> Result<Response, ControllerError> {
-    draft.image().require_level(FeatureLevel::CHECKED_MIRRORS, "Mirroring")?;
     match request {
         MirrorRequest::Create { mirror, replace } => {
             let exclusions = draft.image().mirror_exclusions(&mirror.name);

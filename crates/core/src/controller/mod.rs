@@ -48,8 +48,8 @@ pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
-    Action, Asked, CreatedTopic, DiskReport, Event, Failure, IsrChange, LogCapacity, Registration, Request,
-    RequestHeader, Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
+    Action, Asked, CreatedTopic, DiskReport, Event, Failure, IsrChange, Registration, Request, RequestHeader,
+    Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
 };
 pub use mirror_notes::NoteChange;
 pub(crate) use mirror_topics::rehearse_updates;
@@ -258,7 +258,7 @@ impl Controller {
 impl Leadership {
     /// Decides a request and proposes its records. The answer is sent once they are committed.
     fn execute(&mut self, config: &ControllerConfig, asked: Asked, actions: &mut Vec<Action>) {
-        let Asked { ticket, header, capacity, request } = asked;
+        let Asked { ticket, header, request } = asked;
         let registers = match &request {
             Request::RegisterBroker(registration) => Some(registration.node),
             _ => None,
@@ -279,7 +279,7 @@ impl Leadership {
         let checked = cfg!(debug_assertions).then(|| request.clone());
         let decided = match request.items() {
             items if items > ITEMS_MAX => Err(ControllerError::TooManyItems { items }),
-            _ => decide(config, &mut draft, &mut self.sessions, &mut meter, capacity, request),
+            _ => decide(config, &mut draft, &mut self.sessions, &mut meter, request),
         };
         let response = meter.finish(decided.unwrap_or_else(|error| Response::Failed(error.into())));
         if let (Some(images), Some(request)) = (draft.images(), &checked) {
@@ -404,9 +404,9 @@ fn decide(
     draft: &mut Draft<'_>,
     sessions: &mut Sessions,
     meter: &mut Meter<'_>,
-    capacity: Option<LogCapacity>,
     request: Request,
 ) -> Result<Response, ControllerError> {
+    levels::check_request(draft.image(), &request)?;
     match request {
         Request::FormCluster { cluster_id, feature_level } => cluster::form(draft, cluster_id, feature_level),
         Request::Upgrade(upgrade) => levels::upgrade(draft, &upgrade),
@@ -432,13 +432,13 @@ fn decide(
         }
         Request::CreateTopics { topics, protect_internal, .. } => {
             let full = sessions.full_brokers();
-            Ok(topics::create_topics(config, draft, meter, capacity, &topics, protect_internal, &full))
+            Ok(topics::create_topics(config, draft, meter, &topics, protect_internal, &full))
         }
         Request::CreatePartitions { topics, .. } => {
-            Ok(topics::create_partitions(config, draft, meter, capacity, &topics, &sessions.full_brokers()))
+            Ok(topics::create_partitions(config, draft, meter, &topics, &sessions.full_brokers()))
         }
         Request::DeleteTopics { ids } => Ok(topics::delete_topics(config, draft, meter, &ids)),
-        Request::Charged { request, .. } => decide(config, draft, sessions, meter, capacity, *request),
+        Request::Charged { request, .. } => decide(config, draft, sessions, meter, *request),
         Request::AlterQuotas { changes, .. } => quotas::alter_quotas(draft, &changes),
         Request::AlterConfigs { resources, .. } => Ok(configs::alter_configs(config, draft, &resources)),
         Request::ChangeUsers(request) => users::decide(draft, request),

@@ -14,9 +14,7 @@ use super::placement::Placement;
 use super::reach::{self, check_store_remains};
 use super::reassignment::{cancel_moves, records_of_move, PartitionMove};
 use super::replication::partition;
-use crate::metadata::{
-    Balance, ConfigResource, Departure, FeatureLevel, Image, NodeChanges, Partition, Record,
-};
+use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Partition, Record};
 use crate::nodes::{PartitionId, PlannedMove};
 
 /// A step of a node removal or of replica balancing. Each request is safe to retry.
@@ -133,7 +131,6 @@ impl From<NodeError> for Failure {
 /// Decides one step.
 pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Response, ControllerError> {
     let image = draft.image().clone();
-    image.require_level(FeatureLevel::NODE_CHANGES, "Changing nodes")?;
 
     let mut changes = image.node_changes().clone();
     let mut response = Response::Done;

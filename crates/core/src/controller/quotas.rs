@@ -4,7 +4,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
-use crate::metadata::{FeatureLevel, Record};
+use crate::metadata::Record;
 use crate::quota::QuotaChange;
 
 /// Changes the quotas of each entity for which the bounds allow it.
@@ -12,7 +12,6 @@ pub(super) fn alter_quotas(
     draft: &mut Draft<'_>,
     changes: &[QuotaChange],
 ) -> Result<Response, ControllerError> {
-    draft.image().require_level(FeatureLevel::SECURITY, "Changing quotas")?;
     Ok(Response::Items(changes.iter().map(|change| alter(draft, change).map_err(Failure::from)).collect()))
 }
 

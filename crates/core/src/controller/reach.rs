@@ -1,5 +1,5 @@
 //! Keeps tiered partitions on brokers that can access the object store. This module stores the brokers' access reports, and
-//! applies them to placement, elections, reassignments and node removals. It has no effect below feature level 7.
+//! applies them to placement, elections, reassignments and node removals.
 
 use std::ops::Range;
 
@@ -16,9 +16,7 @@ use super::placement::Placement;
 use super::reassignment::cancel_moves;
 use super::replication::{min_insync_replicas, partition, record_of_change};
 use super::sessions::Sessions;
-use crate::metadata::{
-    FeatureLevel, Image, Partition, PartitionEpoch, ReachReport, Record, StoreReach, Topic,
-};
+use crate::metadata::{Image, Partition, PartitionEpoch, ReachReport, Record, StoreReach, Topic};
 use crate::nodes::listed;
 
 /// A request about the brokers' access to the object store. Each is safe to retry, and its outdated parts change nothing.
@@ -41,7 +39,6 @@ pub(super) fn decide(
     sessions: &Sessions,
     request: ReachRequest,
 ) -> Result<Response, ControllerError> {
-    draft.image().require_level(FeatureLevel::GUARDED_STORE, "A report about the remote storage")?;
     match request {
         ReachRequest::Found { store, brokers } => {
             for (node, broker_epoch) in brokers {
@@ -61,7 +58,6 @@ pub(super) fn decide(
             }
         }
         ReachRequest::Unflushed { partitions } => {
-            draft.image().require_level(FeatureLevel::SAFEGUARDS, "A report about a deletion")?;
             for (partition, offsets) in partitions {
                 let (topic, _) = partition;
                 if draft.image().is_only_in_store(topic) {

@@ -19,7 +19,7 @@ use super::placement::Placement;
 use super::reach;
 use super::replication::{min_insync_replicas, partition, record_of_change};
 use super::topics::check_capacity;
-use crate::metadata::{FeatureLevel, Image, MoveWait, Partition, Record};
+use crate::metadata::{Image, MoveWait, Partition, Record};
 
 /// Where a partition is to move.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -85,7 +85,6 @@ impl PartitionMove {
         if target == present.target() {
             return Ok(None);
         }
-        image.require_level(FeatureLevel::NODE_CHANGES, "Moving replicas")?;
         Ok(Some(target.clone()))
     }
 }
@@ -135,7 +134,7 @@ pub(super) fn records_of_move(
     }
     let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
     bounds::check_replicas(image, added.len())?;
-    check_capacity(image, None, &[added])?;
+    check_capacity(image, &[added])?;
     let place = |node: NodeId| placement.place_moved(image, asked.topic, node, target.first() == Some(&node));
     let next = present.moving_to(&target, place);
     let (topic, index) = id;

@@ -12,8 +12,8 @@ use super::message::{Failure, Response};
 use super::reach::ReachRequest;
 use super::replication::{min_insync_replicas, record_of_change};
 use crate::metadata::{
-    check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, ConfigTable,
-    FeatureLevel, Image, Partition, Record, Tier, TierOwner, TierStore, Topic, TIERED_SETTING,
+    check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, FeatureLevel,
+    Image, Partition, Record, Tier, TierOwner, TierStore, Topic, TIERED_SETTING,
 };
 use crate::tier::{Claim, OwnerEpoch, TierChange, TierCommit};
 
@@ -53,7 +53,7 @@ pub enum TierRequest {
 }
 
 impl TierRequest {
-    /// Returns the lowest feature level at which every controller supports this request.
+    /// Returns the lowest feature level at which this request may be sent and executed.
     pub(super) fn level(&self) -> FeatureLevel {
         let adopts = |commit: &TierCommit| match commit.change {
             TierChange::Found { newest, .. } => newest.adopted_end > Offset::ZERO,
@@ -61,13 +61,7 @@ impl TierRequest {
         };
         match self {
             TierRequest::Commit(commits) if commits.iter().any(adopts) => FeatureLevel::SAFE_DEFAULTS,
-            TierRequest::Commit(_)
-            | TierRequest::RegisterStore { .. }
-            | TierRequest::Claim { .. }
-            | TierRequest::Yield(_)
-            | TierRequest::Purged(_) => FeatureLevel::TIERS_AND_MIRRORS,
-            TierRequest::Reach(ReachRequest::Unflushed { .. }) => FeatureLevel::SAFEGUARDS,
-            _ => FeatureLevel::GUARDED_STORE,
+            _ => FeatureLevel::LOWEST_SERVED,
         }
     }
 
@@ -81,7 +75,6 @@ impl TierRequest {
 
 pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Response, ControllerError> {
     let image = draft.image();
-    image.require_level(request.level(), "Tiered storage")?;
     let records = match (request, image.tier_store()) {
         (TierRequest::Commit(commits), _) => {
             // Omit the message, since the result is stored in the metadata and no leader reads it.
@@ -229,8 +222,7 @@ fn outdating_records(image: &Image) -> Vec<Record> {
     records
 }
 
-/// Returns the record for `owner`, or `None` if the owner is unchanged. It never changes below feature level 7, whose builds
-/// could not read the record.
+/// Returns the record for `owner`, or `None` if the owner is unchanged.
 fn owner_record(image: &Image, owner: TierOwner) -> Option<Record> {
     (owner != image.tier_owner()).then_some(Record::TierOwner(owner))
 }
@@ -307,13 +299,12 @@ pub(super) fn check_configs(
     if !is_tiered(layers.topic) {
         return if was_tiered { check_switch_off(image) } else { Ok(()) };
     }
-    let reason = match image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "tiered storage") {
-        Err(too_low) => too_low.to_string(),
-        Ok(()) if is_internal(name) => "the topic is internal".to_owned(),
-        Ok(()) if image.tier_store().is_none() => {
-            "no broker has checked the remote storage yet: try again".to_owned()
-        }
-        Ok(()) => return Ok(()),
+    let reason = if is_internal(name) {
+        "the topic is internal"
+    } else if image.tier_store().is_none() {
+        "no broker has checked the remote storage yet: try again"
+    } else {
+        return Ok(());
     };
     let allowed = format!("false, since {reason}");
     Err(ConfigError::Value { name: TIERED_SETTING, value: "true".to_owned(), allowed }.into())
@@ -325,46 +316,13 @@ pub(super) fn check_configs(
 fn check_switch_off(image: &Image) -> Result<(), ControllerError> {
     let is_superseded = image.tier_store().is_some_and(|store| store.is_superseded);
     let is_recovering = is_superseded && !image.tier_owner().has_yielded;
-    if !is_recovering || !image.has_level(FeatureLevel::GUARDED_STORE) {
+    if !is_recovering {
         return Ok(());
     }
 
     let allowed = "true, until this recovered cluster owns the remote storage again and can delete records there. That takes about \
                    six minutes by default: try again then, or see `norn cluster health`";
     Err(ConfigError::Value { name: TIERED_SETTING, value: "false".into(), allowed: allowed.into() }.into())
-}
-
-/// Rejects a tiered storage broker setting that the feature level does not support yet. The default value is accepted but not
-/// stored.
-pub(super) fn without_early_settings(
-    image: &Image,
-    table: &ConfigTable,
-    mut changes: Vec<ConfigChange>,
-) -> Result<Vec<ConfigChange>, ControllerError> {
-    if changes.iter().any(|change| change.name == "remote.log.startup.wait.ms" && change.value.is_some()) {
-        image.require_level(
-            FeatureLevel::SAFEGUARDS,
-            "Changing remote.log.startup.wait.ms without a restart",
-        )?;
-    }
-
-    let Err(too_low) = image.require_level(FeatureLevel::TIERS_AND_MIRRORS, "Tiered storage") else {
-        return Ok(changes);
-    };
-    let is_of_tier = |change: &ConfigChange| {
-        ["remote.log.", "log.local.", "follower.fetch.last.tiered."]
-            .iter()
-            .any(|start| change.name.starts_with(start))
-    };
-    changes.retain(|change| {
-        !(is_of_tier(change)
-            && table.get(&change.name).is_ok_and(|def| def.default == change.value.as_deref()))
-    });
-    if changes.iter().any(is_of_tier) {
-        Err(too_low.into())
-    } else {
-        Ok(changes)
-    }
 }
 
 /// The records that must take effect together with these changes of settings.

@@ -9,7 +9,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::internal::{protect_from_deletion, protect_from_expiry, protect_from_growth};
-use super::message::{CreatedTopic, Failure, LogCapacity, Response};
+use super::message::{CreatedTopic, Failure, Response};
 use super::mirror_notes;
 use super::mirrors;
 use super::mutations::Meter;
@@ -65,7 +65,6 @@ pub(super) fn create_topics(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     meter: &mut Meter<'_>,
-    capacity: Option<LogCapacity>,
     asked: &[CreatableTopic],
     protect_internal: bool,
     full_brokers: &[NodeId],
@@ -83,8 +82,7 @@ pub(super) fn create_topics(
         if protect_internal && !config.change_internal_topics {
             protect_from_expiry(&topic.name, &configs, &config.layers(draft.image()))?;
         }
-        meter
-            .charge(draft, |draft| create_topic(config, draft, &mut placement, capacity, topic, configs, &[]))
+        meter.charge(draft, |draft| create_topic(config, draft, &mut placement, topic, configs, &[]))
     };
     Response::Topics(asked.iter().map(create).collect())
 }
@@ -99,7 +97,7 @@ pub(super) fn restore_topic(
     let mut placement = Placement::new(draft.image());
     let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), asked)
         .map_err(Failure::from)
-        .and_then(|configs| create_topic(config, draft, &mut placement, None, asked, configs, tiers));
+        .and_then(|configs| create_topic(config, draft, &mut placement, asked, configs, tiers));
     Response::Topics(vec![created])
 }
 
@@ -123,7 +121,6 @@ fn create_topic(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     placement: &mut Placement,
-    capacity: Option<LogCapacity>,
     asked: &CreatableTopic,
     configs: ConfigMap,
     restored: &[Tier],
@@ -135,7 +132,7 @@ fn create_topic(
     let assignments = assignments(config, image, placement, &excluded, asked)?;
     excluded.check(&assignments)?;
     bounds::check_topic(image, &asked.name, &assignments, &configs)?;
-    check_capacity(image, capacity, &assignments)?;
+    check_capacity(image, &assignments)?;
 
     let mut records = vec![Record::Topic { id: asked.id, name: TopicName::from(asked.name.as_str()) }];
     let mut placed = placement.clone();
@@ -224,23 +221,14 @@ fn new_partitions<'a>(
     })
 }
 
-/// Rejects partitions that a broker cannot hold. `capacity` is that of the broker that received the
-/// request, and newer than its registration.
-pub(super) fn check_capacity(
-    image: &Image,
-    capacity: Option<LogCapacity>,
-    assignments: &[Vec<NodeId>],
-) -> Result<(), ControllerError> {
+/// Rejects partitions that a broker cannot hold.
+pub(super) fn check_capacity(image: &Image, assignments: &[Vec<NodeId>]) -> Result<(), ControllerError> {
     let mut added: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in assignments.iter().flatten() {
         *added.entry(*node).or_default() += 1;
     }
     for (node, logs) in added {
-        let registered = || Some(image.broker(node)?.logs_max? as usize);
-        let logs_max = match capacity {
-            Some(now) if now.node == node => Some(now.logs_max),
-            _ => registered(),
-        };
+        let logs_max = image.broker(node).and_then(|broker| broker.logs_max).map(|max| max as usize);
         let available = logs_max.map(|max| max.saturating_sub(image.replicas_on(node).all));
         if let Some(available) = available.filter(|available| logs > *available) {
             return Err(ControllerError::TooManyReplicas { node, logs, available });
@@ -360,14 +348,13 @@ pub(super) fn create_partitions(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     meter: &mut Meter<'_>,
-    capacity: Option<LogCapacity>,
     asked: &[PartitionsToCreate],
     full_brokers: &[NodeId],
 ) -> Response {
     let mut placement = Placement::new(draft.image()).avoiding(full_brokers);
     let grow = |asked: &PartitionsToCreate| -> Result<(), Failure> {
         mirrors::protect(draft.image(), &asked.name, "its partitions")?;
-        meter.charge(draft, |draft| grow(config, draft, &mut placement, capacity, asked))
+        meter.charge(draft, |draft| grow(config, draft, &mut placement, asked))
     };
     Response::Items(asked.iter().map(grow).collect())
 }
@@ -376,7 +363,6 @@ pub(super) fn grow(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     placement: &mut Placement,
-    capacity: Option<LogCapacity>,
     asked: &PartitionsToCreate,
 ) -> Result<(), Failure> {
     let image = draft.image();
@@ -406,7 +392,7 @@ pub(super) fn grow(
         protect_from_growth(topic)?;
     }
     bounds::check_partitions(image, &assignments)?;
-    check_capacity(image, capacity, &assignments)?;
+    check_capacity(image, &assignments)?;
 
     let mut placed = placement.clone();
     let mut records: Vec<_> = new_partitions(image, topic.id, first, &assignments, &mut placed).collect();

@@ -7,7 +7,7 @@ use super::bounds::check_image;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
-use crate::metadata::{CredentialId, FeatureLevel, Image, Record, ScramCredential, ScramMechanism};
+use crate::metadata::{CredentialId, Image, Record, ScramCredential, ScramMechanism};
 
 /// The maximum number of credentials of a cluster. DescribeUserScramCredentials lists all in one response.
 const CREDENTIALS_MAX: usize = 100_000;
@@ -126,7 +126,6 @@ fn check_credential(mechanism: ScramMechanism, credential: &ScramCredential) -> 
 }
 
 pub(super) fn decide(draft: &mut Draft<'_>, request: UserRequest) -> Result<Response, ControllerError> {
-    draft.image().require_level(FeatureLevel::SECURITY, "Storing users")?;
     Ok(match request {
         UserRequest::Alter(changes) => {
             Response::Items(changes.into_iter().map(|change| alter(draft, change)).collect())

@@ -1,4 +1,4 @@
-//! Tracks which brokers can access the cluster's object store, from feature level 7 on. A broker without access cannot serve
+//! Tracks which brokers can access the cluster's object store. A broker without access cannot serve
 //! tiered records.
 
 use imbl::OrdMap;
@@ -7,7 +7,6 @@ use serde::Serialize;
 use uuid::Uuid;
 
 use super::image::Image;
-use super::level::FeatureLevel;
 use super::record::Record;
 use super::size::Resize;
 
@@ -56,14 +55,9 @@ impl ReachImage {
 }
 
 impl Image {
-    /// Returns the broker's known access to the object store. Below feature level 7, or without a store, every broker counts as
-    /// having access.
+    /// Returns the broker's known access to the object store. Without a store, every broker counts as having access.
     pub fn store_reach(&self, node: NodeId) -> StoreReach {
         let Some(store) = self.tier_store() else { return StoreReach::Found };
-        if !self.has_level(FeatureLevel::GUARDED_STORE) {
-            return StoreReach::Found;
-        }
-
         let epoch = self.broker(node).map(|broker| broker.epoch);
         match self.reach_report(node).filter(|report| report.store == store.id) {
             None => StoreReach::Unknown,

@@ -19,8 +19,7 @@
 //! aborts the suspect in its own partition only.
 //!
 //! A transaction that is merely older than `transaction.max.timeout.ms` is checked too, but holds nothing
-//! back. A coordinator of version 0.3 reports only whether a transaction is open, which suffices only for
-//! that case.
+//! back.
 //!
 //! After a power loss, only the first startup asks the coordinators immediately. After another restart, the
 //! leader asks when the producer's epoch rises or `transaction.max.timeout.ms` has passed.

@@ -9,8 +9,7 @@ use super::state::{State, TopicPartition, Transaction};
 pub struct Testimony {
     /// The coordinator will still send a marker to the partition.
     pub is_open: bool,
-    /// The epoch of the batches of that transaction. `None` if it is being aborted, or if the coordinator runs a release that
-    /// does not report it.
+    /// The epoch of the batches of that transaction. `None` if it is being aborted.
     pub epoch: Option<ProducerEpoch>,
     /// No other transaction has had that epoch (version 2 of the protocol).
     pub has_own_epoch: bool,

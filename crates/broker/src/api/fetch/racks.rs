@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use kafka_protocol::{messages::FetchRequest, protocol::StrBytes};
 use norn_core::{
-    metadata::{FeatureLevel, Image},
+    metadata::Image,
     replica::{check_epoch, Bounds},
 };
 use norn_env::disk::File;
@@ -67,11 +67,7 @@ impl Rack {
 
         let bounds = Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
         let mut having = view.reads.replicas.iter().filter(|replica| replica.has(request.offset, bounds));
-        // Followers that run version 0.2 cannot serve consumers.
-        let serves = |node| {
-            image.broker(node).is_some_and(|broker| broker.features.max >= FeatureLevel::NODE_CHANGES.0)
-        };
-        let chosen = having.find(|replica| self.contains(&image, replica.node) && serves(replica.node))?;
+        let chosen = having.find(|replica| self.contains(&image, replica.node))?;
         norn_env::sometimes!("consumer sent to a follower");
         Some(FetchedPartition { preferred_read_replica: chosen.node, ..without_records(key.index, &view) })
     }

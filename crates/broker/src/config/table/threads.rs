@@ -27,8 +27,7 @@ pub(super) const THREADS: [ConfigDef; 5] = [
         Int,
         COUNT,
         "Number of replication connections from this broker to each other broker, each with a task at \
-         both ends. More than 16 count as 16. The default is half of num.network.threads, from 2 to 8. \
-         Below feature level 5 there is one.",
+         both ends. More than 16 count as 16. The default is half of num.network.threads, from 2 to 8.",
     ),
     nullable(
         "num.recovery.threads.per.data.dir",

@@ -8,7 +8,7 @@
 //!
 //! - No other replica knows that the missing records were committed. A follower learns the high watermark up
 //!   to 250 ms late.
-//! - The replicas that know are down, run an earlier version, or do not respond within 3 s.
+//! - The replicas that know are down, or do not respond within 3 s.
 //! - The topic has `flush.mode=async`, or was mirrored and has had an unclean election.
 //! - The log takes more than 60 s to open.
 //! - The metadata was rolled back together with the logs, as in the restore of a whole cluster.
@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use norn_core::{
-    metadata::{FeatureLevel, FlushMode, Image},
+    metadata::{FlushMode, Image},
     replica::EpochEnd,
 };
 use norn_env::{
@@ -115,10 +115,6 @@ impl PartitionService {
     fn candidates(&self, image: &Image, config: &EffectiveConfig) -> BTreeMap<PartitionId, Candidate> {
         let node = self.controller.node();
         let table = self.table();
-        let can_answer = |other: &NodeId| {
-            let broker = image.broker(*other);
-            *other != node && broker.is_some_and(|broker| broker.features.max >= FeatureLevel::SAFEGUARDS.0)
-        };
         let mut candidates = BTreeMap::new();
         for topic in image.topics() {
             let mut flush_mode = None;
@@ -144,7 +140,7 @@ impl PartitionService {
                     dir: partition.dir(),
                     end: position(&view, view.log_end),
                     last_unclean_epoch: assigned.last_unclean_epoch,
-                    others: assigned.replicas.iter().copied().filter(can_answer).collect(),
+                    others: assigned.replicas.iter().copied().filter(|other| *other != node).collect(),
                 };
                 candidates.insert((topic.id, index), candidate);
             }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use futures::future::join_all;
 use norn_core::{
     controller::{DiskReport, Request},
-    metadata::FeatureLevel,
     replica::Headroom,
 };
 use norn_env::{
@@ -89,14 +88,6 @@ impl DiskSpace {
 /// Keeps the controller from placing new partitions on this broker while it is full. A controller keeps the report only in memory,
 /// so each new one gets it again.
 async fn report_full_disks(controller: Controller, mut fullness: watch::Receiver<bool>) {
-    let mut images = controller.images();
-    let has_level =
-        async { images.wait_for(|image| image.has_level(FeatureLevel::SAFEGUARDS)).await.is_ok() };
-    if !task::idle(|| "the feature level for reports of full disks".into(), has_level).await {
-        return;
-    }
-    drop(images);
-
     let mut quorum = controller.quorum_status();
     loop {
         let is_full = *fullness.borrow_and_update();

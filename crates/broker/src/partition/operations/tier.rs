@@ -4,7 +4,6 @@
 use std::pin::pin;
 
 use norn_core::{
-    metadata::FeatureLevel,
     producer::ProducerTable,
     replica::{Body, Event},
     Millis,
@@ -156,9 +155,7 @@ fn show_wait(state: &PartitionState, is_awaited: bool) {
 
 /// Whether the partition's manifest may have producers of records below this offset.
 fn may_store_have_producers(state: &PartitionState, below: Offset) -> bool {
-    state.tiering.log_start(below) < below
-        && state.context.controller.image().has_level(FeatureLevel::GUARDED_STORE)
-        && !state.context.is_mirrored()
+    state.tiering.log_start(below) < below && !state.context.is_mirrored()
 }
 
 /// Merges in the producer state from the object store, which ends the wait for it. A crash before the next snapshot only

@@ -2,7 +2,6 @@
 
 use norn_core::{
     group::partition_for,
-    metadata::{FeatureLevel, LevelTooLow},
     txn::{Verification, TRANSACTION_STATE_TOPIC},
 };
 use norn_env::{
@@ -21,19 +20,6 @@ use crate::{
 /// The pauses between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));
 
-/// Checks the cluster's feature level. Clients do not retry after that error, so a lagging image must not cause it. The outer
-/// error means that the level is not known by the deadline.
-pub(crate) async fn require_transactions(
-    controller: &Controller,
-    deadline: Instant,
-) -> Result<Result<(), LevelTooLow>, ErrorCode> {
-    if controller.image().has_level(FeatureLevel::EXACTLY_ONCE) {
-        return Ok(Ok(()));
-    }
-    let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-    Ok(image.require_level(FeatureLevel::EXACTLY_ONCE, "A transaction"))
-}
-
 /// Returns the epoch of the coordinator that has agreed. Repeats the call until the deadline, after which the error is
 /// COORDINATOR_NOT_AVAILABLE. All other errors are final.
 pub(crate) async fn verify(
@@ -41,7 +27,6 @@ pub(crate) async fn verify(
     verification: Verification,
     deadline: Instant,
 ) -> Result<LeaderEpoch, ErrorCode> {
-    require_transactions(controller, deadline).await?.map_err(|_| ErrorCode::UnsupportedVersion)?;
     let mut backoff = BACKOFF;
     let mut retries = Retries::begin("verify a transaction", Awaited::Anything);
     loop {

@@ -2,12 +2,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    iter,
     ops::Range,
 };
 
 use futures::future::join_all;
-use norn_core::metadata::FeatureLevel;
 use norn_env::{clock::Instant, task};
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 
@@ -46,7 +44,6 @@ pub(crate) async fn readable_offsets(
             }
         }
     });
-    by_leader.retain(|leader, _| *leader == controller.node() || image.has_level(FeatureLevel::SECURITY));
 
     let mut calls = Vec::with_capacity(by_leader.len());
     for (leader, partitions) in by_leader {
@@ -62,7 +59,7 @@ pub(crate) async fn readable_offsets(
 }
 
 fn offsets_in(answer: HighWatermarks) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
-    let starts = answer.log_starts.into_iter().chain(iter::repeat(0));
+    let starts = answer.log_starts.into_iter();
     starts
         .zip(answer.partitions)
         .filter_map(|(start, end)| Some((end.id()?, Offset(start)..Offset(end.value))))

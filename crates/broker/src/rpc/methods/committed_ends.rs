@@ -1,4 +1,4 @@
-//! Asks another replica for the high watermarks that it knows. Only builds that support feature level 8 are asked.
+//! Asks another replica for the high watermarks that it knows.
 
 use super::PartitionValue;
 use crate::rpc::{Address, Method};
@@ -7,7 +7,6 @@ impl Method for CommittedEnds {
     const PATH: &str = "/norn.Broker/CommittedEnds";
     const ADDRESS: Address = Address::OfPeers;
     const AWAITS_SERVICE: bool = true;
-    const IS_OF_BROKERS: bool = true;
     type Response = CommittedEnds;
 }
 

@@ -1,4 +1,4 @@
-//! Asks a leader to upload the newest records of topics that are about to be deleted. Only builds with feature level 8 know it.
+//! Asks a leader to upload the newest records of topics that are about to be deleted.
 
 use super::PartitionValue;
 use crate::rpc::Method;

@@ -1,4 +1,4 @@
-//! Asks a leader how far consumers can read its partitions, for their lag. From feature level 4 on.
+//! Asks a leader how far consumers can read its partitions, for their lag.
 
 use super::PartitionValue;
 use crate::rpc::Method;
@@ -13,7 +13,7 @@ impl Method for HighWatermarks {
 pub(crate) struct HighWatermarks {
     #[prost(message, repeated, tag = "1")]
     pub partitions: Vec<PartitionValue>,
-    /// In a response, the log start offset of each of those partitions. Nodes before version 0.4 neither send nor read them.
+    /// In a response, the log start offset of each of those partitions.
     #[prost(int64, repeated, tag = "2")]
     pub log_starts: Vec<i64>,
 }

@@ -1,5 +1,4 @@
 //! The calls between the mirror supervisor, the brokers that copy records, and the broker that received the operator's command.
-//! Available from feature level 6 on.
 
 use crate::rpc::Method;
 

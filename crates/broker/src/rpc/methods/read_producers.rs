@@ -6,7 +6,6 @@ use crate::rpc::Method;
 
 impl Method for ReadProducersRequest {
     const PATH: &str = "/norn.Broker/ReadProducers";
-    const IS_OF_BROKERS: bool = true;
     /// A partition may have any number of producers.
     const HAS_RECORDS: bool = true;
     const PERMITS: Option<(&str, u64)> = Some(("producers of other replicas", 32));

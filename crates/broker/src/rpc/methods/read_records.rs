@@ -7,7 +7,6 @@ use crate::rpc::Method;
 impl Method for ReadRecordsRequest {
     const PATH: &str = "/norn.Broker/ReadRecords";
     const AWAITS_SERVICE: bool = true;
-    const IS_OF_BROKERS: bool = true;
     const HAS_RECORDS: bool = true;
     /// Bounds the memory for repairs when a disk has corrupted many logs.
     const PERMITS: Option<(&str, u64)> = Some(("records of other replicas", 8));

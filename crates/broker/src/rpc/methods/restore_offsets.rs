@@ -1,4 +1,4 @@
-//! Sends the offsets that a group had in a restored topic to the group's coordinator. Available from feature level 7 on.
+//! Sends the offsets that a group had in a restored topic to the group's coordinator.
 
 use crate::rpc::Method;
 

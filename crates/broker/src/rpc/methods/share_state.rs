@@ -11,7 +11,6 @@ use crate::rpc::{Address, Method};
 impl Method for ShareCall {
     const PATH: &str = "/norn.Broker/ShareState";
     const ADDRESS: Address = Address::OfPeers;
-    const IS_OF_BROKERS: bool = true;
     /// These calls share each connection with the calls to the controller, and must leave HTTP/2 streams free for those.
     const PERMITS: Option<(&str, u64)> = Some(("calls to the share coordinators of other nodes", 256));
     type Response = ShareAnswer;

@@ -1,4 +1,4 @@
-//! Lets a newly started broker learn from a running one that their cluster is not a clone. Needs feature level 7.
+//! Lets a newly started broker learn from a running one that their cluster is not a clone.
 
 use crate::rpc::Method;
 

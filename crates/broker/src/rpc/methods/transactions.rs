@@ -13,7 +13,6 @@ use crate::rpc::{Address, Calls, Method};
 impl Method for TxnCall {
     const PATH: &str = "/norn.Broker/Transactions";
     const ADDRESS: Address = Address::OfPeers;
-    const IS_OF_BROKERS: bool = true;
     /// Verifications may use half of the concurrent calls that one connection allows.
     const PERMITS: Option<(&str, u64)> = Some(("verifications at other nodes", 512));
     type Response = TxnAnswer;
@@ -46,7 +45,7 @@ pub(crate) enum Question {
     WriteMarkers(WriteMarkers),
     #[prost(message, tag = "3")]
     FindOpen(FindOpen),
-    /// Asks a partition's leader below which offset its producers have expired. Nodes before version 0.4 refuse it.
+    /// Asks a partition's leader below which offset its producers have expired.
     #[prost(message, tag = "4")]
     ActiveFrom(Target),
 }
@@ -159,7 +158,7 @@ pub(crate) struct FindOpen {
     /// Partitions of `__transaction_state`.
     #[prost(int32, repeated, tag = "4")]
     pub coordinators: Vec<i32>,
-    /// The producer's ongoing transaction of this epoch is aborted first. Nodes before version 0.4 ignore it.
+    /// The producer's ongoing transaction of this epoch is aborted first.
     #[prost(int32, optional, tag = "5")]
     pub abort_epoch: Option<i32>,
 }
@@ -175,8 +174,7 @@ pub(crate) struct TxnAnswer {
     /// Whether the transaction is open, in the answer to a search.
     #[prost(bool, tag = "3")]
     is_open: bool,
-    /// The remaining fields of a search's [`Testimony`], the coordinator's state for the producer. Nodes before version 0.4
-    /// neither send nor read them.
+    /// The remaining fields of a search's [`Testimony`], the coordinator's state for the producer.
     #[prost(int32, optional, tag = "4")]
     producer_epoch: Option<i32>,
     #[prost(bool, tag = "5")]

@@ -5,7 +5,7 @@ use norn_protocol::types::{Offset, TopicId};
 use super::requests::outcomes;
 use super::Images;
 use crate::controller::{MirrorRequest, MirrorStep, Promotion, Request, Response};
-use crate::metadata::{FeatureLevel, Image, Mirror, MirrorStage, NoteKind, Topic};
+use crate::metadata::{Image, Mirror, MirrorStage, NoteKind, Topic};
 use crate::mirror::plan::TopicUpdate;
 use crate::mirror::topics::TopicChange;
 use crate::Millis;
@@ -194,15 +194,13 @@ fn check_promoted(images: Images<'_>, promotions: &[Promotion], is_forced: bool)
 /// Checks the notes that a mirror keeps about a deleted topic.
 pub fn check_deleted(image: &Image, topic: &Topic) {
     let Some(mirror) = topic.origin().and_then(|origin| image.mirror(&origin.mirror)) else { return };
-    if image.has_level(FeatureLevel::CHECKED_MIRRORS) {
-        let has_note = |kind| image.mirror_has_note(&mirror.name, kind, &topic.name);
-        assert!(
-            topic.mirrored().is_some() || has_note(NoteKind::Deleted),
-            "a promoted topic is not copied again"
-        );
-        assert!(
-            !has_note(NoteKind::Skipped),
-            "a newly mirrored topic must not have a note about skipped offsets"
-        );
-    }
+    let has_note = |kind| image.mirror_has_note(&mirror.name, kind, &topic.name);
+    assert!(
+        topic.mirrored().is_some() || has_note(NoteKind::Deleted),
+        "a promoted topic is not copied again"
+    );
+    assert!(
+        !has_note(NoteKind::Skipped),
+        "a newly mirrored topic must not have a note about skipped offsets"
+    );
 }

@@ -61,7 +61,7 @@ fn codes(response: Response) -> Vec<Option<ErrorCode>> {
 
 #[test]
 fn acls_are_a_set_that_a_snapshot_restores() {
-    let mut cluster = at_level(FeatureLevel::SECURITY);
+    let mut cluster = at_level(FeatureLevel::LOWEST_SERVED);
     let empty = cluster.image().bytes();
     for _ in 0..2 {
         assert_eq!(
@@ -80,7 +80,7 @@ fn acls_are_a_set_that_a_snapshot_restores() {
 
 #[test]
 fn a_request_beyond_the_bound_creates_nothing() {
-    let mut state = at_level(FeatureLevel::SECURITY).state;
+    let mut state = at_level(FeatureLevel::LOWEST_SERVED).state;
     let records =
         (1..ACLS_MAX).map(|n| Record::Acl { acl: acl(&format!("{n:06}")), is_removed: false }).collect();
     state.apply(100, &Batch { records }).unwrap();
@@ -92,16 +92,8 @@ fn a_request_beyond_the_bound_creates_nothing() {
 }
 
 #[test]
-fn nothing_is_stored_below_the_level() {
-    let mut cluster = at_level(FeatureLevel::EXACTLY_ONCE);
-    for request in [Request::CreateAcls { acls: vec![acl("a")] }, enforcing(ConfigTarget::ClusterDefault)] {
-        assert_eq!(codes(cluster.ask(request)), [Some(ErrorCode::UnsupportedVersion)]);
-    }
-}
-
-#[test]
 fn a_cluster_that_enforces_admits_no_broker_without_an_authorizer() {
-    let mut cluster = at_level(FeatureLevel::SECURITY);
+    let mut cluster = at_level(FeatureLevel::LOWEST_SERVED);
     cluster.start(joining(1, true));
     assert_eq!(
         codes(cluster.ask(enforcing(ConfigTarget::Broker(NodeId(1))))),

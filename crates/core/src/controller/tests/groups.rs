@@ -3,7 +3,8 @@
 use super::*;
 use crate::metadata::FeatureLevel;
 
-fn at_level(level: FeatureLevel) -> Cluster {
+fn formed() -> Cluster {
+    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     let features = level.and_below();
@@ -24,7 +25,7 @@ fn error(response: Response) -> Option<ErrorCode> {
 
 #[test]
 fn a_group_without_settings_leaves_nothing_in_the_image() {
-    let mut cluster = at_level(FeatureLevel::GROUPS);
+    let mut cluster = formed();
     let bytes = cluster.image().bytes();
     assert_eq!(error(cluster.ask(set("g", "share.delivery.count.limit", " +3"))), None);
     assert_eq!(cluster.image().group_configs("g").unwrap()["share.delivery.count.limit"], "3");
@@ -35,7 +36,7 @@ fn a_group_without_settings_leaves_nothing_in_the_image() {
 
 #[test]
 fn an_invalid_change_is_rejected() {
-    let mut cluster = at_level(FeatureLevel::GROUPS);
+    let mut cluster = formed();
     for (name, value) in
         [("retention.ms", "1"), ("share.isolation.level", "some"), ("share.session.timeout.ms", "0")]
     {
@@ -44,11 +45,4 @@ fn an_invalid_change_is_rejected() {
     let long = set(&"g".repeat(40_000), "share.delivery.count.limit", "3");
     assert_eq!(error(cluster.ask(long)), Some(ErrorCode::InvalidRequest));
     assert_eq!(cluster.image().configured_groups().len(), 0);
-}
-
-#[test]
-fn a_change_waits_for_its_level() {
-    let request = || set("g", "share.delivery.count.limit", "3");
-    assert_eq!(request().level(), FeatureLevel::GROUPS);
-    assert_eq!(error(at_level(FeatureLevel::SECURITY).ask(request())), Some(ErrorCode::UnsupportedVersion));
 }

@@ -61,11 +61,20 @@ fn a_voter_that_has_never_registered_needs_an_exemption() {
 }
 
 #[test]
-fn a_feature_below_its_level_names_the_command() {
-    let image = with_builds(&[2]).image().clone();
-    assert_eq!(image.require_level(FeatureLevel::FIRST, "Reading"), Ok(()));
-    let failure = Failure::from(image.require_level(FeatureLevel::NODE_CHANGES, "Flying").unwrap_err());
-    assert_eq!(failure.code, ErrorCode::UnsupportedVersion);
-    assert!(failure.message.starts_with("Flying needs feature level 2, and the cluster is at level 1"));
-    assert!(failure.message.contains("`norn cluster upgrade`"));
+fn before_the_upgrade_brokers_come_and_go_but_other_changes_name_the_command() {
+    let mut cluster = with_builds(&[9, 9, 9]);
+    assert_eq!(cluster.ask(shut_down(3, 3)), Response::Done);
+    let creation = || create_all(vec![CreatableTopic { id: id(1), ..plain("t") }]);
+    let removal = Request::ChangeNodes(NodeRequest::Remove { node: NodeId(3) });
+    let setting = alter(ConfigTarget::ClusterDefault, Wanted::Exactly(vec![]));
+    for request in [creation(), removal, setting, Request::CreateAcls { acls: vec![] }] {
+        let failure = cluster.fail(request);
+        assert_eq!(failure.code, ErrorCode::UnsupportedVersion);
+        assert!(failure.message.contains("needs feature level 8, and the cluster is at level 1"));
+        assert!(failure.message.contains("`norn cluster upgrade`"));
+    }
+
+    assert_eq!(cluster.ask(Request::Upgrade(to(8, &[]))), Response::Done);
+    cluster.ask(creation());
+    assert!(cluster.image().topic_by_name("t").is_some());
 }

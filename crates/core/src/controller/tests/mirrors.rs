@@ -38,7 +38,8 @@ fn supervised(step: MirrorStep) -> Request {
     Request::ChangeMirrors(MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step })
 }
 
-fn at_level(level: FeatureLevel) -> Cluster {
+fn formed() -> Cluster {
+    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
     cluster.start(register(1, 1));
@@ -52,7 +53,7 @@ fn compacted(tombstone_ms: u32) -> ConfigMap {
 
 /// The mirror has the topic `t`, whose id is 1 in both clusters.
 fn mirroring() -> Cluster {
-    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
+    let mut cluster = formed();
     assert_eq!(cluster.ask(creation(mirror())), Response::Done);
     add_topic(&mut cluster, "t", 1);
     cluster
@@ -86,8 +87,7 @@ fn acl(number: u8) -> Acl {
 }
 
 #[test]
-fn a_mirror_needs_the_level_another_cluster_and_a_name_for_a_file() {
-    assert_eq!(at_level(FeatureLevel::GROUPS).fail(creation(mirror())).code, ErrorCode::UnsupportedVersion);
+fn a_mirror_needs_another_cluster_and_a_name_for_a_file() {
     let mut cluster = mirroring();
     assert!(cluster.image().next_producer_id().0 >= PRODUCER_ID_STEP);
     assert!(cluster.ask_for(None, creation(mirror())).batches.is_empty());
@@ -103,7 +103,7 @@ fn a_mirror_needs_the_level_another_cluster_and_a_name_for_a_file() {
 
 #[test]
 fn a_copy_takes_over_the_epoch_of_a_promoted_source_until_its_own_promotion() {
-    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
+    let mut cluster = formed();
     assert_eq!(cluster.ask(creation(mirror())), Response::Done);
     add_topic(&mut cluster, "t", 1);
     let topic = cluster.image().topic(id(1)).unwrap().clone();
@@ -227,7 +227,7 @@ fn a_standby_goes_on_without_topics() {
 
 #[test]
 fn only_patterns_that_add_topics_begin_another_move() {
-    let mut cluster = at_level(FeatureLevel::CHECKED_MIRRORS);
+    let mut cluster = formed();
     let replace = |topics: &str, excluded: &str| {
         let options = MirrorOptions { topics: topics.into(), ..MirrorOptions::default() };
         let mirror = Box::new(Mirror { options, ..mirror() });

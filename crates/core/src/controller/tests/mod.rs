@@ -205,7 +205,7 @@ impl Cluster {
 
     fn submit(&mut self, header: Option<RequestHeader>, request: Request) -> Vec<Action> {
         self.tickets += 1;
-        self.step(Event::Requested(Asked { ticket: Ticket(self.tickets), header, capacity: None, request }))
+        self.step(Event::Requested(Asked { ticket: Ticket(self.tickets), header, request }))
     }
 
     /// Applies an entry to what is committed, as all nodes do.

@@ -5,7 +5,8 @@ use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
 use crate::tier::{Claim, OwnerEpoch};
 
 /// One broker, and the tiered topics `t1` to `t3` with the ids 1 to 3.
-fn tiered(level: FeatureLevel) -> Cluster {
+fn tiered() -> Cluster {
+    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.start(Request::RegisterBroker(Registration {
@@ -29,7 +30,7 @@ fn tiered(level: FeatureLevel) -> Cluster {
 
 /// That cluster in its first owner epoch.
 fn owner() -> Cluster {
-    let mut cluster = tiered(FeatureLevel::GUARDED_STORE);
+    let mut cluster = tiered();
     assert!(writes(&mut cluster, acquire(0, epoch(1), false)));
     cluster
 }
@@ -62,16 +63,6 @@ fn switch_off(topic: &str) -> Request {
 
 fn tier(cluster: &Cluster, topic: u128) -> Tier {
     cluster.image().topic(id(topic)).unwrap().tier(PartitionIndex(0)).unwrap()
-}
-
-#[test]
-fn the_requests_of_owners_fail_below_their_level() {
-    let mut cluster = tiered(FeatureLevel::TIERS_AND_MIRRORS);
-    for request in
-        [acquire(0, epoch(1), false), TierRequest::Resign(epoch(0)), purge(1, 1), TierRequest::Deleted(id(9))]
-    {
-        assert!(cluster.fail(Request::Tier(request)).message.contains("level"));
-    }
 }
 
 #[test]
@@ -192,14 +183,9 @@ fn a_recovered_cluster_switches_tiering_off_only_after_its_take_over() {
 }
 
 #[test]
-fn a_clone_and_a_cluster_without_owner_epochs_switch_tiering_off_at_once() {
-    let cases = [
-        (owner(), TierRequest::Resign(epoch(1))),
-        (tiered(FeatureLevel::TIERS_AND_MIRRORS), TierRequest::Yield(Claim(7))),
-    ];
-    for (mut cluster, request) in cases {
-        assert!(writes(&mut cluster, request));
-        cluster.item(switch_off("t1")).unwrap();
-        assert!(tier(&cluster, 1).is_switched_off());
-    }
+fn a_clone_switches_tiering_off_at_once() {
+    let mut cluster = owner();
+    assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));
+    cluster.item(switch_off("t1")).unwrap();
+    assert!(tier(&cluster, 1).is_switched_off());
 }

@@ -6,7 +6,8 @@ use crate::quota::{Payer, QuotaChange};
 
 const THROTTLED: Option<ErrorCode> = Some(ErrorCode::ThrottlingQuotaExceeded);
 
-fn at_level(level: FeatureLevel) -> Cluster {
+fn formed() -> Cluster {
+    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     let features = level.and_below();
@@ -22,7 +23,7 @@ fn set_rate(rate: Option<f64>, validate_only: bool) -> Request {
 
 /// Alice may change one partition a second, and has saved 11.
 fn limited() -> Cluster {
-    let mut cluster = at_level(FeatureLevel::SECURITY);
+    let mut cluster = formed();
     cluster.ask(set_rate(Some(1.0), false));
     cluster
 }
@@ -50,10 +51,8 @@ fn outcome(response: Response) -> (u32, Vec<Option<ErrorCode>>) {
 }
 
 #[test]
-fn quotas_need_their_level_and_an_entity_disappears_with_its_last_one() {
-    let failure = at_level(FeatureLevel::EXACTLY_ONCE).fail(set_rate(Some(1.0), false));
-    assert!(failure.message.contains("`norn cluster upgrade`"), "{failure}");
-    let mut cluster = at_level(FeatureLevel::SECURITY);
+fn an_entity_disappears_with_its_last_quota() {
+    let mut cluster = formed();
     let bytes = cluster.image().bytes();
     for (rate, validate_only, entities) in [(Some(1.0), true, 0), (Some(1.0), false, 1), (None, false, 0)] {
         assert_eq!(outcome(cluster.ask(set_rate(rate, validate_only))), (0, vec![None]));

@@ -68,7 +68,7 @@ fn for_brokers() -> impl Strategy<Value = Request> {
             alter(target, Wanted::Edited(vec![edit(name, ConfigOp::Set, Some(&value.to_string()))]))
         });
     prop_oneof![
-        1 => (0..3_u16).prop_map(|n| Request::FormCluster { cluster_id: n.to_string(), feature_level: n }),
+        1 => (8..10_u16).prop_map(|n| Request::FormCluster { cluster_id: n.to_string(), feature_level: n }),
         4 => (node(), 0..2_u128)
             .prop_map(|(node, disk)| Request::RegisterBroker(registration(node, 0, &[disk]))),
         5 => (node(), 0..12_i64).prop_map(|(node, epoch)| unfence(node, epoch)),

@@ -1,7 +1,5 @@
 //! Tiered partitions stay with the brokers that have found the store.
 
-use std::collections::BTreeSet;
-
 use super::reassignment::reassign;
 use super::*;
 use crate::metadata::{FeatureLevel, StoreReach, TIERED_SETTING};
@@ -31,7 +29,8 @@ fn tiered(name: &str) -> CreatableTopic {
 }
 
 /// Three brokers without reports, and the tiered topic 1 with one partition on these.
-fn at_level(level: FeatureLevel, replicas: &[i32]) -> Cluster {
+fn formed(replicas: &[i32]) -> Cluster {
+    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with_brokers(3);
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.ask(Request::Tier(TierRequest::RegisterStore { id: STORE, replaces: None }));
@@ -40,7 +39,7 @@ fn at_level(level: FeatureLevel, replicas: &[i32]) -> Cluster {
 }
 
 fn guarded(replicas: &[i32], with_store: &[i32]) -> Cluster {
-    let mut cluster = at_level(FeatureLevel::GUARDED_STORE, replicas);
+    let mut cluster = formed(replicas);
     for node in with_store {
         found(&mut cluster, *node);
     }
@@ -76,22 +75,6 @@ fn a_report_counts_only_for_its_store_its_process_and_its_disks() {
     cluster.ask(Request::Tier(TierRequest::Purged(id(1))));
     cluster.ask(Request::Tier(TierRequest::RegisterStore { id: Uuid::from_u128(6), replaces: Some(STORE) }));
     assert_eq!(cluster.image().store_reach(NodeId(1)), StoreReach::Unknown);
-}
-
-#[test]
-fn the_rules_and_the_reports_begin_with_level_7() {
-    let mut cluster = at_level(FeatureLevel::TIERS_AND_MIRRORS, &[1]);
-    assert!(found(&mut cluster, 1).batches.is_empty());
-    move_to(&mut cluster, &[2]).unwrap();
-
-    let upgrade =
-        Upgrade { level: 7, voters: BTreeSet::new(), exempt: BTreeSet::new(), validate_only: false };
-    cluster.ask(Request::Upgrade(upgrade));
-    cluster.item(grow("t", 2, None)).unwrap();
-    assert_eq!(code(move_to(&mut cluster, &[3])), ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(cluster.fail(remove(1)).code, ErrorCode::PolicyViolation);
-    found(&mut cluster, 3);
-    move_to(&mut cluster, &[3]).unwrap();
 }
 
 #[test]

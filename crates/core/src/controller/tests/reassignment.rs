@@ -9,7 +9,7 @@ use crate::metadata::{FeatureLevel, MoveWait, KNOWN_MEMBER};
 const BROKERS: i32 = 5;
 
 pub(super) fn form() -> Request {
-    Request::FormCluster { cluster_id: "c".to_owned(), feature_level: FeatureLevel::NODE_CHANGES.0 }
+    Request::FormCluster { cluster_id: "c".to_owned(), feature_level: FeatureLevel::LOWEST_SERVED.0 }
 }
 
 pub(super) fn reassign(topic: u128, target: Option<&[i32]>, may_change_factor: bool) -> Request {
@@ -149,15 +149,6 @@ fn a_wrong_target_is_rejected_with_kafkas_words() {
     assert!(rejected(&[9, 1, 7]).ends_with("includes broker 7, but no such broker is registered."));
     assert!(rejected(&[1, 1]).ends_with("includes the broker 1 more than once."));
     assert_eq!(rejected(&[1, 2]), "The replication factor is changed from 1 to 2");
-}
-
-#[test]
-fn below_its_level_a_move_names_the_command_that_raises_it() {
-    let mut cluster = Cluster::with_brokers(2);
-    cluster.assign("t", 1, &[&[1]]).unwrap();
-    let asked = PartitionMove { topic: id(1), partition: PartitionIndex(0), target: Some(nodes(&[2])) };
-    assert!(asked.check(cluster.image(), true).unwrap_err().to_string().contains("norn cluster upgrade"));
-    assert_eq!(PartitionMove { target: Some(nodes(&[1])), ..asked }.check(cluster.image(), true), Ok(None));
 }
 
 fn elect_uncleanly() -> Request {

@@ -55,7 +55,6 @@ fn a_batch_of_changes_is_one_entry_and_each_succeeds_or_fails_by_itself() {
         isr: vec![(NodeId(1), BrokerEpoch(1))],
     };
     let request = Request::AlterPartitions { changes: [(1, 0), (2, 7), (3, 0), (1, 0)].map(shrink).into() };
-    assert_eq!(request.level(), crate::metadata::FeatureLevel::GROUPS);
 
     let asking = cluster.ask_for(None, request);
     let Response::Items(items) = &asking.response else { panic!("{:?}", asking.response) };

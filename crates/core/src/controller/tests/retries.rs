@@ -48,7 +48,7 @@ fn a_retry_of_what_is_in_flight_is_answered_once_that_is_committed() {
 fn each_kind_of_outcome_is_given_again() {
     let mut cluster = Cluster::with_brokers(1);
     let requests = [
-        Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 1 },
+        Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 8 },
         create_all(vec![CreatableTopic { id: id(1), ..plain("t") }, plain("bad name")]),
         grow("t", 3, None),
         alter_topic("t", &[edit("retention.ms", ConfigOp::Set, Some("5"))]),

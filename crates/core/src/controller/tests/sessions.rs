@@ -234,7 +234,7 @@ fn a_registration_that_was_delayed_does_not_replace_a_newer_one() {
 #[test]
 fn a_registration_that_waits_for_a_removed_node_is_answered_when_its_id_is_taken() {
     let mut cluster = Cluster::with_brokers(2);
-    cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 2 });
+    cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 8 });
     cluster.ask(end_shutdown(2, 2));
     let restart = cluster.as_sent(register(2, 22));
     assert!(matches!(cluster.submit(None, restart)[..], [Action::Probe { .. }]));

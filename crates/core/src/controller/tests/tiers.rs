@@ -15,7 +15,7 @@ fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> 
 /// One broker, which leads the tiered topic with id 1.
 fn tiered() -> Cluster {
     let mut cluster = Cluster::with(settings());
-    let level = FeatureLevel::TIERS_AND_MIRRORS;
+    let level = FeatureLevel::LOWEST_SERVED;
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
     cluster.start(Request::RegisterBroker(Registration {
         features: level.and_below(),
@@ -183,7 +183,7 @@ fn only_a_tier_that_was_not_recovered_takes_a_later_local_start_for_a_deletion()
 /// The tier after the only replica has committed its `first` manifest during a move, and has then asked for these ISRs.
 fn tier_after_move(first: Tier, target: &[i32], isrs: &[&[i32]]) -> Tier {
     let mut cluster = tiered();
-    let features = FeatureLevel::TIERS_AND_MIRRORS.and_below();
+    let features = FeatureLevel::LOWEST_SERVED.and_below();
     cluster.start(Request::RegisterBroker(Registration { features, ..registration(2, 2, &[]) }));
     cluster.move_to(Some(target));
     commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: first }).unwrap();

@@ -172,18 +172,19 @@ fn partitions_only_grow_and_are_added_once() {
     assert_eq!(assignments(&cluster, "plain")[4], nodes(&[2, 1]));
 }
 
+/// One broker, which can hold three replicas.
+fn with_small_broker() -> Cluster {
+    let mut cluster = Cluster::with(settings());
+    cluster.start(Request::RegisterBroker(Registration { logs_max: Some(3), ..registration(1, 1, &[101]) }));
+    cluster
+}
+
 #[test]
 fn no_more_logs_are_created_than_their_broker_can_open() {
-    let mut cluster = Cluster::with_brokers(2);
+    let mut cluster = with_small_broker();
+    cluster.start(register(2, 2));
     cluster.assign("there", 1, &[&[1], &[2], &[2]]).unwrap();
-    let mut ask = |request| {
-        cluster.tickets += 1;
-        let ticket = Ticket(cluster.tickets);
-        let capacity = LogCapacity { node: NodeId(1), logs_max: 3 };
-        let actions =
-            cluster.step(Event::Requested(Asked { ticket, header: None, capacity: Some(capacity), request }));
-        cluster.run_actions(actions).response
-    };
+    let mut ask = |request| cluster.ask(request);
     let of = |name: &str, topic, assignments| CreatableTopic {
         id: id(topic),
         assignments: by_hand(assignments),
@@ -202,7 +203,7 @@ fn no_more_logs_are_created_than_their_broker_can_open() {
 
 #[test]
 fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
-    let mut cluster = Cluster::with_brokers(1);
+    let mut cluster = with_small_broker();
     let wide = |number| CreatableTopic {
         id: id(number),
         partitions: 10_000,
@@ -210,12 +211,7 @@ fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
         ..plain(&format!("t{number}"))
     };
     let request = create_all((1..=11).map(wide).collect());
-    cluster.tickets += 1;
-
-    let ticket = Ticket(cluster.tickets);
-    let capacity = Some(LogCapacity { node: NodeId(1), logs_max: 3 });
-    let actions = cluster.step(Event::Requested(Asked { ticket, header: None, capacity, request }));
-    let Response::Topics(topics) = cluster.run_actions(actions).response else { panic!() };
+    let Response::Topics(topics) = cluster.ask(request) else { panic!() };
     let full = ControllerError::TooManyReplicas { node: NodeId(1), logs: 10_000, available: 3 };
     assert_eq!(
         topics[9..],

@@ -120,7 +120,7 @@ impl Cluster {
     /// Carries out a request, and commits what comes of it.
     pub fn ask(&mut self, request: Request) -> Response {
         self.tickets += 1;
-        let asked = Asked { ticket: Ticket(self.tickets), header: None, capacity: None, request };
+        let asked = Asked { ticket: Ticket(self.tickets), header: None, request };
         self.step(Event::Requested(asked)).expect("each request is answered")
     }
 

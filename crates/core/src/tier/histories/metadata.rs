@@ -19,7 +19,7 @@ use crate::{
 
 const NODE: NodeId = NodeId(1);
 const PARTITION: PartitionIndex = PartitionIndex(0);
-const LEVEL: FeatureLevel = FeatureLevel::GUARDED_STORE;
+const LEVEL: FeatureLevel = FeatureLevel::LOWEST_SERVED;
 
 #[derive(Clone)]
 pub struct Metadata {
@@ -105,10 +105,7 @@ impl Metadata {
             effective_edits: Ok,
         });
         self.step(&mut controller, Event::Elected { term: 1, state: self.state.clone() });
-        self.step(
-            &mut controller,
-            Event::Requested(Asked { ticket: Ticket(1), header: None, capacity: None, request }),
-        );
+        self.step(&mut controller, Event::Requested(Asked { ticket: Ticket(1), header: None, request }));
     }
 
     fn step(&mut self, controller: &mut Controller, event: Event) {

@@ -7,7 +7,7 @@ use norn_core::{
         ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, Request, ResourceEdits,
         Response, Wanted,
     },
-    metadata::{FeatureLevel, Image, Topic},
+    metadata::{Image, Topic},
     share_state::{SHARE_STATE_SETTINGS, SHARE_STATE_TOPIC},
     txn::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC},
 };
@@ -94,12 +94,8 @@ impl TopicCreator {
         quota: Option<&Account>,
         deadline: Instant,
     ) -> Vec<(String, ErrorCode)> {
-        let has_transactions = self.controller.image().has_level(FeatureLevel::EXACTLY_ONCE);
-        let has_shares = self.controller.image().has_level(FeatureLevel::GROUPS);
         let is_internal = |name: &String| {
-            name == OFFSETS_TOPIC
-                || (has_transactions && name == TRANSACTION_STATE_TOPIC)
-                || (has_shares && name == SHARE_STATE_TOPIC)
+            [OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC].contains(&name.as_str())
         };
         let change =
             |name: &String| Change::new(client, format_args!("create topic {} on demand", word(name)));

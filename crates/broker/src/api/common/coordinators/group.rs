@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use norn_core::{
     acl::{Operation, Resource},
-    group::{Coordinator, Event, OffsetsResponse, Refusal, Response, Slot},
-    metadata::{FeatureLevel, Image},
+    group::{Coordinator, Event, OffsetsResponse, Response, Slot},
+    metadata::Image,
 };
 use norn_env::{
     clock::{Duration, Instant},
@@ -20,7 +20,6 @@ use crate::{
         common::{authorization::access::Denied, request::strings::shared_str},
         error_code, Access, Call, Yielder, REQUEST_TIMEOUT,
     },
-    controller::Controller,
     coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
@@ -72,22 +71,6 @@ pub(in crate::api) fn recheck(
             Err(ErrorCode::GroupAuthorizationFailed)
         }
     }
-}
-
-/// Requires the feature level for consumer groups and share groups. Clients do not retry this error, so it is returned only after
-/// the metadata has caught up.
-pub(in crate::api) async fn require_level(
-    call: &Call,
-    controller: &Controller,
-    what: &'static str,
-) -> Result<(), Refusal> {
-    if controller.image().has_level(FeatureLevel::GROUPS) {
-        return Ok(());
-    }
-    let image = controller.current_image(call.received + COORDINATOR_TIMEOUT).await;
-    let level =
-        image.map_err(|_| ErrorCode::CoordinatorNotAvailable)?.require_level(FeatureLevel::GROUPS, what);
-    level.map_err(|too_low| Refusal::new(ErrorCode::UnsupportedVersion, too_low.to_string()))
 }
 
 /// The maximum number of partitions that a coordinator processes at once: about a millisecond of work.

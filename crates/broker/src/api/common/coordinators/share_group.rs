@@ -14,18 +14,12 @@ use crate::{
         common::{admin::change::word, authorization::access},
         Call, Change, TopicCreator,
     },
-    controller::Controller,
     coordinator::Coordinators,
     server::{self, Reply},
 };
 
 /// How long the creation of `__share_group_state` may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Requires the feature level of share groups. Clients give up after UNSUPPORTED_VERSION, so a lagging image must not cause it.
-pub(in crate::api) async fn require_level(call: &Call, controller: &Controller) -> Result<(), Refusal> {
-    super::group::require_level(call, controller, "A share group").await
-}
 
 /// Creates `__share_group_state`, unless it exists.
 pub(in crate::api) async fn prepare_state_topic(call: &Call, creator: &TopicCreator) -> Result<(), Refusal> {

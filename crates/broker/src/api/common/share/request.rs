@@ -6,7 +6,7 @@ use kafka_protocol::{messages::GroupId, protocol::StrBytes};
 use norn_core::{
     acl::{Operation, Resource},
     controller::Failure,
-    metadata::{FeatureLevel, GroupSettings},
+    metadata::GroupSettings,
 };
 use norn_protocol::{
     types::{LeaderEpoch, PartitionId},
@@ -45,7 +45,6 @@ impl ShareRequest {
         sessions: &Arc<ShareSessions>,
     ) -> Result<Self, Failure> {
         let image = replicas.controller.image();
-        image.require_level(FeatureLevel::GROUPS, "A share group")?;
         let group = group.as_ref().map_or("", |id| id.as_str());
         let member = member.as_ref().map_or("", |id| id.as_str());
         if group.is_empty() || group.len() > i16::MAX as usize {
