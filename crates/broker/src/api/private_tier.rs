@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_core::{
     acl::Operation,
-    tier::api::{Answer, Command, TopicRestore},
+    tier::api::{Answer, Command, Restore},
 };
 use serde_json::Value;
 
@@ -46,8 +46,7 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, admin: Arc<Ti
 
 fn change(client: &Arc<Client>, command: &Command) -> Option<Change> {
     let what = match command {
-        Command::Restore(asked) => return restore(client, &TopicRestore::from(asked.clone())),
-        Command::RestoreTopic(asked) => return restore(client, asked),
+        Command::Restore(asked) | Command::RestoreTopic(asked) => return restore(client, asked),
         Command::RestoreGroups {} => "set the offsets of groups in restored topics".to_owned(),
         Command::Purge { source } => {
             format!("purge the deleted records of topic {}", source.topic_id)
@@ -58,8 +57,7 @@ fn change(client: &Arc<Client>, command: &Command) -> Option<Change> {
     Some(Change::new(client, what))
 }
 
-fn restore(client: &Arc<Client>, asked: &TopicRestore) -> Option<Change> {
-    let restore = &asked.restore;
+fn restore(client: &Arc<Client>, restore: &Restore) -> Option<Change> {
     if restore.is_dry_run {
         return None;
     }
@@ -67,16 +65,16 @@ fn restore(client: &Arc<Client>, asked: &TopicRestore) -> Option<Change> {
     let cluster = word(&restore.source.cluster);
     let id = restore.source.topic_id;
     let mut change = Change::new(client, format_args!("restore topic {name} from {cluster}/{id}"));
-    if let Some(new_name) = &asked.new_name {
+    if let Some(new_name) = &restore.new_name {
         change.add(format_args!("name it {}", word(new_name)));
     }
     if restore.takes_over {
         change.add("take over its objects");
     }
-    if asked.with_deleted {
+    if restore.with_deleted {
         change.add("include its deleted records");
     }
-    if asked.accepts_loss {
+    if restore.accepts_loss {
         change.add("accept the loss of records");
     }
     for (name, value) in &restore.configs {

@@ -2,18 +2,20 @@
 //!
 //! Each answer has a bounded size, so the client asks for one topic or one page after the other.
 
-mod extended;
+mod codec;
 
 use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, Offset, TopicId};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
-pub use self::extended::{Entry, RestoredGroups, TopicRestore, TopicState, Waiting, VERIFIED_AT_ONCE};
 use super::StoredTopic;
 
 /// The maximum number of entries in one answer. A shorter page is the last.
 pub const PAGE: usize = 2000;
+/// The maximum number of partitions in one [`Command::VerifyPartitions`].
+pub const VERIFIED_AT_ONCE: usize = 16;
 
 /// How many of a topic's manifests a command reads. In JSON, it is the flag `is_brief`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +65,9 @@ pub enum Command {
     /// Reads some objects from this offset on. Answered with [`Verified`].
     #[serde(rename = "tier_verify")]
     Verify { source: Source, partition: i32, from: Offset },
-    /// Answered with [`Restored`].
+    /// The first encoding of [`Command::RestoreTopic`], which lacks the fields after [`Restore::is_dry_run`].
     #[serde(rename = "tier_restore")]
-    Restore(Restore),
+    Restore(#[serde(with = "codec::basic")] Restore),
     /// Answered with a list of one [`Entry`], or of none if the folder has no topic.
     #[serde(rename = "tier_inspect")]
     Inspect {
@@ -81,7 +83,7 @@ pub enum Command {
     VerifyPartitions { source: Source, partitions: Vec<(i32, Offset)> },
     /// Answered with [`Restored`].
     #[serde(rename = "tier_restore_topic")]
-    RestoreTopic(TopicRestore),
+    RestoreTopic(#[serde(with = "codec::full")] Restore),
     /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
     #[serde(rename = "tier_restore_groups")]
     RestoreGroups {},
@@ -104,8 +106,8 @@ pub struct Source {
     pub topic_id: TopicId,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The request to restore one topic.
+#[derive(Clone, Debug)]
 pub struct Restore {
     pub source: Source,
     /// The topic's name, which must be the name in the manifests.
@@ -115,6 +117,36 @@ pub struct Restore {
     pub configs: BTreeMap<String, String>,
     pub takes_over: bool,
     pub is_dry_run: bool,
+    pub new_name: Option<String>,
+    /// Whether to also restore records that retention or a trim has deleted, if the store still has them.
+    pub with_deleted: bool,
+    /// Whether [`Command::RestoreGroups`] follows.
+    pub with_groups: bool,
+    /// Whether the topic is restored although the store is known to lack records.
+    pub accepts_loss: bool,
+}
+
+impl Restore {
+    /// A restore without any option.
+    pub fn new(source: Source, name: String) -> Restore {
+        Restore {
+            source,
+            name,
+            replication_factor: None,
+            configs: BTreeMap::new(),
+            takes_over: false,
+            is_dry_run: false,
+            new_name: None,
+            with_deleted: false,
+            with_groups: false,
+            accepts_loss: false,
+        }
+    }
+
+    /// The name that the topic gets.
+    pub fn target_name(&self) -> &str {
+        self.new_name.as_deref().unwrap_or(&self.name)
+    }
 }
 
 /// A failure has the same fields as that of any other private command.
@@ -170,4 +202,78 @@ pub struct Verified {
 pub struct Restored {
     pub topic: StoredTopic,
     pub warnings: Vec<String>,
+}
+
+/// The state of the topic in a folder of the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum TopicState {
+    Tiered,
+    /// The topic exists, but is no longer tiered. Other clusters see it as deleted.
+    SwitchedOff,
+    Deleted,
+    /// The topic is deleted, and the delay has ended.
+    Purged,
+    /// The topic was taken over: a restored topic owns its objects.
+    Taken,
+    /// Records that a clone of the cluster has acknowledged, and that are not part of the topic.
+    Fork,
+    /// The manifests of a restore that is not known to have created its topic.
+    Unfinished,
+    /// A state that a later release has added.
+    #[serde(other)]
+    Unknown,
+}
+
+/// A topic in the store.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Entry {
+    pub source: Source,
+    pub topic: StoredTopic,
+    pub state: TopicState,
+    /// Whether the answering cluster has this topic, or has deleted it.
+    pub is_own: bool,
+    /// The store id of the cluster that wrote it, from feature level 7 on.
+    pub store: Option<Uuid>,
+    /// The topic that has taken it over.
+    pub successor: Option<Source>,
+    /// Whether the answering cluster has begun that takeover.
+    pub is_taken_here: bool,
+}
+
+impl Entry {
+    pub fn new(source: Source, topic: StoredTopic, state: TopicState, is_own: bool) -> Entry {
+        Entry { source, topic, state, is_own, store: None, successor: None, is_taken_here: false }
+    }
+}
+
+/// The data that awaits deletion in one partition, or in a whole deleted topic.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Waiting {
+    pub topic_id: TopicId,
+    /// Empty for a deleted topic, unless the broker knows its bytes.
+    pub topic: String,
+    pub partition: Option<i32>,
+    pub leader: Option<NodeId>,
+    pub state: TopicState,
+    pub bytes: Option<u64>,
+    /// Whether the manifest still lists deleted records, which `bytes` does not count yet.
+    pub is_trimmed: bool,
+}
+
+impl Waiting {
+    /// Pages are sorted by this.
+    pub fn key(&self) -> (TopicId, Option<i32>) {
+        (self.topic_id, self.partition)
+    }
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct RestoredGroups {
+    /// The number of groups that have got an offset.
+    pub groups: usize,
+    pub offsets: usize,
+    pub warnings: Vec<String>,
+    /// Error messages that name the groups whose offsets could not be set. Repeating the command retries those groups.
+    pub errors: Vec<String>,
 }

@@ -31,8 +31,9 @@ impl Purpose {
             | Command::Claims { .. }
             | Command::Inspect { .. } => Purpose::read(),
             Command::Verify { .. } | Command::VerifyPartitions { .. } => Purpose::alter("verify the store"),
-            Command::Restore(asked) => Purpose::alter(&format!("restore topic {}", asked.name)),
-            Command::RestoreTopic(asked) => Purpose::alter(&format!("restore topic {}", asked.restore.name)),
+            Command::Restore(asked) | Command::RestoreTopic(asked) => {
+                Purpose::alter(&format!("restore topic {}", asked.name))
+            }
             Command::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
             Command::Purge { source } | Command::CheckPurge { source } => {
                 Purpose::alter(&format!("purge topic {}", source.topic_id))

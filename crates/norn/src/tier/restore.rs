@@ -4,15 +4,13 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use norn_core::metadata::TIERED_SETTING;
-use norn_core::tier::api::{
-    Claims, Command, Entry, Restore, Restored, RestoredGroups, TopicRestore, TopicState,
-};
+use norn_core::tier::api::{Claims, Command, Entry, Restore, Restored, RestoredGroups, TopicState};
 use norn_core::tier::store_folder;
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use super::ask::{ask, ask_if_supported, cluster_id, too_old};
+use super::ask::{ask, ask_if_supported, cluster_id};
 use super::catalog::Catalog;
 use super::{choice, outcome};
 use crate::client::{Client, ClientError};
@@ -175,34 +173,19 @@ fn choose<'a>(asked: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String
 }
 
 async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Result<Restored, ClientError> {
-    let basic = Restore {
+    let restore = Restore {
         source: entry.source.clone(),
         name: entry.topic.name.clone(),
         replication_factor: asked.replication_factor,
         configs: asked.config.iter().cloned().collect(),
         takes_over: asked.take_over,
         is_dry_run: asked.dry_run,
+        new_name: asked.new_name.clone(),
+        with_deleted: asked.with_deleted,
+        with_groups: true,
+        accepts_loss: asked.accept_loss,
     };
-    let mut extended = TopicRestore::from(basic.clone());
-    extended.new_name = asked.new_name.clone();
-    extended.with_deleted = asked.with_deleted;
-    extended.with_groups = true;
-    if asked.accept_loss {
-        let mut accepting = extended.clone();
-        accepting.accepts_loss = true;
-        // An older broker does not know this flag, but it also never refuses a restore because of a gap.
-        if let Some(restored) = ask_if_supported(client, None, &Command::RestoreTopic(accepting)).await? {
-            return Ok(restored);
-        }
-    }
-    match ask_if_supported(client, None, &Command::RestoreTopic(extended)).await? {
-        Some(restored) => Ok(restored),
-        None if asked.new_name.is_some() || asked.with_deleted => {
-            Err(too_old("restore with --as or --with-deleted"))
-        }
-        None if entry.is_own => Err(too_old("restore this cluster's own topic")),
-        None => ask(client, None, &Command::Restore(basic)).await,
-    }
+    ask(client, None, &Command::RestoreTopic(restore)).await
 }
 
 /// Restores the committed offsets of groups. Returns the errors.

@@ -105,15 +105,8 @@ impl Drill {
         let configs = [("min.insync.replicas", "1"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
         let configs = configs.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let name = topic.name.to_string();
-        let restore = Restore {
-            source: source.clone(),
-            name: name.clone(),
-            replication_factor: None,
-            configs,
-            takes_over: false,
-            is_dry_run: false,
-        };
-        let restored = self.ask(json!(Command::Restore(restore))).await?;
+        let restore = Restore { configs, ..Restore::new(source.clone(), name.clone()) };
+        let restored = self.ask(json!(Command::RestoreTopic(restore))).await?;
         let mut manifests = vec![];
         for (index, _) in topic.partitions() {
             let stored = manifest(&newest_manifest(&prefix(image, topic, index)).unwrap_or_default())?;

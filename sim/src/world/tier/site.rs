@@ -296,15 +296,8 @@ impl Site {
     }
 
     pub async fn restore(&mut self, from: &Prefix, takes_over: bool) -> Result<(), String> {
-        let restore = Restore {
-            source: source(from),
-            name: TOPIC.to_owned(),
-            replication_factor: None,
-            configs: BTreeMap::new(),
-            takes_over,
-            is_dry_run: false,
-        };
-        self.command(json!(Command::RestoreTopic(restore.into()))).await?;
+        let restore = Restore { takes_over, ..Restore::new(source(from), TOPIC.to_owned()) };
+        self.command(json!(Command::RestoreTopic(restore))).await?;
         until("a restore", || tier_of(&self.newest).is_some()).await?;
 
         let own = self.prefix()?;

@@ -22,7 +22,7 @@ use std::{future::Future, sync::Arc};
 
 use norn_core::{
     controller::Failure,
-    tier::api::{Command, Described, Detail, Entry, Source, TopicRestore, TopicState, VERIFIED_AT_ONCE},
+    tier::api::{Command, Described, Detail, Entry, Source, TopicState, VERIFIED_AT_ONCE},
 };
 use norn_env::{
     budget::Budget,
@@ -109,9 +109,6 @@ impl TierAdmin {
             Command::Verify { source, partition, from } => {
                 json!(verify::from_offset(context, catalog::prefix_of(&source, partition), from).await?)
             }
-            Command::Restore(asked) => {
-                json!(restore::restore(context, &self.readers, &TopicRestore::from(asked)).await?)
-            }
             Command::Inspect { source, detail } => {
                 json!(entries(context, &source, detail).await?)
             }
@@ -121,7 +118,9 @@ impl TierAdmin {
             Command::VerifyPartitions { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
                 json!(verify::partitions(context, &source, &partitions).await?)
             }
-            Command::RestoreTopic(asked) => json!(restore::restore(context, &self.readers, &asked).await?),
+            Command::Restore(asked) | Command::RestoreTopic(asked) => {
+                json!(restore::restore(context, &self.readers, &asked).await?)
+            }
             Command::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
             Command::Purge { source } => {
                 json!(purge(context, &source, asked_state, Mode::Remove).await?)

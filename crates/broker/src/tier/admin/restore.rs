@@ -11,7 +11,7 @@ use norn_core::{
     controller::{CreatableTopic, Failure, Request},
     metadata::{Image, Topic, TIERED_SETTING},
     tier::{
-        api::{Detail, Restored, Source, TopicRestore, TopicState},
+        api::{Detail, Restore, Restored, Source, TopicState},
         is_fork,
         restoring::TopicSurvey,
     },
@@ -34,15 +34,15 @@ use crate::tier::{error::TierError, probe_store, sealed, TierContext};
 pub(super) async fn restore(
     context: &TierContext,
     readers: &Readers,
-    asked: &TopicRestore,
+    asked: &Restore,
 ) -> Result<Restored, Failure> {
-    let found = catalog::inspect_records(context, &asked.restore.source, Detail::Full).await?;
-    let found = found.filter(|found| found.survey.topic.name == asked.restore.name);
+    let found = catalog::inspect_records(context, &asked.source, Detail::Full).await?;
+    let found = found.filter(|found| found.survey.topic.name == asked.name);
     let found = found.ok_or_else(|| no_such_topic(context))?;
     let image = prepare(context, asked).await?;
 
     let mut warnings = vec![];
-    let existing = image.topic_by_name(asked.name());
+    let existing = image.topic_by_name(asked.target_name());
     let mut found =
         follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
     let owns = check_source(context, &image, asked, &found).await?;
@@ -86,7 +86,7 @@ pub(super) async fn restore(
         configs: stored.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
     };
     validate(context, &image, topic.clone()).await?;
-    if asked.restore.is_dry_run {
+    if asked.is_dry_run {
         return Ok(Restored { topic: stored, warnings });
     }
 
@@ -113,7 +113,7 @@ pub(super) async fn restore(
 /// Fails unless a topic without manifests can be rebuilt from its objects. Returns a warning.
 async fn check_without_manifests(
     context: &TierContext,
-    asked: &TopicRestore,
+    asked: &Restore,
     found: &mut Found,
 ) -> Result<String, Failure> {
     // Any other successor has deleted the manifests, and owns the objects.
@@ -125,7 +125,7 @@ async fn check_without_manifests(
     }
 
     let id = found.source.topic_id.to_string();
-    if asked.name() == id {
+    if asked.target_name() == id {
         return Err(refusal(format!(
             "it has records, but no manifest with its name: restore it alone, with `--as NAME -- {id}`"
         )));
@@ -157,8 +157,8 @@ fn too_large(context: &TierContext, found: &Found) -> Failure {
 }
 
 /// Checks that this cluster can host the topic, and returns the current metadata image.
-async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Image>, Failure> {
-    if !asked.restore.is_dry_run {
+async fn prepare(context: &TierContext, asked: &Restore) -> Result<Arc<Image>, Failure> {
+    if !asked.is_dry_run {
         probe_store(&context.controller, clock::now() + CLUSTER_TIMEOUT).await?;
         context.await_owner(clock::now() + CLUSTER_TIMEOUT).await?;
     } else if !context.settings.is_enabled {
@@ -178,7 +178,7 @@ async fn prepare(context: &TierContext, asked: &TopicRestore) -> Result<Arc<Imag
 /// The result is marked as taken over only if its successor is `existing`, or was never created.
 async fn follow_successors(
     context: &TierContext,
-    asked: &TopicRestore,
+    asked: &Restore,
     mut found: Found,
     existing: Option<TopicId>,
     warnings: &mut Vec<String>,
@@ -189,7 +189,7 @@ async fn follow_successors(
         if existing == Some(*topic_id) {
             return Ok(found);
         }
-        if asked.restore.takes_over && !found.is_taken_here {
+        if asked.takes_over && !found.is_taken_here {
             return Err(fence::already_taken(&found.source, &taken));
         }
 
@@ -221,7 +221,7 @@ async fn follow_successors(
 async fn check_source(
     context: &TierContext,
     image: &Image,
-    asked: &TopicRestore,
+    asked: &Restore,
     found: &Found,
 ) -> Result<bool, Failure> {
     let id = found.source.topic_id;
@@ -242,7 +242,7 @@ async fn check_source(
 
     // The objects of a fork belong to its parent topic.
     let is_ownable = found.state != TopicState::Fork && (found.taken.is_none() || found.is_taken_here);
-    let owns = is_ownable && (found.is_own || asked.restore.takes_over);
+    let owns = is_ownable && (found.is_own || asked.takes_over);
     if found.state == TopicState::Unfinished && !is_whole(context, found).await? {
         return Err(refusal(
             "the topic was left behind by an interrupted restore: restore the original topic".to_owned(),
@@ -261,10 +261,10 @@ async fn check_no_drill(
     context: &TierContext,
     readers: &Readers,
     image: &Image,
-    asked: &TopicRestore,
+    asked: &Restore,
     found: &Found,
 ) -> Result<(), Failure> {
-    let owner = image.topic_by_name(asked.name()).map(|topic| topic.id);
+    let owner = image.topic_by_name(asked.target_name()).map(|topic| topic.id);
     let drill = Box::pin(readers.find(context, image, &found.source, owner)).await?;
     if let Some(drill) = drill.and_then(|id| image.topic(id)) {
         let name = &drill.name;
@@ -293,7 +293,7 @@ async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierErro
 /// in which case it takes the folder over.
 async fn repeat(
     context: &TierContext,
-    asked: &TopicRestore,
+    asked: &Restore,
     found: &Found,
     existing: &Topic,
     owns: bool,
@@ -315,7 +315,7 @@ async fn repeat(
 
     let mut warnings = vec!["it was restored before, and keeps its records and settings".to_owned()];
     if owns && !found.is_own {
-        warnings.extend(Box::pin(late::take_over(context, found, existing, asked.restore.is_dry_run)).await?);
+        warnings.extend(Box::pin(late::take_over(context, found, existing, asked.is_dry_run)).await?);
     }
     let mut topic = found.survey.topic.clone();
     topic.name = name.to_string();
@@ -335,7 +335,7 @@ fn new_id(found: &Found) -> TopicId {
     }
 }
 
-fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool) -> Vec<String> {
+fn source_warnings(asked: &Restore, found: &Found, owns: bool, copies: bool) -> Vec<String> {
     let topic = &found.survey.topic;
     let mut warnings = vec![];
     if is_fork(found.source.topic_id) && topic.manifests < topic.partitions {
@@ -384,19 +384,19 @@ fn source_warnings(asked: &TopicRestore, found: &Found, owns: bool, copies: bool
 fn fit(
     context: &TierContext,
     image: &Image,
-    asked: &TopicRestore,
+    asked: &Restore,
     survey: &mut TopicSurvey,
     is_home: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = vec![];
     let former = survey.topic.replication_factor;
     let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
-    if asked.restore.replication_factor.is_none() && brokers < former {
+    if asked.replication_factor.is_none() && brokers < former {
         warnings.push(format!(
             "it had {former} replicas, but this cluster has only enough brokers for {brokers}"
         ));
     }
-    survey.topic.replication_factor = asked.restore.replication_factor.unwrap_or(former.min(brokers));
+    survey.topic.replication_factor = asked.replication_factor.unwrap_or(former.min(brokers));
 
     let here = context.effective_config.broker_layers(image);
     let now_ms = clock::wall_ms();
@@ -409,7 +409,7 @@ fn fit(
     Ok(warnings)
 }
 
-fn obstacle_to_groups(asked: &TopicRestore, found: &Found) -> Option<&'static str> {
+fn obstacle_to_groups(asked: &Restore, found: &Found) -> Option<&'static str> {
     if is_fork(found.source.topic_id) {
         Some("it is a fork")
     } else if found.survey.topic.manifests == 0 {

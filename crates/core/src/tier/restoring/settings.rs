@@ -15,7 +15,7 @@ use crate::{
         TOPIC_CONFIGS,
     },
     tier::{
-        api::{Source, TopicRestore},
+        api::{Restore, Source},
         Manifest, Retention, Span, StoredTopic,
     },
 };
@@ -92,13 +92,13 @@ impl TopicSurvey {
     /// In its own cluster (`is_home`), a topic goes on inheriting the defaults that have not changed.
     pub fn fit(
         &mut self,
-        asked: &TopicRestore,
+        asked: &Restore,
         here: &ConfigLayers<'_>,
         is_home: bool,
         now_ms: i64,
     ) -> Vec<String> {
-        let chosen = &asked.restore.configs;
-        self.topic.name = asked.name().to_owned();
+        let chosen = &asked.configs;
+        self.topic.name = asked.target_name().to_owned();
         // Throttles name the brokers of the old cluster.
         self.topic.configs.retain(|name, _| !name.ends_with(".replication.throttled.replicas"));
         self.topic.configs.extend(chosen.clone());

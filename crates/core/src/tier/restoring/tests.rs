@@ -10,7 +10,7 @@ use super::*;
 use crate::{
     metadata::{ConfigLayers, ConfigMap, TIERED_SETTING},
     tier::{
-        api::{Restore, Source, TopicRestore},
+        api::{Restore, Source},
         DropCause, Dropped, Manifest, ObjectEntry, ObjectId, Prefix,
     },
 };
@@ -122,14 +122,8 @@ fn fitted(defaults: &[(&str, &str)], file: &[(&str, &str)], is_home: bool) -> Co
     let mut survey = TopicSurvey::default();
     survey.add(&manifest);
 
-    let asked = TopicRestore::from(Restore {
-        source: Source { cluster: "old".to_owned(), topic_id: TopicId::NONE },
-        name: "t".to_owned(),
-        replication_factor: None,
-        configs: ConfigMap::new(),
-        takes_over: false,
-        is_dry_run: false,
-    });
+    let source = Source { cluster: "old".to_owned(), topic_id: TopicId::NONE };
+    let asked = Restore::new(source, "t".to_owned());
     let none = &ConfigMap::new();
     let here = ConfigLayers { topic: none, broker: none, cluster: none, file: &map(file) };
     survey.fit(&asked, &here, is_home, 0);
