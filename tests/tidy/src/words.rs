@@ -147,7 +147,7 @@ const RULES: &[Rule] = &[
         // These use a hash only to recognise an equal value.
         allowed: &[
             "crates/broker/src/security/audit.rs",
-            "crates/core/src/producer/gaps.rs",
+            "crates/core/src/producer/order/gaps.rs",
             "sim/src/invariants/quorum.rs",
             "sim/src/world/stored.rs",
             BINARY,

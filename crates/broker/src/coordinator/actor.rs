@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
 use norn_core::{
     group::{AppendToken, Slot, TopicShapes, TransactionWrite},
-    producer::ProduceError,
+    producer::{Predecessor, ProduceError},
     replica::LogStatus,
 };
 use norn_env::{clock, duty::Duty, log_limit::LogLimit, pending::PendingWork, select, task};
@@ -379,8 +379,7 @@ impl<M: Machine> Actor<M> {
                     acks: Acks::All,
                     deadline,
                     origin,
-                    follows_gap: false,
-                    follows_elections_until: None,
+                    predecessor: Predecessor::Unknown,
                     reply,
                 };
                 self.setup.partition.produce(produce, deadline).await

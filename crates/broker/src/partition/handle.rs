@@ -10,7 +10,7 @@ use std::{
 
 use norn_core::{
     metadata::is_internal,
-    producer::{Ending, ProducerState},
+    producer::{Ending, Predecessor, ProducerState},
     replica::{Acks, Bounds, Handover, Message as ReplicaMessage},
     txn,
 };
@@ -261,15 +261,8 @@ impl Partition {
         let (reply, receiver) = oneshot::channel();
         let batch = ending.marker.batch(clock::wall_ms());
         let origin = Origin::Marker(ending);
-        let produce = Produce {
-            batch,
-            acks: Acks::All,
-            deadline,
-            origin,
-            follows_gap: false,
-            follows_elections_until: None,
-            reply,
-        };
+        let produce =
+            Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply };
         self.produce(produce, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         let work = Work::new("commit a marker", awaits_partition(self.id()));

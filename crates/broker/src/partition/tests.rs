@@ -11,7 +11,7 @@ use futures::FutureExt;
 use norn_core::{
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
-    producer::{ProduceError, ProducerTable, Verdict},
+    producer::{Predecessor, ProduceError, ProducerTable, Verdict},
     Millis,
 };
 use norn_env::{
@@ -230,18 +230,7 @@ type Answer = oneshot::Receiver<Result<Produced, ProduceError>>;
 
 fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, Answer) {
     let (reply, answer) = oneshot::channel();
-    (
-        Produce {
-            batch,
-            acks: Acks::All,
-            deadline,
-            origin,
-            follows_gap: false,
-            follows_elections_until: None,
-            reply,
-        },
-        answer,
-    )
+    (Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply }, answer)
 }
 
 #[test]

@@ -13,11 +13,8 @@ mod expiry;
 #[cfg(test)]
 mod expiry_tests;
 mod foreign;
-mod gaps;
 mod markers;
-#[cfg(test)]
-mod order_tests;
-mod rejections;
+mod order;
 mod reload;
 mod rewind;
 mod snapshot;
@@ -39,9 +36,8 @@ mod verification;
 pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use error::ProduceError;
-pub use gaps::Gaps;
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
-pub use rejections::Rejections;
+pub use order::{Arrivals, Gaps, Predecessor, Rejections};
 pub use rewind::Rewind;
 pub use snapshot::SnapshotError;
 pub use stored::{StoredProducers, Trust};

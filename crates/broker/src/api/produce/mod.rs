@@ -6,7 +6,6 @@
 //! As in Kafka 4, Produce does not create topics, and closes the connection after an error with `acks=0`.
 
 mod access;
-mod arrivals;
 mod legacy;
 mod new_leaders;
 mod rejection;
@@ -19,7 +18,11 @@ use kafka_protocol::messages::{
     produce_response::{PartitionProduceResponse, TopicProduceResponse},
     ProduceResponse, TopicName,
 };
-use norn_core::{producer::ProduceError, record_rules::Invalid, Millis};
+use norn_core::{
+    producer::{Predecessor, ProduceError},
+    record_rules::Invalid,
+    Millis,
+};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -37,7 +40,6 @@ use norn_protocol::{
 use rejection::Rejection;
 use tokio::sync::oneshot;
 
-pub(crate) use self::arrivals::Arrivals;
 use super::{
     common::partitions::lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT,
 };
@@ -86,7 +88,7 @@ pub(super) async fn handle(
         transactional_id,
         deadline,
         producer: ProducerId::NONE,
-        follows_elections_until: None,
+        predecessor: Predecessor::Unknown,
     };
     let mut table = replicas.table();
     let mut yielder = Yielder::default();
@@ -120,8 +122,9 @@ pub(super) async fn handle(
                     if let Some(header) = &header {
                         appender.note_producer(header.producer_id);
                     }
+                    let predecessor = if follows_gap { Predecessor::Rejected } else { appender.predecessor };
                     let enqueued = appender
-                        .enqueue(&partition, data.records, acks, follows_gap, record_errors_left)
+                        .enqueue(&partition, data.records, acks, predecessor, record_errors_left)
                         .await;
                     (Some(partition), enqueued)
                 }
@@ -254,8 +257,8 @@ struct Appender<'a> {
     deadline: Instant,
     /// The producer of the current batch.
     producer: ProducerId,
-    /// See [`Produce::follows_elections_until`].
-    follows_elections_until: Option<Instant>,
+    /// The broker's knowledge of that producer's earlier batches.
+    predecessor: Predecessor,
 }
 
 impl Appender<'_> {
@@ -268,8 +271,7 @@ impl Appender<'_> {
         }
         let id_expiration = self.config.producers.id_expiration;
         self.producer = producer;
-        self.follows_elections_until =
-            self.replicas.arrivals.lock().note(producer, self.call.received, id_expiration);
+        self.predecessor = self.replicas.arrivals.lock().note(producer, self.call.received, id_expiration);
     }
 
     /// Validates one partition's batch and puts it into the partition's queue. Waits while the memory budget of the log
@@ -279,10 +281,10 @@ impl Appender<'_> {
         partition: &Arc<Partition>,
         records: Option<Bytes>,
         acks: Acks,
-        follows_gap: bool,
+        predecessor: Predecessor,
         record_errors_max: usize,
     ) -> Result<oneshot::Receiver<Result<Produced, ProduceError>>, Rejection> {
-        let Appender { call, budgets, deadline, follows_elections_until, .. } = *self;
+        let Appender { call, budgets, deadline, .. } = *self;
         let (batch, converted_at) = match records {
             Some(set) if is_message_set(&set, call.version) => {
                 // Boxed, so that the futures of all other requests stay small.
@@ -316,7 +318,7 @@ impl Appender<'_> {
         };
         let batch = Batch { bytes, ..batch };
         let (reply, answered) = oneshot::channel();
-        let produce = Produce { batch, acks, deadline, origin, follows_gap, follows_elections_until, reply };
+        let produce = Produce { batch, acks, deadline, origin, predecessor, reply };
         partition.produce(produce, deadline).await?;
         Ok(answered)
     }

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{
     mirror::Run,
-    producer::{Ending, ProduceError, ProducerState, ProducerTable, Suspect, Verified},
+    producer::{Ending, Predecessor, ProduceError, ProducerState, ProducerTable, Suspect, Verified},
     replica::{Acks, Body, Message as ReplicaMessage},
     txn::Verification,
 };
@@ -76,10 +76,7 @@ pub(crate) struct Produce {
     pub acks: Acks,
     pub deadline: Instant,
     pub origin: Origin,
-    /// An earlier batch of this producer was rejected before it reached the partition.
-    pub follows_gap: bool,
-    /// If this replica was elected by this time, the producer has no batch in flight to the previous leader.
-    pub follows_elections_until: Option<Instant>,
+    pub predecessor: Predecessor,
     pub reply: oneshot::Sender<Result<Produced, ProduceError>>,
 }
 

@@ -11,7 +11,7 @@ use norn_core::{
     replica::{Replica, Service},
     Millis,
 };
-use norn_env::clock::{self, Duration, Instant};
+use norn_env::clock;
 use norn_protocol::{
     batch::{Batch, BatchHeader, EndMarker},
     types::{LeaderEpoch, Offset},
@@ -27,10 +27,6 @@ use crate::{
     status::ProducerShare,
     ReplicaObservation,
 };
-
-/// How long clients may still send batches to the previous leader. By default, they cache metadata for five minutes, and retry
-/// a batch for five more.
-const PREVIOUS_LEADER_IN_USE: Duration = Duration::from_secs(600);
 
 /// The batches of one write, with their offsets.
 pub(in crate::partition) struct Write {
@@ -61,9 +57,6 @@ pub(in crate::partition) struct Appender {
     /// The offset of the next record, after those of the write in progress.
     next_offset: Offset,
     rejections: Rejections,
-    /// The time of this leader's election. It is set while a client's preceding batch may still have gone to the previous
-    /// leader.
-    elected_at: Option<Instant>,
     markers: Markers,
     suspects: Suspects,
     /// The end of the remaining records from before a power loss that may have lost acknowledged markers.
@@ -79,7 +72,6 @@ impl Appender {
         Appender {
             next_offset: log_end,
             rejections: Rejections::default(),
-            elected_at: None,
             markers: Markers::default(),
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
@@ -102,8 +94,7 @@ impl Appender {
     pub fn leader_changed(&mut self, context: &PartitionContext, replica: &Replica) {
         let is_later_leader = replica.leads_in() > Some(LeaderEpoch(0));
         if is_later_leader && context.controller.image().brokers().count() > 1 {
-            self.rejections.forget_unchecked();
-            self.elected_at = Some(clock::now());
+            self.rejections.elected(clock::now());
         }
         self.markers = Markers::default();
         self.suspects = match replica.leads_in() {
@@ -174,10 +165,8 @@ impl Appender {
     pub fn reject(&mut self, producers: &ProducerTable, request: Produce, error: impl Into<ProduceError>) {
         let error = error.into();
         let header = &request.batch.header;
-        if request.follows_gap && error == ProduceError::OutOfOrder {
-            self.rejections.add_predecessor(producers, header);
-        }
-        reject(request.reply, self.rejections.reject(producers, header, error));
+        let error = self.rejections.reject_unchecked(producers, header, request.predecessor, error);
+        reject(request.reply, error);
     }
 
     /// Checks one request, while this replica leads. A new batch gets its offsets and is added to `write`. The response to a
@@ -201,7 +190,7 @@ impl Appender {
             return self.assign_marker(producers, request, ending, verdict, write);
         }
 
-        self.note_predecessor(producers, &request);
+        self.rejections.note_predecessor(producers, &request.batch.header, request.predecessor, clock::now);
         let Produce { batch, acks, deadline, reply, .. } = request;
         let log_append_time = write.log_append_time;
         let verdict = admission.verdict(&batch, producers, &mut self.rejections);
@@ -246,18 +235,6 @@ impl Appender {
         };
         let response = PendingResponse { reply, log_append_time, is_duplicate: verdict != Verdict::New };
         Some(WritingRequest { acks, first, last, deadline, response })
-    }
-
-    /// Tells the rejections of an earlier batch that this partition has not seen.
-    fn note_predecessor(&mut self, producers: &ProducerTable, request: &Produce) {
-        self.elected_at.take_if(|at| *at + PREVIOUS_LEADER_IN_USE <= clock::now());
-        let follows =
-            |elected_at: Instant| request.follows_elections_until.is_some_and(|until| elected_at <= until);
-        if request.follows_gap {
-            self.rejections.add_predecessor(producers, &request.batch.header);
-        } else if self.elected_at.is_some_and(|at| !follows(at)) {
-            self.rejections.suspect_predecessor(producers, &request.batch.header);
-        }
     }
 
     /// Like [`Appender::assign_offsets`], but for a request whose batch is a marker.

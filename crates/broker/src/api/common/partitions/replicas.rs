@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use norn_core::producer::Arrivals;
 use norn_env::{
     clock::{self, Instant},
     select,
@@ -12,8 +13,8 @@ use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
 
 use crate::{
-    api::produce::Arrivals, budgets::Budgets, controller::Controller, metrics::Metrics,
-    partition::PartitionTable, status::Board, tier::remote::RemoteCache,
+    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable, status::Board,
+    tier::remote::RemoteCache,
 };
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.

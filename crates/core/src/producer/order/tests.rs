@@ -1,5 +1,7 @@
 //! A producer's batches stay in order while the table cannot check their sequences.
 
+use std::time::{Duration, Instant};
+
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::produce::TopicRef;
 use norn_protocol::ErrorCode;
@@ -7,8 +9,14 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::rejections::PRODUCERS_MAX;
-use super::tests::{append, batch, NOW};
-use super::{Gaps, ProduceError, ProducerTable, Rejections, Verdict};
+use super::{Gaps, Predecessor, Rejections};
+use crate::producer::tests::{append, batch, NOW};
+use crate::producer::{ProduceError, ProducerTable, Verdict};
+
+#[allow(clippy::disallowed_methods, reason = "some instant to count from")]
+pub(super) fn some_instant() -> Instant {
+    Instant::now()
+}
 
 /// What happens to a batch on its way to the log.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -21,13 +29,21 @@ enum Disruption {
 /// A leader, with one connection.
 #[derive(Default)]
 struct Leader {
-    is_new: bool,
+    elected_at: Option<Instant>,
     table: ProducerTable,
     rejections: Rejections,
     gaps: Gaps,
 }
 
 impl Leader {
+    /// A leader that has just taken over from another broker. No time passes.
+    fn elected() -> Leader {
+        let now = some_instant();
+        let mut leader = Leader { elected_at: Some(now), ..Leader::default() };
+        leader.rejections.elected(now);
+        leader
+    }
+
     fn appends(&mut self, header: BatchHeader, disruption: Disruption) -> bool {
         self.error(header, disruption).is_none()
     }
@@ -39,11 +55,9 @@ impl Leader {
             self.gaps.add(&topic, 0, &header);
             return Some(ProduceError::Other(ErrorCode::NotLeaderOrFollower));
         }
-        if follows_gap {
-            self.rejections.add_predecessor(&self.table, &header);
-        } else if self.is_new {
-            self.rejections.suspect_predecessor(&self.table, &header);
-        }
+        let predecessor = if follows_gap { Predecessor::Rejected } else { Predecessor::Unknown };
+        let now = self.elected_at.unwrap_or_else(some_instant);
+        self.rejections.note_predecessor(&self.table, &header, predecessor, || now);
         let error = match self.table.check(&header, self.table.end()) {
             _ if disruption == Disruption::InPartition => {
                 Some(ProduceError::Other(ErrorCode::NotEnoughReplicas))
@@ -73,7 +87,7 @@ proptest! {
         mut at_previous_leader in 0..3i32,
         rounds in vec(vec((disruptions(), 1..3i32), 1..6), 0..5),
     ) {
-        let mut leader = Leader { is_new: at_previous_leader > 0, ..Leader::default() };
+        let mut leader = if at_previous_leader > 0 { Leader::elected() } else { Leader::default() };
         if has_corrupt_batches && oldest > 0 {
             append(&mut leader.table, batch(1, 0, 0, 2), NOW);
             leader.table.accept_gaps();
@@ -125,7 +139,7 @@ fn a_fresh_batch_does_not_overtake_rejected_ones_that_were_renumbered() {
 
 #[test]
 fn a_new_leader_delays_no_batch_whose_order_is_certain() {
-    let mut leader = Leader { is_new: true, ..Leader::default() };
+    let mut leader = Leader::elected();
     for header in [batch(1, 0, 0, 2), batch(1, 0, 2, 2), batch(1, 1, 0, 2), batch(-1, -1, -1, 2)] {
         assert!(leader.appends(header, Disruption::None));
         leader.table.accept_gaps();
@@ -133,8 +147,27 @@ fn a_new_leader_delays_no_batch_whose_order_is_certain() {
 }
 
 #[test]
+fn a_batch_waits_only_while_its_predecessor_may_be_in_flight_to_the_previous_leader() {
+    let start = some_instant();
+    let at = |seconds| start + Duration::from_secs(seconds);
+    let waits = |predecessor, now: Instant| {
+        let table = ProducerTable::new();
+        let header = batch(1, 0, 2, 2);
+        let mut rejections = Rejections::default();
+        rejections.elected(at(1));
+        rejections.note_predecessor(&table, &header, predecessor, || now);
+        rejections.overtaken_by(&table, &header).is_some()
+    };
+    assert!(waits(Predecessor::Unknown, at(600)));
+    assert!(!waits(Predecessor::Unknown, at(601)));
+    assert!(waits(Predecessor::NotInFlight { elected_by: at(0) }, at(40)));
+    assert!(!waits(Predecessor::NotInFlight { elected_by: at(1) }, at(40)));
+    assert!(waits(Predecessor::Rejected, at(601)));
+}
+
+#[test]
 fn any_number_of_expired_producers_continue_after_one_retry() {
-    let mut leader = Leader { is_new: true, ..Leader::default() };
+    let mut leader = Leader::elected();
     let mut waiting: Vec<i64> = (0..10 * PRODUCERS_MAX as i64).collect();
     for expected in [PRODUCERS_MAX, 0] {
         waiting.retain(|producer| !leader.appends(batch(*producer, 0, 8, 2), Disruption::None));

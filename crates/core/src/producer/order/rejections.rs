@@ -1,24 +1,23 @@
-//! Keeps a producer's batches in order while the table cannot check their sequences.
-//!
-//! A producer without state may start with any sequence (KIP-360). If its first batch is rejected, or went to the previous
-//! leader, the second would be appended and the first never could be. Apache Kafka behaves that way. Norn rejects the second
-//! batch and all later ones, until the client retries from its oldest unacknowledged batch.
-//!
-//! The table does reject the second batch of a known producer, but with OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka then bumps its epoch,
-//! and duplicates the unacknowledged batches of its other partitions. So that batch gets the transient error of the first instead.
+//! Decides in a partition which batches have to wait for an earlier one.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
 use norn_protocol::ErrorCode;
 
-use super::error::ProduceError;
-use super::table::ProducerTable;
+use super::Predecessor;
+use crate::producer::error::ProduceError;
+use crate::producer::table::ProducerTable;
 
 /// The maximum number of producers that one partition tracks here. The lowest ids, which are the oldest, are dropped first.
 pub(super) const PRODUCERS_MAX: usize = 256;
+
+/// How long clients may still send batches to the previous leader. By default, they cache metadata for five minutes, and retry
+/// a batch for five more.
+const PREVIOUS_LEADER_IN_USE: Duration = Duration::from_secs(600);
 
 /// The last batch of each producer that got a transient error. Not persisted, since the batches that follow it are lost with
 /// their connection.
@@ -28,6 +27,9 @@ pub struct Rejections {
     unchecked: BTreeMap<ProducerId, Rejected>,
     /// All producers. These entries only choose the error for a batch that is rejected in any case.
     latest: BTreeMap<ProducerId, Rejected>,
+    /// The time of this leader's election. It is set while a client's preceding batch may still have gone to the previous
+    /// leader.
+    elected_at: Option<Instant>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -75,6 +77,43 @@ impl Gap {
 }
 
 impl Rejections {
+    /// Records that this replica has become the leader, and that its predecessor may be another broker.
+    pub fn elected(&mut self, now: Instant) {
+        self.forget_unchecked();
+        self.elected_at = Some(now);
+    }
+
+    /// Must be called before a batch is checked. `now` is called only in the minutes after an election.
+    pub fn note_predecessor(
+        &mut self,
+        table: &ProducerTable,
+        batch: &BatchHeader,
+        predecessor: Predecessor,
+        now: impl FnOnce() -> Instant,
+    ) {
+        self.elected_at.take_if(|at| *at + PREVIOUS_LEADER_IN_USE <= now());
+        match (predecessor, self.elected_at) {
+            (Predecessor::Rejected, _) => self.add_predecessor(table, batch),
+            (_, None) => {}
+            (Predecessor::NotInFlight { elected_by }, Some(elected_at)) if elected_at <= elected_by => {}
+            (_, Some(_)) => self.suspect_predecessor(table, batch),
+        }
+    }
+
+    /// Like [`Self::reject`], for a batch that is rejected before [`Self::note_predecessor`].
+    pub fn reject_unchecked(
+        &mut self,
+        table: &ProducerTable,
+        batch: &BatchHeader,
+        predecessor: Predecessor,
+        error: ProduceError,
+    ) -> ProduceError {
+        if predecessor == Predecessor::Rejected && error == ProduceError::OutOfOrder {
+            self.add_predecessor(table, batch);
+        }
+        self.reject(table, batch, error)
+    }
+
     /// Records that a batch was rejected.
     pub fn add(&mut self, table: &ProducerTable, batch: &BatchHeader, error: ProduceError) {
         if !is_sequenced(batch) || !error.code().is_retriable() {
@@ -88,7 +127,7 @@ impl Rejections {
     }
 
     /// Records that a batch before this one was rejected on its way to the partition.
-    pub fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
+    fn add_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
         if !is_sequenced(batch) {
             return;
         }
@@ -101,7 +140,7 @@ impl Rejections {
     }
 
     /// Records that a batch before this one may have gone to the previous leader. This costs each unknown producer one retry.
-    pub fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
+    fn suspect_predecessor(&mut self, table: &ProducerTable, batch: &BatchHeader) {
         if batch.base_sequence == Sequence(0) || !table.may_lack_predecessor(batch) {
             return;
         }
@@ -142,7 +181,7 @@ impl Rejections {
 
     /// Drops the entries of unknown producers when this replica becomes leader, since they may have continued elsewhere. For
     /// known producers the table shows that, and a batch rejected just before the election still explains the next error.
-    pub fn forget_unchecked(&mut self) {
+    pub(super) fn forget_unchecked(&mut self) {
         self.unchecked.clear();
     }
 
