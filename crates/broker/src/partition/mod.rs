@@ -4,18 +4,18 @@
 //! them. Other tasks read the [`View`] that a partition publishes, and send it messages through a [`Partition`]. The
 //! [`PartitionManager`] starts and stops partitions as the metadata image demands, and lists them in the [`PartitionTable`].
 //!
-//! Each layer knows only those below it:
+//! Control flows down this table. It is no order of imports: components and operations also use the types of `actor` and `state`.
 //!
-//! | layer | job |
+//! | module | job |
 //! | --- | --- |
 //! | `shard` | visits the partitions that have an event or a deadline, and offloads a rare operation to a task of its own |
 //! | `actor` | takes messages from the `mailbox`, and owns the log or the write in progress |
-//! | `operations` | change the log, one at a time |
+//! | `write`, `operations` | change the log, one at a time: `write` for Produce requests, `operations` for all other causes |
 //! | `actor::events` | routes all other events, also during an operation |
 //! | `state` | passes the results of one component to the next |
 //! | components | each own a part of the state, and read the `context` |
 //!
-//! The components are grouped by subject:
+//! The components are grouped by subject. `write` and `disk` also have the steps that combine their components with others.
 //!
 //! | folder | subject |
 //! | --- | --- |

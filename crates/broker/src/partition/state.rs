@@ -32,7 +32,7 @@ use super::{
         stall::StallDetector,
     },
     leadership::{changes::Leadership, replication::Replication, status::LeaderStatus},
-    mailbox::{control::ControlMailbox, message::Produce},
+    mailbox::control::ControlMailbox,
     producers::{
         expiry::ProducerExpiry, query::ProducerQuery, replay::forget_aborted, verifications::Verifications,
     },
@@ -41,7 +41,7 @@ use super::{
     repair::{search::SearchEnd, Consequence, Repairs},
     settings::replica_settings,
     write::{
-        appender::{Appender, Conditions, Write},
+        appender::Appender,
         pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
     },
 };
@@ -165,38 +165,6 @@ impl PartitionState {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    /// See [`Appender::assign_offsets`]. A batch that would open a transaction waits for its verification instead.
-    pub fn assign_offsets(&mut self, request: Produce, write: &mut Write) {
-        // The batch may be the retry of one that only the object store has.
-        let header = &request.batch.header;
-        if self.producers.unknown_below().is_some() && header.producer_id.is_some() && !header.is_control() {
-            return self.appender.reject(&self.producers, request, ErrorCode::NotLeaderOrFollower);
-        }
-        // The topic is about to be deleted, and a restore would lack a record that follows its last upload.
-        let is_flushing =
-            self.tiering.is_on() && self.context.board.tier.is_flushing(self.context.id.topic_id);
-        if is_flushing && !header.is_control() {
-            return self.appender.reject(&self.producers, request, ErrorCode::NotLeaderOrFollower);
-        }
-
-        let next_offset = self.appender.next_offset();
-        let request = match self.verifications.hold(&self.context, &self.producers, request, next_offset) {
-            Some((request, None)) => request,
-            Some((request, Some(error))) => return self.appender.reject(&self.producers, request, error),
-            None => return,
-        };
-        let conditions = Conditions {
-            context: &self.context,
-            replica: &self.replica,
-            service: self.leader_status.service(),
-            blocks_producers: self.repairs.blocks_producers(),
-        };
-        match self.appender.assign_offsets(&conditions, &mut self.producers, request, write) {
-            Some(request) => self.acks.add_writing(request),
-            None => self.publisher.invalidate_if(self.appender.suspects().is_any(&self.producers)),
-        }
     }
 
     /// Passes all requests of the finished write to the replica, which decides when to acknowledge them.

@@ -40,13 +40,17 @@ use super::{
         inbox::{Inbox, Messages},
         message::{CoordinatorIncarnation, Message, Origin, Produce, Produced},
     },
-    operations::{append::append, orders::execute_orders},
+    operations::orders::execute_orders,
     producers::replay::forget_aborted,
     read::view::{PublishedView, View},
     settings::{log_config, ReplicaLimits},
     shard::{stop::PartitionExit, Shards},
     state::{PartitionState, StateSetup},
-    write::{appender::Write, log_write::LogWrite},
+    write::{
+        append::{append, assign_offsets},
+        appender::Write,
+        log_write::LogWrite,
+    },
     Acks, Partition, PartitionService, PartitionTable,
 };
 use crate::{
@@ -279,7 +283,7 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
         let mut write = Write::new(&state.context.config, 0, 2);
         for deadline in [in_50_ms, soon()] {
             let (produce, answer) = produce(batch(), Origin::Client, deadline);
-            state.assign_offsets(produce, &mut write);
+            assign_offsets(&mut state, produce, &mut write);
             answers.push(answer);
         }
 

@@ -37,7 +37,6 @@ use super::{
         message::{Message, Produce, ReceivedAppend},
     },
     operations::{
-        append::{append, append_verified},
         follow::append_received,
         kind::Operation,
         mirror::append_mirrored,
@@ -48,7 +47,10 @@ use super::{
     },
     settings::log_config,
     state::{PartitionState, StateSetup},
-    write::log_write::{LogWrite, Written},
+    write::{
+        append::{append, append_verified},
+        log_write::{LogWrite, Written},
+    },
 };
 
 /// The maximum number of events per visit. After that, the shard's other partitions get their turn.

@@ -1,20 +1,18 @@
 //! The operations that differ while a partition is mirrored: only the copier may append records or advance the log start
 //! offset.
 
-use norn_core::{
-    producer::ProduceError,
-    replica::{Acks, Event, Service},
-};
+use norn_core::replica::{Acks, Event, Service};
 use norn_env::clock;
 use norn_log::PartitionLog;
 use norn_protocol::{types::Offset, ErrorCode};
 
-use super::{append::LeaderWrite, retention::delete_records};
+use super::retention::delete_records;
 use crate::partition::{
-    mailbox::message::{MirroredAppend, Origin, Produce},
+    mailbox::message::MirroredAppend,
     state::PartitionState,
     write::{
         appender::Write,
+        log_write::LeaderWrite,
         pending_acks::{reject, DeletionReply, PendingResponse, WritingRequest},
     },
 };
@@ -66,18 +64,6 @@ fn admit(state: &PartitionState, request: &MirroredAppend) -> Result<(), ErrorCo
         Err(ErrorCode::KafkaStorageError)
     } else {
         state.replica.admit(Acks::All)
-    }
-}
-
-/// Answers a local write without appending it, because it would use up an offset of the source. A marker has no transaction to
-/// end here, and its coordinator would retry it after any error.
-pub(super) fn answer_unwritten(state: &mut PartitionState, request: Produce) {
-    if matches!(request.origin, Origin::Marker(_)) {
-        let bounds = state.replica.bounds();
-        let response = PendingResponse { reply: request.reply, log_append_time: None, is_duplicate: true };
-        response.send(Ok(bounds.high_watermark), bounds.start);
-    } else {
-        state.appender.reject(&state.producers, request, ProduceError::Mirrored);
     }
 }
 

@@ -119,7 +119,7 @@ fn a_deadline_that_has_passed_is_handled_between_two_loans() {
         let mut actor = Box::new(Actor::new(setup));
         let (request, mut answer) = produce(batch(), Origin::Client, clock::now());
         let mut write = Write::new(&actor.state.context.config, 0, 1);
-        actor.state.assign_offsets(request, &mut write);
+        assign_offsets(&mut actor.state, request, &mut write);
         actor.state.step(Event::WriteStarted);
 
         // Without a mirror this operation ends at once, so its task handles no deadline.
