@@ -42,7 +42,7 @@ impl From<Detail> for bool {
     }
 }
 
-/// A broker of Norn 0.4 knows only the commands before [`Command::Inspect`], so the client falls back to those where it can.
+/// A request of `norn tier` to a broker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "command", deny_unknown_fields)]
 pub enum Command {
@@ -239,12 +239,6 @@ pub struct Entry {
     pub successor: Option<Source>,
     /// Whether the answering cluster has begun that takeover.
     pub is_taken_here: bool,
-}
-
-impl Entry {
-    pub fn new(source: Source, topic: StoredTopic, state: TopicState, is_own: bool) -> Entry {
-        Entry { source, topic, state, is_own, store: None, successor: None, is_taken_here: false }
-    }
 }
 
 /// The data that awaits deletion in one partition, or in a whole deleted topic.

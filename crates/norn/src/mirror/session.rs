@@ -16,8 +16,7 @@ use crate::target::Bootstrap;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a command keeps retrying while no broker responds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-const OTHER_BROKER: &str =
-    "is it a broker of Norn 0.4 or later? --bootstrap-server must name the mirror's target cluster";
+const OTHER_BROKER: &str = "is it a Norn broker? --bootstrap-server must name the mirror's target cluster";
 /// The prefix of the error that an older broker returns for a command or flag that it does not support.
 const NOT_UNDERSTOOD: &str = "this broker does not understand";
 
@@ -52,7 +51,7 @@ impl Session {
                     let answer: MirrorResponse = serde_json::from_slice(&body).map_err(malformed)?;
                     self.has_answered = true;
                     match ErrorCode::try_from_code(answer.error_code) {
-                        None => return Ok(warn_if_unchecked(answer)),
+                        None => return Ok(answer),
                         // An earlier attempt has deleted the mirror.
                         Some(ErrorCode::ResourceNotFound)
                             if is_repeated && matches!(command, Command::Delete { .. }) =>
@@ -96,16 +95,6 @@ impl Session {
             waited: ANSWER_TIMEOUT,
         })?
     }
-}
-
-/// Adds a warning if the broker is too old to check for differences, so that its answer is not mistaken for a clean check.
-fn warn_if_unchecked(mut answer: MirrorResponse) -> MirrorResponse {
-    if !answer.is_checked {
-        for mirror in &mut answer.mirrors {
-            mirror.warnings.push("this broker has an older build, which reports no differences".to_owned());
-        }
-    }
-    answer
 }
 
 fn denied(command: &Command) -> ClientError {

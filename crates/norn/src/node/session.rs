@@ -121,7 +121,7 @@ impl Session {
 
     async fn connect(&self, address: &str) -> Result<Connection, NodeError> {
         let mut connection = Connection::open(address, &self.settings).await?;
-        // ApiVersions does not list the private API, but each build with UnregisterBroker has it (Norn 0.3 and later).
+        // ApiVersions does not list the private API, but each Norn broker with UnregisterBroker has it.
         if connection.version_of::<UnregisterBrokerRequest>().is_err() {
             return Err(NodeError::Unknown { address: address.to_owned() });
         }

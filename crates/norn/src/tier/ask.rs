@@ -1,10 +1,9 @@
-//! Sends the `norn tier` commands to brokers, including brokers that run Norn 0.4.
+//! Sends the `norn tier` commands to brokers.
 
 use kafka_protocol::messages::MetadataRequest;
 use norn_core::acl::Operation;
 use norn_core::tier::api::{Answer, Command};
 use norn_env::clock::{self, Duration};
-use norn_protocol::ErrorCode;
 use serde::de::DeserializeOwned;
 
 use crate::client::{Client, ClientError, Grant};
@@ -12,8 +11,6 @@ use crate::client::{Client, ClientError, Grant};
 /// The timeout for a command that reads the object store. The broker's own timeout is shorter.
 const STORE_TIMEOUT: Duration = Duration::from_secs(930);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(15);
-/// The prefix of the error that a broker returns for a command from a later release.
-const NOT_UNDERSTOOD: &str = "this broker does not understand the command";
 
 /// A command's description for error messages, the ACL operation that it requires, and its timeout.
 struct Purpose {
@@ -71,7 +68,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
         None => client.any().await?,
     };
     let address = connection.address().to_owned();
-    let advice = "is it a broker of Norn 0.4 or later, and does it still run?";
+    let advice = "is it a Norn broker, and does it still run?";
     let unknown = || ClientError::NotAdmitted { address: address.clone(), advice };
     let request = serde_json::to_vec(command).expect("a command serializes to JSON");
     let response = match clock::timeout_at(clock::now() + timeout, connection.call_private(&request)).await {
@@ -86,26 +83,6 @@ pub(super) async fn ask<T: DeserializeOwned>(
         Some(&answer.error),
     )?;
     answer.result.ok_or_else(unknown)
-}
-
-/// Like [`ask`], but returns `None` if the broker is too old for the command.
-pub(super) async fn ask_if_supported<T: DeserializeOwned>(
-    client: &mut Client,
-    broker: Option<i32>,
-    command: &Command,
-) -> Result<Option<T>, ClientError> {
-    match ask(client, broker, command).await {
-        Err(ClientError::Rejected { message: Some(text), .. }) if text.starts_with(NOT_UNDERSTOOD) => {
-            Ok(None)
-        }
-        answered => answered.map(Some),
-    }
-}
-
-/// Returns the error for a command that has no fallback.
-pub(super) fn too_old(what: &str) -> ClientError {
-    let message = Some("that needs brokers of Norn 0.5 or later".to_owned());
-    ClientError::Rejected { what: format!("could not {what}"), code: ErrorCode::UnsupportedVersion, message }
 }
 
 pub(super) async fn cluster_id(client: &mut Client) -> Result<String, ClientError> {

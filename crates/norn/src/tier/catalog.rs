@@ -1,13 +1,13 @@
 //! Lists the topics in the object store, for `norn tier list` and for commands that look up topics by name.
 
-use norn_core::tier::api::{Command, Described, Detail, Entry, Source, TopicState, PAGE};
+use norn_core::tier::api::{Command, Detail, Entry, Source, PAGE};
 use norn_core::tier::StoredTopic;
 use norn_protocol::types::{parse_uuid, TopicId};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 use time::OffsetDateTime;
 
-use super::ask::{ask, ask_if_supported};
+use super::ask::ask;
 use super::outcome;
 use crate::client::{Client, ClientError};
 use crate::columns::{count, Columns, Format};
@@ -69,13 +69,8 @@ pub(super) fn is_called(entry: &Entry, word: &str) -> bool {
 }
 
 async fn inspect(client: &mut Client, source: Source, detail: Detail) -> Result<Option<Entry>, ClientError> {
-    let command = Command::Inspect { source: source.clone(), detail };
-    if let Some(mut entries) = ask_if_supported::<Vec<Entry>>(client, None, &command).await? {
-        return Ok(entries.pop());
-    }
-    let command = Command::Describe { source: source.clone(), detail };
-    let Described { topic, is_own } = ask(client, None, &command).await?;
-    Ok(topic.map(|topic| Entry::new(source, topic, TopicState::Tiered, is_own)))
+    let mut entries: Vec<Entry> = ask(client, None, &Command::Inspect { source, detail }).await?;
+    Ok(entries.pop())
 }
 
 /// Returns the ids of all clusters in the store, or with `cluster` the ids of its topics.

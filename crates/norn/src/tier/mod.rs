@@ -14,7 +14,7 @@ use clap::Subcommand;
 use norn_core::tier::api::Command;
 use serde_json::json;
 
-use self::ask::{ask_if_supported, too_old};
+use self::ask::ask;
 pub(crate) use self::status::error_of;
 use crate::client::{Client, ClientError};
 use crate::columns::Format;
@@ -84,8 +84,7 @@ pub(crate) async fn run(command: TierCommand) -> Result<String, Failed> {
 }
 
 async fn reclaim(client: &mut Client, format: Format) -> Result<String, Failed> {
-    let answer = ask_if_supported::<bool>(client, None, &Command::Reclaim {}).await?;
-    let is_owner = answer.ok_or_else(|| too_old("reclaim the store"))?;
+    let is_owner: bool = ask(client, None, &Command::Reclaim {}).await?;
     let when =
         if is_owner { "" } else { " once all other leases are no longer renewed: see `norn cluster health`" };
     let text = format!("This cluster owns its folder in the store{when}.\nTopics that were taken over stay with their new owners.\n");

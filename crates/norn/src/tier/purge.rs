@@ -8,14 +8,14 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::types::TopicId;
 use serde_json::json;
 
-use super::ask::{ask_if_supported, cluster_id, too_old};
+use super::ask::{ask, cluster_id};
 use super::catalog::Catalog;
 use super::outcome;
 use super::waiting::{self, WaitingRows};
 use crate::client::{Client, ClientError};
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
-use crate::output::{note, printable, warn, Meter};
+use crate::output::{note, printable, Meter};
 use crate::target::Bootstrap;
 
 const COLUMNS: [&str; 4] = ["TOPIC", "TOPIC-ID", "STATE", "BYTES"];
@@ -81,7 +81,7 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
         clock::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
 
-        let rows = read(client).await?;
+        let rows = waiting::read(client).await?;
         for (id, mut target) in std::mem::take(&mut targets) {
             let name = printable(&target.name);
             if rows.range((id, None)..=(id, Some(i32::MAX))).any(|(_, row)| target.has_ended(row.state)) {
@@ -115,34 +115,25 @@ async fn dry_run(
 ) -> Result<String, Failed> {
     let mut columns = Columns::new(&COLUMNS);
     let mut errors = vec![];
-    let mut is_checked = true;
     for (topic_id, target) in targets {
         let source = Source { cluster: cluster.to_owned(), topic_id };
-        match ask_if_supported::<bool>(client, None, &Command::CheckPurge { source }).await {
-            Ok(answer) => {
-                is_checked &= answer.is_some();
+        match ask::<bool>(client, None, &Command::CheckPurge { source }).await {
+            Ok(_) => {
                 columns.values(json!([target.name, topic_id.to_string(), target.state, target.bytes]));
             }
             Err(error) => errors.push(error.to_string()),
         }
     }
 
-    if !is_checked {
-        warn("a broker of Norn 0.5 cannot check whether it would refuse the purge");
-    }
     note("This was a dry run: nothing was removed.");
     outcome(format.table(&columns), errors)
-}
-
-async fn read(client: &mut Client) -> Result<WaitingRows, ClientError> {
-    waiting::read(client).await?.ok_or_else(|| too_old("purge"))
 }
 
 /// Returns the topics with these names or ids, or all if none is named.
 async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Result<Targets, Failed> {
     let named = &asked.topics;
     let mut targets = Targets::new();
-    for row in read(client).await?.into_values() {
+    for row in waiting::read(client).await?.into_values() {
         let target = targets.entry(row.topic_id).or_insert_with(|| Target::new(row.topic.clone(), row.state));
         target.bytes += row.bytes.unwrap_or(0);
         target.partitions.extend(row.partition);
@@ -216,8 +207,7 @@ async fn request_one(client: &mut Client, source: Source, target: &Target) -> Re
             return Ok(false);
         }
     }
-    let answer = ask_if_supported::<bool>(client, None, &Command::Purge { source }).await?;
-    answer.ok_or_else(|| too_old("purge"))
+    ask(client, None, &Command::Purge { source }).await
 }
 
 impl Target {

@@ -10,7 +10,7 @@ use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use super::ask::{ask, ask_if_supported, cluster_id};
+use super::ask::{ask, cluster_id};
 use super::catalog::Catalog;
 use super::{choice, outcome};
 use crate::client::{Client, ClientError};
@@ -190,12 +190,8 @@ async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Res
 
 /// Restores the committed offsets of groups. Returns the errors.
 async fn restore_groups(client: &mut Client) -> Vec<String> {
-    let restored = match ask_if_supported::<RestoredGroups>(client, None, &Command::RestoreGroups {}).await {
-        Ok(Some(restored)) => restored,
-        Ok(None) => {
-            warn("group offsets are not restored, because the broker runs Norn 0.4");
-            return vec![];
-        }
+    let restored = match ask::<RestoredGroups>(client, None, &Command::RestoreGroups {}).await {
+        Ok(restored) => restored,
         Err(error) => return vec![error.to_string()],
     };
     for warning in &restored.warnings {

@@ -58,7 +58,7 @@ async fn read(client: &mut Client, leader: Option<i32>) -> Result<Partitions, Cl
 
 pub(super) async fn show(client: &mut Client, topics: &[String], format: Format) -> Result<String, Failed> {
     client.brokers().await?;
-    let waiting = waiting::read(client).await?.unwrap_or_default();
+    let waiting = waiting::read(client).await?;
     let (tiered, mut retired): (Vec<_>, Vec<_>) =
         waiting.values().partition(|row| row.state == TopicState::Tiered);
     // If a tiered topic and a deleted topic have the same name, the name selects the tiered topic.

@@ -6,7 +6,7 @@ use norn_core::tier::api::{Command, Source, TopicState, Verified, VERIFIED_AT_ON
 use norn_protocol::types::Offset;
 use serde_json::json;
 
-use super::ask::{ask, ask_if_supported};
+use super::ask::ask;
 use super::catalog::{is_called, Catalog};
 use super::{choice, outcome, status};
 use crate::client::{through_failover, Client, ClientError};
@@ -134,12 +134,5 @@ async fn step(
     partitions: &[(i32, Offset)],
 ) -> Result<Vec<Verified>, ClientError> {
     let command = Command::VerifyPartitions { source: source.clone(), partitions: partitions.to_vec() };
-    if let Some(steps) = ask_if_supported(client, None, &command).await? {
-        return Ok(steps);
-    }
-    let mut steps = vec![];
-    for &(partition, from) in partitions {
-        steps.push(ask(client, None, &Command::Verify { source: source.clone(), partition, from }).await?);
-    }
-    Ok(steps)
+    ask(client, None, &command).await
 }
