@@ -30,7 +30,7 @@ const NOT_LEADER_OR_FOLLOWER: i16 = 6;
 
 /// Addresses for the voters of a cluster. They have a loopback address of their own: on 127.0.0.1, another test's connection may
 /// take the port of a node that is down.
-fn voters() -> String {
+pub fn voters() -> String {
     let [a, b, ..] = norn_env::rand::uuid_bytes();
     let ports: Vec<Port> =
         (0..3).map(|_| Port::bind(SocketAddr::from(([127, a, b, 2], 0))).unwrap()).collect();
@@ -160,7 +160,7 @@ fn records_are_replicated_and_survive_the_end_of_any_node() {
 
 /// Asks until the answer `is_expected`. A node answers from its own image, which may be behind, and on a busy machine the quorum may
 /// have an election at any time.
-async fn eventually<T: Debug>(mut ask: impl AsyncFnMut() -> T, is_expected: impl Fn(&T) -> bool) {
+pub async fn eventually<T: Debug>(mut ask: impl AsyncFnMut() -> T, is_expected: impl Fn(&T) -> bool) {
     let deadline = clock::now() + TIMEOUT;
     loop {
         let answer = ask().await;

@@ -10,6 +10,7 @@ mod embedded;
 mod every_version;
 mod fetch;
 mod isolation;
+mod levels;
 mod log_dirs;
 mod offline;
 mod old_clients;

@@ -22,7 +22,7 @@ use kafka_protocol::{
 };
 use norn_broker::{
     config::{Config, Layer, Source},
-    BrokerError, Monitor,
+    BrokerError, Monitor, StartStep,
 };
 use norn_env::{
     clock,
@@ -34,6 +34,7 @@ use norn_protocol::{
     client::{decode_response, encode_request, topic_name},
     ErrorCode,
 };
+use tokio::sync::watch;
 use uuid::Uuid;
 
 /// How long a test waits for something that usually takes milliseconds, since the machine may be busy.
@@ -60,6 +61,24 @@ pub fn str_bytes(from: &str) -> StrBytes {
     StrBytes::from_string(from.to_owned())
 }
 
+/// Returns the configuration of a broker with its data in `dir`. `settings` override the defaults for tests.
+pub fn config(dir: &Path, settings: &[(&str, &str)]) -> Config {
+    let base = [
+        ("listeners", "PLAINTEXT://127.0.0.1:0"),
+        ("log.dirs", dir.to_str().unwrap()),
+        ("group.initial.rebalance.delay.ms", "0"),
+        ("group.min.session.timeout.ms", "100"),
+        ("offsets.topic.num.partitions", "2"),
+        ("transaction.state.log.num.partitions", "2"),
+        ("share.coordinator.state.topic.num.partitions", "2"),
+        ("internal.journal.file.bytes", "1048576"),
+        ("internal.reserve.bytes", "65536"),
+    ];
+    let layer = |(key, value): &(&str, &str)| Layer::new(Source::Flag { arg: String::new() }, *key, *value);
+    let (config, _) = Config::from_layers(base.iter().chain(settings).map(layer).collect()).unwrap();
+    config
+}
+
 /// A broker that runs in this process.
 pub struct Node {
     pub addr: SocketAddr,
@@ -71,22 +90,13 @@ pub struct Node {
 impl Node {
     /// Starts a broker with its data in `dir`. `settings` override the defaults for tests.
     pub async fn start(dir: &Path, settings: &[(&str, &str)]) -> Node {
-        let base = [
-            ("listeners", "PLAINTEXT://127.0.0.1:0"),
-            ("log.dirs", dir.to_str().unwrap()),
-            ("group.initial.rebalance.delay.ms", "0"),
-            ("group.min.session.timeout.ms", "100"),
-            ("offsets.topic.num.partitions", "2"),
-            ("transaction.state.log.num.partitions", "2"),
-            ("share.coordinator.state.topic.num.partitions", "2"),
-            ("internal.journal.file.bytes", "1048576"),
-            ("internal.reserve.bytes", "65536"),
-        ];
-        let layer =
-            |(key, value): &(&str, &str)| Layer::new(Source::Flag { arg: String::new() }, *key, *value);
-        let (config, _) = Config::from_layers(base.iter().chain(settings).map(layer).collect()).unwrap();
+        Node::start_from(config(dir, settings), Default::default()).await
+    }
+
+    /// Starts a broker that reports its startup steps to `progress`.
+    pub async fn start_from(config: Config, progress: watch::Sender<StartStep>) -> Node {
         let (stop, shutdown) = task::shutdown();
-        let broker = norn_broker::start(config, shutdown, Default::default()).await.unwrap();
+        let broker = norn_broker::start(config, shutdown, progress).await.unwrap();
         let addr = broker.listeners()[0].1;
         let monitor = broker.monitor();
         Node { addr, monitor, stop, running: task::spawn("broker", broker.run()) }
