@@ -11,7 +11,7 @@ use futures::{
 use norn_env::disk::Disk;
 use norn_log::LogId;
 
-use super::{ManagerSetup, PartitionManager};
+use super::{open::OpenPartitions, ManagerSetup};
 
 /// The files of one data directory with a read that exceeds `log.dir.stall.timeout.ms`.
 pub(super) struct HangingReads {
@@ -33,10 +33,10 @@ pub(super) fn watch_reads(setup: &ManagerSetup) -> SelectAll<BoxStream<'static, 
     streams
 }
 
-impl PartitionManager {
-    pub(super) fn report_hanging_reads(&self, reads: &HangingReads) {
-        let logs: BTreeSet<(&str, i32)> = reads.paths.iter().filter_map(|path| log_of(path)).collect();
-        for open in self.open.values().filter(|open| open.dir == reads.dir) {
+impl HangingReads {
+    pub fn report(&self, partitions: &OpenPartitions) {
+        let logs: BTreeSet<(&str, i32)> = self.paths.iter().filter_map(|path| log_of(path)).collect();
+        for open in partitions.all().filter(|open| open.dir == self.dir) {
             if logs.contains(&(&*open.log.topic, open.log.partition)) {
                 norn_env::sometimes!("rare: disk reports a hanging read of a log");
                 open.partition.report_hanging_read();

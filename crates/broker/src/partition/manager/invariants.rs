@@ -4,9 +4,7 @@
 
 use std::sync::Arc;
 
-use norn_protocol::types::PartitionId;
-
-use super::{assigned_to, tier_of, OpenPartition, PartitionManager};
+use super::{assigned_to, open::OpenPartition, tier_of, PartitionManager};
 use crate::partition::PartitionTable;
 
 /// The partitions are compared with the image while the node has at most this number of them.
@@ -16,19 +14,20 @@ const PARTITIONS_PER_IMAGE: usize = 4;
 
 impl PartitionManager {
     pub(super) fn check_invariants(&self) {
-        self.to_open.assert_counts(self.opening.len());
+        self.opener.queue.assert_counts(self.opener.opening_count());
 
         let node = self.setup.node;
         let replicas = self.image.replicas_on(node).all;
-        let changes = self.opening.len() + self.starting.len() + self.deletions.renaming_count();
-        if replicas > PARTITIONS_MAX || changes > 0 || self.open.values().any(|open| open.is_deleted) {
+        let changes =
+            self.opener.opening_count() + self.starting.count() + self.logs.deletions.renaming_count();
+        if replicas > PARTITIONS_MAX || changes > 0 || self.open.all().any(|open| open.is_deleted) {
             return;
         }
 
         let table = self.table.published();
         assert_eq!(
             table.open_count(),
-            self.open.len(),
+            self.open.count(),
             "the partition table must contain exactly the open partitions"
         );
         assert!(table.open_count() + table.offline_count() >= replicas, "each replica is open or offline");
@@ -36,8 +35,8 @@ impl PartitionManager {
             self.configs.keys().all(|id| self.image.topic(*id).is_some()),
             "a deleted topic's settings must be dropped"
         );
-        for (dir, reserved) in self.names.counts().iter().enumerate() {
-            let logs = self.open.values().filter(|open| open.dir == dir).count();
+        for (dir, reserved) in self.logs.names.counts().iter().enumerate() {
+            let logs = self.open.all().filter(|open| open.dir == dir).count();
             assert_eq!(*reserved, logs, "exactly the open logs have their names reserved");
         }
         self.offline.assert_attended(|id| {
@@ -45,17 +44,18 @@ impl PartitionManager {
             (partition.leader == Some(node)).then_some(partition.leader_epoch)
         });
 
-        let first = self.image.applied() as usize % self.open.len().max(1);
-        for (id, open) in self.open.iter().cycle().skip(first).take(PARTITIONS_PER_IMAGE) {
-            self.check_open(*id, open, &table);
+        let first = self.image.applied() as usize % self.open.count().max(1);
+        for open in self.open.all().cycle().skip(first).take(PARTITIONS_PER_IMAGE) {
+            self.check_open(open, &table);
         }
-        if let Some(open) = self.open.values().nth(first) {
+        if let Some(open) = self.open.all().nth(first) {
             self.check_config(open);
         }
     }
 
-    fn check_open(&self, id: PartitionId, open: &OpenPartition, table: &PartitionTable) {
+    fn check_open(&self, open: &OpenPartition, table: &PartitionTable) {
         let log = &open.log;
+        let id = log.partition_id();
         let assignment = assigned_to(&self.image, id, self.setup.node);
         assert_eq!(Some(&open.assignment), assignment, "{log} must have been sent its latest assignment");
         assert_eq!(
@@ -69,8 +69,8 @@ impl PartitionManager {
             found.is_ok_and(|found| Arc::ptr_eq(&found, &open.partition)),
             "the partition table must find {log} by name"
         );
-        assert_eq!(self.logs_on_disk.get(log), Some(&open.dir), "the data directory of {log} is known");
-        assert!(!self.missing_logs.contains(log), "{log} is open, and not missing");
+        assert_eq!(self.logs.dir_of(log), Some(open.dir), "the data directory of {log} is known");
+        assert!(!self.logs.is_missing(log), "{log} is open, and not missing");
         assert!(self.offline.get(id).is_none(), "{log} is open, so it must not be listed as offline");
     }
 

@@ -7,7 +7,22 @@
 //! - It sends to partitions through their control mailboxes, to the inboxes of cleaners, and to the controller.
 //! - It ends at shutdown, after all partitions have closed ([`close`]). Interrupted removals of files continue at the next
 //!   startup.
+//!
+//! This file has the task's loop, and `reconcile` its decisions. They pass each partition on between these parts, which own the
+//! state:
+//!
+//! | part | owns |
+//! | --- | --- |
+//! | `logs` | the logs on disk, their names, and their deletion |
+//! | `opener` | the logs that wait to be opened or are being opened |
+//! | `open` | the running partitions, and their shards |
+//! | `starting` | the running partitions that are not in the table yet |
+//! | `offline` | the partitions whose logs have failed |
+//! | `table_publisher` | the partition table |
+//! | `disk_space` | the measurements of free space |
+//! | `background` | requests to the controller, and removals of files |
 
+mod background;
 mod close;
 pub(super) mod committed;
 mod deletion;
@@ -15,33 +30,29 @@ mod disk_space;
 mod hanging_reads;
 mod invariants;
 mod log_opening;
+mod logs;
 mod lost_records;
 mod name_reservations;
 mod offline;
+mod open;
 mod open_queue;
+mod opener;
 mod placement;
 pub(super) mod readiness;
 mod reconcile;
-mod start;
+mod starting;
 mod strays;
 mod table_publisher;
 mod unopened;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
+use background::Background;
 pub(crate) use close::CloseReport;
-use deletion::Deletions;
+use close::Closing;
 use disk_space::DiskSpace;
-use futures::{
-    future::BoxFuture,
-    stream::{self, FuturesUnordered},
-    FutureExt, StreamExt,
-};
-use log_opening::{LogOpening, OpenOutcome};
-use name_reservations::NameReservations;
+use futures::{stream, FutureExt, StreamExt};
+use logs::StoredLogs;
 use norn_core::metadata::{self, Image, Tier, TopicConfig};
 use norn_env::{
     clock::{self, Duration},
@@ -52,20 +63,15 @@ use norn_env::{
 };
 use norn_log::{dir::LogDir, LogId};
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
-use offline::{OfflineCause, OfflinePartitions};
-use open_queue::OpenQueue;
+use offline::OfflinePartitions;
+use open::OpenPartitions;
+use opener::Opener;
+use starting::StartingPartitions;
 pub(crate) use strays::identify_logs;
 use table_publisher::TablePublisher;
 use tokio::sync::watch;
-use tracing::error;
-use unopened::UnopenedReplicas;
 
-use super::{
-    disk::shared_dir::SharedDir,
-    read::{ready_set::ReadySet, view::PublishedView},
-    shard::{stop::PartitionExit, Shards},
-    CleanerInbox, Partition, PartitionTable,
-};
+use super::{CleanerInbox, PartitionTable};
 use crate::{
     config::Storage,
     controller::Controller,
@@ -105,22 +111,6 @@ pub(crate) struct ManagerSetup {
     pub shutdown: Shutdown,
 }
 
-/// A partition whose log is open and whose task runs.
-struct OpenPartition {
-    partition: Arc<Partition>,
-    published: Arc<PublishedView>,
-    log: LogId,
-    dir: usize,
-    /// The state in the image that was last sent to the task.
-    assignment: Arc<metadata::Partition>,
-    tier: Option<Box<Tier>>,
-    /// The settings that were last sent to the task.
-    config: Arc<TopicConfig>,
-    /// Whether the task was told to stop because its topic was deleted or its replica was removed. The task gets no further
-    /// partition state, because if the replica is added again, a leader must not rely on this log.
-    is_deleted: bool,
-}
-
 pub(crate) struct PartitionManager {
     setup: ManagerSetup,
     /// The image with which the partitions were last reconciled.
@@ -128,34 +118,13 @@ pub(crate) struct PartitionManager {
     table: TablePublisher,
     /// The effective settings of topics, cached until one of their configuration layers changes.
     configs: BTreeMap<TopicId, Arc<TopicConfig>>,
-    /// The logs on disk, each with its data directory.
-    logs_on_disk: BTreeMap<LogId, usize>,
-    /// The logs that were not found at startup, until they are created.
-    missing_logs: BTreeSet<LogId>,
-    names: NameReservations,
-
-    /// Partitions whose logs have to be opened. The newest is opened first: a client may wait for a new topic while thousands
-    /// of other logs are being opened.
-    to_open: OpenQueue,
-    /// Logs that are being opened. A shutdown drops them, except for those of deleted topics.
-    opening: FuturesUnordered<LogOpening>,
-    open: BTreeMap<PartitionId, OpenPartition>,
-    shards: Shards,
-    shared_dirs: Vec<Arc<SharedDir>>,
-    /// Open partitions that are neither leader nor follower yet, by their slots in `started`.
-    starting: BTreeMap<u32, PartitionId>,
-    next_slot: u32,
-    started: Arc<ReadySet>,
-
+    logs: StoredLogs,
+    opener: Opener,
+    open: OpenPartitions,
+    starting: StartingPartitions,
     offline: OfflinePartitions,
-    deletions: Deletions,
     disk_space: DiskSpace,
-    unopened: UnopenedReplicas,
-
-    /// Futures without a result, such as removals of files. A shutdown drops them.
-    background: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// Notifies all partitions that retention is due; see [`super::actor::ActorSetup::retention`].
-    retention: watch::Sender<Duration>,
+    background: Background,
 }
 
 impl PartitionManager {
@@ -165,30 +134,18 @@ impl PartitionManager {
         logs_on_disk: BTreeMap<LogId, usize>,
     ) -> (Self, watch::Receiver<Arc<PartitionTable>>) {
         let (table, receiver) = TablePublisher::new();
-        let producer_ttl = setup.effective_config.producer_id_expiration(&setup.controller.image());
-        let retention = watch::Sender::new(producer_ttl);
         let manager = PartitionManager {
-            names: NameReservations::new(setup.dirs.len()),
-            to_open: OpenQueue::new(setup.dirs.len(), setup.recovery_threads),
-            deletions: Deletions::new(&setup.dirs),
-            disk_space: DiskSpace::new(&setup),
-            unopened: UnopenedReplicas::new(setup.storage.stall_timeout),
-            shards: Shards::spawn(setup.workers, &retention),
-            shared_dirs: setup.dirs.iter().cloned().map(SharedDir::new).collect(),
-            setup,
             image: Arc::default(),
             table,
             configs: BTreeMap::new(),
-            logs_on_disk,
-            missing_logs: BTreeSet::new(),
-            opening: FuturesUnordered::new(),
-            open: BTreeMap::new(),
-            starting: BTreeMap::new(),
-            next_slot: 0,
-            started: Arc::default(),
+            logs: StoredLogs::new(&setup.dirs, logs_on_disk),
+            opener: Opener::new(&setup),
+            open: OpenPartitions::new(&setup),
+            starting: StartingPartitions::default(),
             offline: OfflinePartitions::default(),
-            background: FuturesUnordered::new(),
-            retention,
+            disk_space: DiskSpace::new(&setup),
+            background: Background::new(setup.controller.clone()),
+            setup,
         };
         (manager, receiver)
     }
@@ -203,19 +160,11 @@ impl PartitionManager {
         // A shutdown may interrupt the renames, so the manager's state is complete before the first.
         let node = self.setup.node;
         let is_recovered = self.setup.controller.members().recovery() > 0;
-        let unassigned =
-            if is_recovered { strays::unassigned(image, node, &self.logs_on_disk) } else { vec![] };
-        for (log, _) in &unassigned {
-            self.logs_on_disk.remove(log);
-        }
+        let unassigned = if is_recovered { self.logs.take_unassigned(image, node) } else { vec![] };
         // A topic that is deleted after this image is not a stray, because the next delta contains its deletion.
         self.reconcile_image(image.clone());
-        let mut unknown = strays::strays(image, &self.logs_on_disk);
-        unknown.extend(unidentified);
-        for (log, _) in &unknown {
-            self.logs_on_disk.remove(log);
-        }
-        self.missing_logs.extend(strays::missing_logs(image, node, &self.logs_on_disk));
+        let unknown = self.logs.take_strays(image, unidentified);
+        self.logs.find_missing(image, node);
 
         for (log, dir) in duplicates {
             strays::quarantine_duplicate(&self.setup.dirs[dir], &log).await;
@@ -226,7 +175,9 @@ impl PartitionManager {
         for (log, dir) in unknown {
             strays::quarantine(&self.setup.dirs[dir], &log).await;
         }
-        self.background.extend(self.deletions.leftovers());
+        for removal in self.logs.deletions.leftovers() {
+            self.background.add(removal);
+        }
     }
 
     /// The free space of each data directory.
@@ -264,34 +215,39 @@ impl PartitionManager {
             }
             shown.show(|| self.pending_work());
             let reopen_at = self.offline.reopen_at();
-            let unopened_at = self.unopened.check_at();
+            let unopened_at = self.opener.unopened.check_at();
             select! {
                 _ = shutdown.signaled() => break,
-                Some(opened) = self.opening.next(), if !self.opening.is_empty() => {
+                Some(opened) = self.opener.next_opened(), if self.opener.opening_count() > 0 => {
                     self.log_opened(opened);
                     // Handle all logs that have opened by now, so that only one table is published for them.
-                    while let Some(Some(opened)) = self.opening.next().now_or_never() {
+                    while let Some(Some(opened)) = self.opener.next_opened().now_or_never() {
                         self.log_opened(opened);
                     }
                 }
-                Some(()) = self.background.next(), if !self.background.is_empty() => {}
-                Some(renamed) = self.deletions.next_renamed(), if self.deletions.renaming_count() > 0 => self.log_renamed(renamed),
-                Some((id, exit)) = self.shards.next_exit() => self.task_ended(id, exit),
-                _ = self.started.changed(), if !self.starting.is_empty() => self.publish_started(),
-                () = self.disk_space.changed() => self.announce_headroom(),
+                Some(()) = self.background.next_ended(), if self.background.count() > 0 => {}
+                Some(renamed) = self.logs.deletions.next_renamed(), if self.logs.deletions.renaming_count() > 0 => self.log_renamed(renamed),
+                Some((id, exit)) = self.open.next_exit() => self.task_ended(id, exit),
+                () = self.starting.changed(), if self.starting.count() > 0 => {
+                    self.starting.publish_started(&self.setup, &self.open, &mut self.table);
+                }
+                () = self.disk_space.changed() => {
+                    self.disk_space.report(&self.setup.controller);
+                    self.open.announce_headroom();
+                }
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
-                Some(()) = failed_write_backs.next() => self.trigger_retention(),
+                Some(()) = failed_write_backs.next() => self.open.trigger_retention(&self.setup),
                 () = board.early_expiry.wanted(next_early_round) => {
-                    next_early_round = Some(EarlyExpiry::next_round(self.open.len()));
-                    self.trigger_retention();
+                    next_early_round = Some(EarlyExpiry::next_round(self.open.count()));
+                    self.open.trigger_retention(&self.setup);
                 }
-                Some(reads) = hanging.next() => self.report_hanging_reads(&reads),
+                Some(reads) = hanging.next() => reads.report(&self.open),
                 _ = clock::idle_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
-                    self.trigger_retention();
+                    self.open.trigger_retention(&self.setup);
                 }
-                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_temporary(&mut self.to_open),
+                _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_temporary(&mut self.opener.queue),
                 changed = task::idle(|| "a new metadata image".into(), images.changed()) => {
                     if changed.is_err() {
                         break;
@@ -304,57 +260,52 @@ impl PartitionManager {
 
     fn pending_work(&self) -> [(&'static str, usize); 7] {
         [
-            ("logs to open", self.to_open.waiting()),
-            ("logs that wait for their names", self.names.waiting()),
-            ("logs that are being opened", self.opening.len()),
+            ("logs to open", self.opener.queue.waiting()),
+            ("logs that wait for their names", self.logs.names.waiting()),
+            ("logs that are being opened", self.opener.opening_count()),
             ("logs that are being opened again", self.offline.reopening_count()),
-            ("starting partitions", self.starting.len()),
-            ("logs that are being renamed", self.deletions.renaming_count()),
-            ("removals and reports", self.background.len()),
+            ("starting partitions", self.starting.count()),
+            ("logs that are being renamed", self.logs.deletions.renaming_count()),
+            ("removals and reports", self.background.count()),
         ]
     }
 
-    /// Handles a task that ended before the shutdown.
-    fn task_ended(&mut self, id: PartitionId, exit: PartitionExit) {
-        let Some(open) = self.open.remove(&id) else { return };
-        self.table.edit().remove(&open.log);
-        let cause = match exit {
-            PartitionExit::Deleted => {
-                self.begin_deletion(open.log, open.dir);
-                // The replica may have been added again.
-                return self.reconcile(id);
-            }
-            PartitionExit::DiskFull => OfflineCause::DiskFull,
-            PartitionExit::Closed(_) => {
-                error!(
-                    code = "partition-task-ended",
-                    log = %open.log, ?exit,
-                    "the partition is offline: its task ended unexpectedly"
-                );
-                OfflineCause::Failed
-            }
+    fn report_unopened(&mut self) {
+        let Opener { queue, unopened, .. } = &mut self.opener;
+        unopened.report_stalled(
+            &self.setup,
+            &self.image,
+            queue,
+            &self.offline,
+            &mut self.table,
+            &mut self.background,
+        );
+    }
+
+    async fn close(mut self) -> CloseReport {
+        // Renames the logs of topics that were just deleted: the next startup could not distinguish them from strays.
+        let image = self.setup.controller.image();
+        self.reconcile_image(image.clone());
+        let node = self.setup.node;
+        let is_deleted = |log: &LogId| assigned_to(&image, log.partition_id(), node).is_none();
+        self.opener.keep_only_deleted(is_deleted);
+        self.background.clear();
+        self.disk_space.free_reserves(&self.setup).await;
+
+        let remaining = self.open.stop_all(is_deleted);
+        self.table.publish_empty();
+
+        let offline = self.offline.logs().map(LogId::to_string).collect();
+        let closing = Closing {
+            setup: &self.setup,
+            image: &image,
+            open: &mut self.open,
+            opener: &mut self.opener,
+            logs: &mut self.logs,
+            remaining,
+            report: CloseReport { offline, failed: vec![] },
         };
-        self.take_offline(open.log.clone(), Some(open.dir), cause);
-        self.release_name(&open.log);
-        self.reconcile(id);
-    }
-
-    fn announce_headroom(&mut self) {
-        self.disk_space.report(&self.setup.controller);
-        for open in self.open.values() {
-            open.partition.control.headroom_changed();
-        }
-    }
-
-    /// Makes all partitions enforce their retention now, and updates the metric of compacted topics.
-    fn trigger_retention(&mut self) {
-        let compacted = self.open.values().filter(|open| open.config.cleanup_policy.compact);
-        let compacted_bytes = compacted.map(|open| open.partition.view().log.size()).sum();
-        self.setup.metrics.compacted_bytes(compacted_bytes);
-        self.setup.board.begin_retention_round();
-        // A watch channel, because the queue of a busy partition may always be full.
-        self.retention
-            .send_replace(self.setup.effective_config.producer_id_expiration(&self.setup.controller.image()));
+        closing.finish().await
     }
 }
 

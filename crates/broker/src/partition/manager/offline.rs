@@ -10,7 +10,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_log::LogId;
 use norn_protocol::types::{LeaderEpoch, PartitionId};
 
-use super::OpenQueue;
+use super::open_queue::OpenQueue;
 use crate::metrics::{PartitionCount, PartitionRole};
 
 /// Pause before logs are opened again after a temporary cause.

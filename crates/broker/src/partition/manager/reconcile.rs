@@ -1,22 +1,27 @@
-//! Reconciles open partitions with the metadata image. Only the partitions that differ between two images are processed.
+//! The manager's decisions: what becomes of a partition when the image changes, when its log has opened, and when its task has
+//! ended. Only the partitions that differ between two images are processed.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
-use futures::FutureExt;
-use norn_core::metadata::{FeatureLevel, Image, ImageDelta, RetentionDefaults, Topic, TopicConfig};
-use norn_core::replica::LogStatus;
+use norn_core::{
+    metadata::{FeatureLevel, Image, ImageDelta, RetentionDefaults, Topic, TopicConfig},
+    replica::LogStatus,
+};
 use norn_env::{clock, task};
-use norn_log::LogId;
+use norn_log::{LogError, LogId};
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
-use tracing::info;
+use tracing::{error, info};
 
 use super::{
     assigned, assigned_to,
     deletion::RenamedLog,
-    offline::{OfflineCause, OfflinePartition},
+    log_opening::OpenOutcome,
+    offline::OfflineCause,
+    open::ReplicaToStart,
+    placement::{directory_in_image, dirs_for_new_log, dirs_to_open},
     tier_of, PartitionManager,
 };
-use crate::{metrics::PartitionCount, partition::mailbox::control::StopReason};
+use crate::{metrics::PartitionCount, partition::shard::stop::PartitionExit};
 
 impl PartitionManager {
     /// Reconciles all partitions that changed between the last image and this one.
@@ -38,13 +43,11 @@ impl PartitionManager {
                 let id = (topic.id, index);
                 let log = log_id(topic, index);
                 self.table.edit().remove(&log);
-                let was_opened = !self.to_open.contains(id);
+                let was_opened = !self.opener.queue.contains(id);
                 self.reconcile(id);
                 // A log is normally deleted when its task ends. A log that was never opened has no task.
                 if !was_opened {
-                    if let Some(dir) = self.logs_on_disk.get(&log).copied() {
-                        self.begin_deletion(log, dir);
-                    }
+                    self.logs.delete_if_stored(log);
                 }
             }
         }
@@ -70,7 +73,7 @@ impl PartitionManager {
             }
         }
         if broker_configs_changed {
-            let open: BTreeSet<PartitionId> = self.open.keys().copied().collect();
+            let open: Vec<PartitionId> = self.open.all().map(|open| open.log.partition_id()).collect();
             for id in open {
                 self.reconcile(id);
             }
@@ -78,7 +81,7 @@ impl PartitionManager {
     }
 
     /// Reconciles one partition with the latest image.
-    pub(super) fn reconcile(&mut self, id: PartitionId) {
+    fn reconcile(&mut self, id: PartitionId) {
         let image = self.image.clone();
         match image.topic(id.0) {
             None => self.stop_deleted(id),
@@ -90,50 +93,48 @@ impl PartitionManager {
     /// in its delta, and is current, so this also deletes those that left while the broker was stopped.
     fn stop_departed(&mut self, id: PartitionId, topic: &Topic) {
         let log = log_id(topic, id.1);
-        let is_on_disk = self.logs_on_disk.contains_key(&log);
-        let is_known =
-            self.offline.get(id).is_some() || self.to_open.contains(id) || self.names.is_reserved(&log);
+        let is_on_disk = self.logs.dir_of(&log).is_some();
+        let is_known = self.offline.get(id).is_some()
+            || self.opener.queue.contains(id)
+            || self.logs.names.is_reserved(&log);
         if !is_on_disk && !is_known {
             return;
         }
-        if is_on_disk && self.open.get(&id).is_none_or(|open| !open.is_deleted) {
+        if is_on_disk && self.open.get(id).is_none_or(|open| !open.is_deleted) {
             norn_env::sometimes!("replica that has left is deleted");
             info!(%log, "the partition has moved to other brokers: deleting its replica here");
         }
 
         let has_failed =
-            self.open.get(&id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
+            self.open.get(id).is_some_and(|open| !open.is_deleted && open.partition.view().is_offline());
         if has_failed || self.offline.is_offline_or_reopening(id) {
             // Otherwise the controller would not elect a future replica of the partition on this node either.
-            self.report_online(id);
+            self.background.report_online(id, None);
         }
-        self.missing_logs.remove(&log);
+        self.logs.forget_missing(&log);
         self.table.edit().remove(&log);
         self.stop_deleted(id);
 
         // A log that is open or being opened has its name reserved, and is deleted once it is released.
-        if self.names.is_reserved(&log) {
-            return;
-        }
-        if let Some(dir) = self.logs_on_disk.get(&log).copied() {
-            self.begin_deletion(log, dir);
+        if !self.logs.names.is_reserved(&log) {
+            self.logs.delete_if_stored(log);
         }
     }
 
     /// Stops a partition whose replica here is gone. Its log is deleted after its task has ended.
     fn stop_deleted(&mut self, id: PartitionId) {
-        self.unopened.end_stall(id);
-        let to_reopen = self.to_open.remove(id).then(|| self.offline.end_reopening(id)).flatten();
+        self.opener.unopened.end_stall(id);
+        let to_reopen = self.opener.queue.remove(id).then(|| self.offline.end_reopening(id)).flatten();
         if let Some(offline) = self.offline.remove(id).or(to_reopen) {
             self.table.edit().remove(&offline.log);
             // A replica whose data directory is missing may have an outdated log in another one.
-            if let Some(dir) = offline.dir.or(self.logs_on_disk.get(&offline.log).copied()) {
-                self.begin_deletion(offline.log, dir);
+            if let Some(dir) = offline.dir.or(self.logs.dir_of(&offline.log)) {
+                self.logs.begin_deletion(offline.log, dir);
             }
         }
-        let Some(open) = self.open.get_mut(&id).filter(|open| !open.is_deleted) else { return };
-        open.is_deleted = true;
-        open.partition.control.stop(StopReason::Deleted);
+        if let Some(open) = self.open.get_mut(id) {
+            open.stop_deleted();
+        }
     }
 
     /// Sends changes to the partition, or schedules its log to be opened.
@@ -147,7 +148,10 @@ impl PartitionManager {
                 // Another replica was elected.
                 OfflineCause::LostRecords => !assignment.is_electable(node),
                 // A replica whose data directory is missing may begin with an empty log, as after an unclean election.
-                _ => offline.dir.is_none() && !self.dirs_for_new_log(&offline.log).is_empty(),
+                _ => {
+                    offline.dir.is_none()
+                        && !dirs_for_new_log(&self.setup, &self.image, &self.logs, &offline.log).is_empty()
+                }
             };
             if !may_reopen {
                 return self.resign_offline(id);
@@ -155,46 +159,151 @@ impl PartitionManager {
             self.offline.begin_reopening(id);
         }
 
-        let is_open = self.open.get(&id).is_some_and(|open| !open.is_deleted);
+        let is_open = self.open.get(id).is_some_and(|open| !open.is_deleted);
         if !is_open && assignment.isr.contains(&node) {
-            self.unopened.insert(id, clock::now());
+            self.opener.unopened.insert(id, clock::now());
         }
 
         let config = self.config_of(topic);
-        let Some(open) = self.open.get_mut(&id) else {
+        let Some(open) = self.open.get_mut(id) else {
             // If the log is being opened already, its name is reserved, which prevents a second opening.
-            self.to_open.insert(id);
+            self.opener.queue.insert(id);
             return;
         };
         if open.is_deleted {
             return;
         }
 
-        // Settings are sent before the assignment: a smaller ISR may be too small for a new `min.insync.replicas`.
-        if open.config != config {
-            open.partition.control.configure(config.clone());
-            open.config = config;
+        // The replica was removed and added again between two images, and keeps its log.
+        let is_elsewhere = open.assignment.directory_on(node) != assignment.directory_on(node);
+        open.update(assignment, tier_of(&self.image, id), config);
+        if is_elsewhere {
+            let log = open.log.clone();
+            let dir = open.dir;
+            self.report_directory(&log, dir);
         }
+    }
 
-        let tier = tier_of(&self.image, id);
-        if open.assignment != assignment || open.tier.as_deref() != tier.as_ref() {
-            open.partition.control.assign(assignment.clone(), tier);
-            open.tier = tier.map(Box::new);
-            let is_elsewhere = open.assignment.directory_on(node) != assignment.directory_on(node);
-            open.assignment = assignment;
-            // The replica was removed and added again between two images, and keeps its log.
-            if is_elsewhere {
-                let log = open.log.clone();
-                let dir = open.dir;
-                self.report_directory(&log, dir);
+    /// Starts to open logs, as far as their data directories permit.
+    pub(super) fn open_next(&mut self) {
+        let image = self.image.clone();
+        while let Some((topic_id, partition)) = self.opener.queue.pop() {
+            let Some(topic) = image.topic(topic_id) else { continue };
+            let log = log_id(topic, partition);
+            if self.logs.names.is_reserved(&log) {
+                self.logs.names.wait_for(&log);
+                continue;
+            }
+
+            let config = self.config_of(topic);
+            let dirs = dirs_to_open(&self.setup, &image, &self.logs, &self.disk_space, &log);
+            if dirs.is_empty() {
+                error!(
+                    code = "log-directory-missing",
+                    %log,
+                    "the partition is offline: the data directory of its log is missing. Mount its disk and restart the broker"
+                );
+                self.take_offline(log, None, OfflineCause::Failed);
+            } else {
+                self.opener.begin(&self.setup, &image, &mut self.logs, log, dirs, config);
             }
         }
     }
 
-    /// Registers a partition as offline, and resigns its leadership.
-    pub(super) fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
+    /// Starts the task of a partition whose log is open. If opening failed, the partition is offline.
+    pub(super) fn log_opened(&mut self, outcome: OpenOutcome) {
+        let OpenOutcome { log, dir, opened, .. } = outcome;
         let id = log.partition_id();
-        self.unopened.end_stall(id);
+        let former = self.offline.end_reopening(id);
+        let opened = match opened {
+            Ok(opened) => opened,
+            Err(error) => {
+                let former_cause = former.map(|offline| offline.cause);
+                return self.open_failed(log, dir, &error, former_cause);
+            }
+        };
+        self.logs.opened(&log, dir);
+        self.report_directory(&log, dir);
+
+        let image = self.image.clone();
+        let (Some(topic), Some(assignment)) =
+            (image.topic(log.topic_id), assigned_to(&image, id, self.setup.node).cloned())
+        else {
+            // The topic was deleted in the meantime, or the replica has left.
+            drop(opened);
+            self.logs.begin_deletion(log, dir);
+            return;
+        };
+        self.logs.names.reserve(&log, dir);
+        let config = self.config_of(topic);
+        let free_space = self.disk_space.for_dir(dir);
+        let replica = ReplicaToStart { log, dir, opened, assignment, config, free_space };
+        self.open.start(&self.setup, &image, replica, &mut self.starting);
+        if let Some(former) = former {
+            norn_env::sometimes!("partition back after its disk was full");
+            let pending_resignation = former.pending_resignation(self.led_in(id));
+            self.background.report_online(id, pending_resignation);
+        }
+    }
+
+    fn open_failed(&mut self, log: LogId, dir: usize, error: &LogError, former_cause: Option<OfflineCause>) {
+        let cause = match error {
+            LogError::RecordsLost { .. } => OfflineCause::LostRecords,
+            _ if error.is_full() => OfflineCause::DiskFull,
+            _ if error.is_name_taken() => OfflineCause::NameTaken,
+            _ => OfflineCause::Failed,
+        };
+        let is_still_taken = cause == OfflineCause::NameTaken && former_cause == Some(cause);
+        if cause == OfflineCause::LostRecords {
+            error!(
+                code = "log-incomplete",
+                %log,
+                "{error}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
+                 restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
+            );
+        } else if !is_still_taken {
+            norn_env::sometimes!("log cannot be opened");
+            error!(
+                code = "log-open-failed",
+                %log,
+                "the log cannot be opened, its partition is offline: {error}"
+            );
+        }
+        self.take_offline(log.clone(), Some(dir), cause);
+        self.release_name(&log);
+        // The topic may have been deleted in the meantime.
+        self.reconcile(log.partition_id());
+    }
+
+    /// Handles a task that ended before the shutdown.
+    pub(super) fn task_ended(&mut self, id: PartitionId, exit: PartitionExit) {
+        let Some(open) = self.open.remove(id) else { return };
+        self.table.edit().remove(&open.log);
+        let cause = match exit {
+            PartitionExit::Deleted => {
+                self.logs.begin_deletion(open.log, open.dir);
+                // The replica may have been added again.
+                return self.reconcile(id);
+            }
+            PartitionExit::DiskFull => OfflineCause::DiskFull,
+            PartitionExit::Closed(_) => {
+                error!(
+                    code = "partition-task-ended",
+                    log = %open.log, ?exit,
+                    "the partition is offline: its task ended unexpectedly"
+                );
+                OfflineCause::Failed
+            }
+        };
+        self.take_offline(open.log.clone(), Some(open.dir), cause);
+        self.release_name(&open.log);
+        self.reconcile(id);
+    }
+
+    /// Registers a partition as offline, and resigns its leadership.
+    fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
+        let id = log.partition_id();
+        self.opener.unopened.end_stall(id);
         // If the topic was deleted, its name may belong to a new one.
         if self.image.topic(log.topic_id).is_some() {
             self.table.edit().insert_offline(&log);
@@ -211,17 +320,11 @@ impl PartitionManager {
             return;
         }
 
-        let controller = self.setup.controller.clone();
-        let (topic, index) = id;
-        let has_no_successor = self.may_have_only_copy(id);
-        let resigning = async move {
-            if has_no_successor {
-                controller.resign_at_once(topic, index.0, epoch, LogStatus::Offline, Some(vec![])).await;
-            } else {
-                controller.resign_leadership(topic, index.0, epoch, LogStatus::Offline).await;
-            }
-        };
-        self.background.push(resigning.boxed());
+        if self.may_have_only_copy(id) {
+            self.background.resign_without_successor(id, epoch);
+        } else {
+            self.background.resign(id, epoch, LogStatus::Offline);
+        }
     }
 
     /// Whether a log that cannot be read may have `acks=1` records that the eligible leader replicas lack. Below feature level 9,
@@ -240,38 +343,12 @@ impl PartitionManager {
         led.map(|assigned| assigned.leader_epoch)
     }
 
-    /// Reports that the log of an offline partition is open again.
-    ///
-    /// The report must not overtake a resignation, which would then leave the partition without a leader. So a pending
-    /// resignation is repeated first. That ends its epoch, and the controller rejects the copy that arrives later.
-    pub(super) fn report_reopened(&mut self, former: &OfflinePartition) {
-        let id = former.log.partition_id();
-        let Some(epoch) = former.pending_resignation(self.led_in(id)) else {
-            return self.report_online(id);
-        };
-
-        norn_env::sometimes!("rare: log is reopened before its resignation is decided");
-        let controller = self.setup.controller.clone();
-        let (topic, index) = id;
-        let reporting = async move {
-            controller.resign_leadership(topic, index.0, epoch, LogStatus::Offline).await;
-            controller.replica_online(topic, index.0).await;
-        };
-        self.background.push(reporting.boxed());
-    }
-
-    /// Requests that the controller elects a leader for a partition that was offline.
-    fn report_online(&mut self, id: PartitionId) {
-        let (topic, partition) = id;
-        let controller = self.setup.controller.clone();
-        self.background.push(async move { controller.replica_online(topic, partition.0).await }.boxed());
-    }
-
-    /// Starts the deletion of a closed log.
-    pub(super) fn begin_deletion(&mut self, log: LogId, dir: usize) {
-        self.names.reserve(&log, dir);
-        let was_created = self.logs_on_disk.remove(&log).is_some();
-        self.deletions.begin(log, dir, was_created);
+    /// Informs the controller if an open log is not in the directory that the image names.
+    fn report_directory(&mut self, log: &LogId, dir: usize) {
+        let directory = self.setup.dirs[dir].meta().directory_id;
+        if directory_in_image(&self.setup, &self.image, log).is_some_and(|assigned| assigned != directory) {
+            self.background.report_directory(log.partition_id(), directory);
+        }
     }
 
     /// Removes the files of a renamed log in the background.
@@ -279,24 +356,24 @@ impl PartitionManager {
         let (log, dir, renamed) = outcome;
         self.release_name(&log);
         if let Some(name) = renamed {
-            self.background.push(self.deletions.removal(dir, name));
+            self.background.add(self.logs.deletions.removal(dir, name));
         }
     }
 
     /// The effective settings of a topic on this broker.
-    pub(super) fn config_of(&mut self, topic: &Topic) -> Arc<TopicConfig> {
+    fn config_of(&mut self, topic: &Topic) -> Arc<TopicConfig> {
         let resolve = || Arc::new(self.setup.effective_config.topic_config(&self.image, topic));
         self.configs.entry(topic.id).or_insert_with(resolve).clone()
     }
 
     /// Releases the name of a log, and reconciles the partition that waits for it.
-    pub(super) fn release_name(&mut self, log: &LogId) {
-        if let Some(id) = self.names.release(log) {
+    fn release_name(&mut self, log: &LogId) {
+        if let Some(id) = self.logs.names.release(log) {
             self.reconcile(id);
         }
     }
 }
 
-pub(super) fn log_id(topic: &Topic, index: PartitionIndex) -> LogId {
+fn log_id(topic: &Topic, index: PartitionIndex) -> LogId {
     LogId { topic: topic.name.clone(), partition: index.0, topic_id: topic.id }
 }

@@ -6,13 +6,15 @@
 
 use std::collections::BTreeMap;
 
-use futures::FutureExt;
-use norn_core::replica::LogStatus;
+use norn_core::{metadata::Image, replica::LogStatus};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::PartitionId;
 use tracing::warn;
 
-use super::{assigned_to, PartitionManager};
+use super::{
+    assigned_to, background::Background, offline::OfflinePartitions, open_queue::OpenQueue,
+    table_publisher::TablePublisher, ManagerSetup,
+};
 use crate::{data_dirs::DirStall, metrics::StalledPartition};
 
 /// The minimum timeout, whatever the stall timeout is. Opening a log takes several consecutive fsyncs.
@@ -92,7 +94,7 @@ impl UnopenedReplicas {
         }
     }
 
-    /// When to call [`Self::take_stalled`] next.
+    /// When to call [`Self::report_stalled`] next.
     pub fn check_at(&self) -> Option<Instant> {
         self.check_at
     }
@@ -121,32 +123,34 @@ impl UnopenedReplicas {
         self.check_at = oldest.map(|since| earliest.max(since + self.timeout));
         stalled
     }
-}
 
-impl PartitionManager {
     /// Marks each partition whose log has not opened in time as stalled, which the replication receiver reports to its leader.
     /// If this node is the leader, it resigns, provided that another replica is in sync.
-    pub(super) fn report_unopened(&mut self) {
-        let stalled = self.unopened.take_stalled(clock::now(), |id| self.to_open.awaited_dir(id));
-        let stalled_before = self.unopened.stalled.len();
+    pub fn report_stalled(
+        &mut self,
+        setup: &ManagerSetup,
+        image: &Image,
+        queue: &OpenQueue,
+        offline: &OfflinePartitions,
+        table: &mut TablePublisher,
+        background: &mut Background,
+    ) {
+        let stalled = self.take_stalled(clock::now(), |id| queue.awaited_dir(id));
+        let stalled_before = self.stalled.len();
         let mut count = 0_usize;
         for id in stalled {
-            let Some(partition) = assigned_to(&self.image, id, self.setup.node).cloned() else { continue };
-            if self.offline.get(id).is_some() {
+            let Some(partition) = assigned_to(image, id, setup.node) else { continue };
+            if offline.get(id).is_some() {
                 continue;
             }
 
-            self.mark_stalled(id);
-            if partition.leader != Some(self.setup.node) || partition.isr.len() < 2 {
+            table.edit().insert_stalled(id);
+            self.mark_stalled(setup, id);
+            if partition.leader != Some(setup.node) || partition.isr.len() < 2 {
                 continue;
             }
 
-            let epoch = partition.leader_epoch;
-            let controller = self.setup.controller.clone();
-            let (topic, index) = id;
-            let resigning =
-                async move { controller.resign_leadership(topic, index.0, epoch, LogStatus::Online).await };
-            self.background.push(resigning.boxed());
+            background.resign(id, partition.leader_epoch, LogStatus::Online);
             count += 1;
         }
         if count > 0 {
@@ -156,7 +160,7 @@ impl PartitionManager {
                  leaders; check the disks"
             );
         }
-        let added = self.unopened.stalled.len() - stalled_before;
+        let added = self.stalled.len() - stalled_before;
         if added > count {
             let others = added - count;
             warn!(
@@ -166,17 +170,15 @@ impl PartitionManager {
         }
     }
 
-    /// Shows the partition as stalled in the partition table, in the metrics and in its data directory.
-    fn mark_stalled(&mut self, id: PartitionId) {
-        self.table.edit().insert_stalled(id);
-
+    /// Shows the partition as stalled in the metrics and in its data directory.
+    fn mark_stalled(&mut self, setup: &ManagerSetup, id: PartitionId) {
         let mut in_dir = None;
-        if let Some(Creation { dir, began }) = self.unopened.creations.get(&id).copied() {
-            self.setup.stalls[dir].timed_out(began);
-            in_dir = Some(self.setup.stalls[dir].begin());
+        if let Some(Creation { dir, began }) = self.creations.get(&id).copied() {
+            setup.stalls[dir].timed_out(began);
+            in_dir = Some(setup.stalls[dir].begin());
         }
-        let in_metrics = StalledPartition::new(self.setup.metrics.clone());
-        self.unopened.stalled.insert(id, Stalled { _in_metrics: in_metrics, _in_dir: in_dir });
+        let in_metrics = StalledPartition::new(setup.metrics.clone());
+        self.stalled.insert(id, Stalled { _in_metrics: in_metrics, _in_dir: in_dir });
     }
 }
 
