@@ -20,11 +20,8 @@ SEED_PROFILE := $(or $(SIM_PROFILE),dev)
 SIM_PROFILE ?= release
 SIM_OUTPUT := $(patsubst dev,debug,$(SIM_PROFILE))/norn-sim
 NSIM  := target/sim/$(SIM_OUTPUT)
-# The releases that upgrades are tested from: 0.2, whose highest feature level is 1, 0.3, 0.4, the first with tiered storage, 0.5 and 0.6.
-OLD_COMMIT := d347db8
-LAST_COMMIT := 44a976b9
+# The releases whose binaries the tests of upgrades run: 0.4, the first with tiered storage and mirrors, and 0.6.
 TIERED_COMMIT := 1b733355
-LEVEL_7_COMMIT := d1bc8dec
 LEVEL_8_COMMIT := ad00b038
 # The newest release. Seeds must reach each function that was added since.
 RELEASE_COMMIT := $(LEVEL_8_COMMIT)
@@ -103,7 +100,7 @@ build-drive: ## build the simulator's clients for real brokers: target/debug/nor
 	$(STAMP) $(CARGO) build $(BROKER) --bin norn-drive --test watchdog
 
 build-old: ## build earlier releases from git's history, for the tests of upgrades
-	set -e; for commit in $(OLD_COMMIT) $(LAST_COMMIT) $(TIERED_COMMIT) $(LEVEL_7_COMMIT) $(LEVEL_8_COMMIT); do old=target/old-$$commit; \
+	set -e; for commit in $(TIERED_COMMIT) $(LEVEL_8_COMMIT); do old=target/old-$$commit; \
 	  test -f $$old/source/Cargo.toml || { rm -rf $$old/source && mkdir -p $$old && \
 	    git archive --prefix=part/ $$commit | tar -x -C $$old && mv $$old/part $$old/source; }; \
 	  (cd $$old/source && NORN_COMMIT=$$commit CARGO_TARGET_DIR=.. $(CARGO) build --locked -p norn --bin norn); \
@@ -188,10 +185,8 @@ blackbox: build build-sim build-drive tools ## test the optimised broker with re
 	$(PYTEST) -m timed --ignore tests/page tests
 
 blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
-	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" NORN_TEST_OLD_BINARY=$(CURDIR)/target/old-$(OLD_COMMIT)/debug/norn \
-	  NORN_TEST_LAST_BINARY=$(CURDIR)/target/old-$(LAST_COMMIT)/debug/norn \
+	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" \
 	  NORN_TEST_TIERED_BINARY=$(CURDIR)/target/old-$(TIERED_COMMIT)/debug/norn \
-	  NORN_TEST_LEVEL_7_BINARY=$(CURDIR)/target/old-$(LEVEL_7_COMMIT)/debug/norn \
 	  NORN_TEST_LEVEL_8_BINARY=$(CURDIR)/target/old-$(LEVEL_8_COMMIT)/debug/norn $(MAKE) blackbox
 
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)

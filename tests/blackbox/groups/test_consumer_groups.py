@@ -18,7 +18,7 @@ from secured_broker import SecuredBroker
 from voters import bootstrap, three_voters
 from waiting import wait_for
 
-UNSUPPORTED_VERSION, INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 35, 42, 69, 111, 112, 128
+INVALID_REQUEST, GROUP_ID_NOT_FOUND, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR, BAD_PATTERN = 42, 69, 111, 112, 128
 UNKNOWN_TOPIC_ID = 100
 
 
@@ -291,23 +291,13 @@ def test_a_pattern_and_a_description_reveal_only_permitted_topics(tmp_path):
         assert stranger.ask("ConsumerGroupDescribe", 1, body=description("g"))["error_code"] == TOPIC_DENIED
 
 
-def test_the_protocol_and_the_settings_wait_for_their_level_and_outlast_a_restart(tmp_path):
-    def finalized():
-        features = raw.ask("ApiVersions", 4, client_software_name="test", client_software_version="1")["finalized_features"]
-        return {feature["name"] for feature in features} & {"group.version", "share.version"}
-
-    with Broker(tmp_path, **QUICK, internal__feature__level__max=4) as node:
-        cli, change = Commands(node.bootstrap), ("group", "config", "g", "share.delivery.count.limit=3")
-        del node.settings["internal.feature.level.max"]
-        node.stop()
-        with Connection(node.start().port) as raw:
-            answer = beat(raw, "g", topics=[])
-            assert answer["error_code"] == UNSUPPORTED_VERSION and "norn cluster upgrade" in answer["error_message"]
-            assert "norn cluster upgrade" in cli.failed(*change) and not finalized() and not types(cli)
-            cli.done("cluster", "upgrade")
-            cli.done(*change)
+def test_a_member_and_the_settings_of_its_group_outlast_a_restart(tmp_path):
+    with Broker(tmp_path, **QUICK) as node:
+        cli = Commands(node.bootstrap)
+        cli.done("group", "config", "g", "share.delivery.count.limit=3")
+        with Connection(node.port) as raw:
             epoch = beat(raw, "g", topics=[])["member_epoch"]
-            assert epoch > 0 and len(finalized()) == 2
+            assert epoch > 0
         node.kill()
         with Connection(node.start().port) as raw:
             assert beat(raw, "g", "m", epoch)["error_code"] == 0

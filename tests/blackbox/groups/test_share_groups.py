@@ -12,13 +12,13 @@ from acl_server import Connection, codes
 from broker import Broker
 from commands import Commands, numbers
 from confluent_kafka.admin import NewPartitions
-from profiles import AUTO_CREATE, CLEANER
+from profiles import CLEANER
 from share_members import PROMPT, configure
 from share_session import Session
 from share_wire import ACCEPT
 from waiting import wait_for
 
-UNKNOWN_TOPIC, LOADING, NOT_AVAILABLE, NOT_COORDINATOR, UNKNOWN_MEMBER, UNSUPPORTED_VERSION, INVALID_REQUEST = 3, 14, 15, 16, 25, 35, 42
+UNKNOWN_TOPIC, LOADING, NOT_AVAILABLE, NOT_COORDINATOR, UNKNOWN_MEMBER, INVALID_REQUEST = 3, 14, 15, 16, 25, 42
 NON_EMPTY_GROUP, GROUP_NOT_FOUND, GROUP_FULL, FENCED_EPOCH = 68, 69, 81, 110
 STATE_TOPIC = "__share_group_state"
 SETTINGS = {**PROMPT, "group.share.max.size": 3, "share.coordinator.state.topic.num.partitions": 2, **CLEANER, "log.cleaner.backoff.ms": 50,
@@ -269,17 +269,6 @@ def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_repl
         assert intact.consume()[0] == 4
         without_choice.settles_at("a", [[0, 1]])
         wait_for(lambda: without_choice.offsets() == [0, 0])
-
-
-def test_below_its_feature_level_a_share_group_is_refused_with_the_remedy(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=4, **AUTO_CREATE) as node, Connection(node.port) as connection:
-        requests = [("ShareGroupHeartbeat", 1, wire.heartbeat("g", "m", 0, ["t"])), ("ShareGroupDescribe", 1, group_wire.description("g")),
-                    ("DescribeShareGroupOffsets", 0, wire.describe_offsets("g")), ("DeleteShareGroupOffsets", 0, wire.delete_offsets("g")),
-                    ("AlterShareGroupOffsets", 0, wire.alter_offsets("g", {"t": {0: 0}}))]
-        for api, version, body in requests:
-            response = connection.ask(api, version, body=body)
-            assert response["error_code"] == UNSUPPORTED_VERSION and "norn cluster upgrade" in response["error_message"], api
-        assert connection.ask("Metadata", 12, topics=None)["topics"] == []
 
 
 @pytest.mark.kafka_tools

@@ -7,7 +7,6 @@ from acl_rows import group as of_group
 from acl_rows import topic as of_topic
 from acl_server import READ, SETTINGS, TOPIC_DENIED, Server, batch, codes
 from broker import Broker
-from commands import Commands
 from secured_broker import SecuredBroker
 from share_members import PROMPT, configure
 from share_queue import Queue, metric
@@ -15,7 +14,7 @@ from share_session import Session, acquired
 from share_wire import ACCEPT, RECORD_LIMIT, REJECT, RELEASE, RENEW
 from waiting import wait_for
 
-CORRUPT_MESSAGE, UNKNOWN_TOPIC, UNSUPPORTED_VERSION, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 35, 42, 100
+CORRUPT_MESSAGE, UNKNOWN_TOPIC, INVALID_REQUEST, UNKNOWN_TOPIC_ID = 2, 3, 42, 100
 INVALID_RECORD_STATE, SESSION_NOT_FOUND, INVALID_SESSION_EPOCH, SESSION_LIMIT_REACHED = 121, 122, 123, 133
 SESSIONS_MAX = 20
 HOUR_MS = 3_600_000
@@ -165,15 +164,6 @@ def test_a_member_needs_its_grant_on_the_topic_for_each_request(tmp_path):
             assert not any(each["records"] for each in member.end_fetch()["partitions"])
             assert codes(member.fetch(wait_ms=60_000)) == {TOPIC_DENIED}
             assert member.acknowledge((0, 0, ACCEPT)) == TOPIC_DENIED
-
-
-def test_share_sessions_wait_for_their_feature_level(tmp_path):
-    with Broker(tmp_path, **{"internal.feature.level.max": 4}) as old:
-        Commands(old.bootstrap).create("t")
-        with Session(old.port, "g", "t") as session:
-            response = session.fetch()
-            assert response["error_code"] == session.acknowledge() == UNSUPPORTED_VERSION
-            assert "norn cluster upgrade" in response["message"]
 
 
 def test_a_record_limit_splits_batches_among_members(queue):

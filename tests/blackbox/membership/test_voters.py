@@ -20,7 +20,7 @@ from waiting import wait_for
 
 ADD, REMOVE = 80, 81
 REQUEST_TIMED_OUT = 7
-UNSUPPORTED_VERSION, POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER_NOT_FOUND = 35, 44, 125, 126, 127
+POLICY_VIOLATION, INVALID_VOTER_KEY, DUPLICATE_VOTER, VOTER_NOT_FOUND = 44, 125, 126, 127
 
 
 def change(*arguments):
@@ -148,16 +148,6 @@ def test_a_single_node_grows_and_its_removed_self_never_returns(tmp_path):
         one.settings |= {BOOTSTRAP_SERVERS: two_peer, "log.dirs": str(tmp_path / "empty")}
         start(one)
         wait_for(lambda: quorum(two)[1:3] == ({2}, {1}))
-
-
-def test_below_its_level_a_broker_joins_but_gets_no_vote_and_no_controller_starts(tmp_path):
-    (one,), (peer,) = founders(tmp_path, 1, {"internal.feature.level.max": 1})
-    two = node(tmp_path, 2, {BOOTSTRAP_SERVERS: peer})
-    three = node(tmp_path, 3, {BOOTSTRAP_SERVERS: peer, "process.roles": "controller", "listeners": "CONTROLLER://127.0.0.1:0"})
-    with running(one, two):
-        code, reason = change(two, ADD, two)
-        assert code == UNSUPPORTED_VERSION and "norn cluster upgrade" in reason, reason
-        assert three.launch().wait(60) == 1 and "norn cluster upgrade" in three.log(), three.log()
 
 
 def as_kafkas_files(tmp_path):

@@ -13,7 +13,6 @@ from mirrored import QUICK, Mirror
 from sasl_clients import total
 from waiting import wait_for
 
-CAP = "internal.feature.level.max"
 CANARY = "__amazon_msk_canary"
 
 
@@ -28,12 +27,6 @@ def clusters(directory, **settings):
 @pytest.fixture
 def pair(tmp_path):
     with clusters(tmp_path) as both:
-        yield both
-
-
-@pytest.fixture
-def level_6(tmp_path):
-    with clusters(tmp_path, **{CAP: 6}) as both:
         yield both
 
 
@@ -187,44 +180,6 @@ def test_topics_and_groups_are_excluded_and_service_topics_by_default(pair):
     pair.mirror.create(".*", "--replace", "--exclude-topics", "__.*|scratch", "--exclude-groups", "console-.*", "--wait")
     assert topics(pair.mirror.promote()) == ["orders"]
     assert [pair.target.committed(group, "orders") for group in ("billing", "console-1")] == [[2], [-1]]
-
-
-def test_at_level_6_a_promotion_brings_its_own_acceptance_and_running_brokers_remember_it(level_6):
-    pair = level_6
-    take_name(pair, "orders")
-    pair.source.create("moved")
-    pair.mirror.create(".*")
-    assert "--accept taken:orders" in pair.target.failed("mirror", "promote", "old")
-    assert "norn cluster upgrade" in pair.target.failed("mirror", "accept", "old", "taken:orders")
-    assert "norn cluster upgrade" in pair.target.failed(*pair.mirror.creation(".*", "--replace", "--exclude-topics", "orders"))
-
-    del pair.here.settings[CAP]
-    restart(pair.here)
-    pair.target.done("topic", "config", "moved", "unclean.leader.election.enable=true")
-    # The second command names a difference that has ended with the first.
-    for _ in range(2):
-        pair.mirror.promote("--accept", "taken:orders", "--accept", "setting:moved:unclean.leader.election.enable")
-    pair.target.done("topic", "delete", "moved")
-    assert topics_after_a_round(pair, "marker") == ["marker"]
-    pair.target.done("cluster", "upgrade")
-    wait_for(pair.mirror.status, lambda status: status["deletedTopics"] == ["moved"])
-
-
-def test_a_mirror_from_level_6_copies_service_topics_until_they_are_excluded(level_6):
-    pair = level_6
-    pair.source.create("moved")
-    pair.mirror.create(".*", "--wait").promote("--force")
-    del pair.here.settings[CAP]
-    restart(pair.here)
-    pair.target.done("cluster", "upgrade")
-    pair.target.done("topic", "delete", "moved")
-    pair.mirror.create(".*")
-    assert topics_after_a_round(pair, CANARY) == [CANARY]
-
-    assert "--exclude-topics" in pair.target.done("mirror", "status", "old")
-    pair.mirror.create(".*", "--replace", "--exclude-topics", "__.*")
-    pair.target.done("topic", "delete", CANARY)
-    assert topics_after_a_round(pair, "marker") == ["marker"]
 
 
 def test_status_names_an_open_transaction_and_an_unreachable_source_once(pair):

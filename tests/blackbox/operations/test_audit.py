@@ -131,15 +131,15 @@ def test_each_api_logs_its_changes_or_makes_none(server, tmp_path):
 
 
 def test_an_upgrade_and_a_balance_are_logged_without_an_authorizer_too(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=1) as broker:
+    with Broker(tmp_path, internal__feature__level__max=8) as broker:
         assert broker.stop() == 0
         del broker.settings["internal.feature.level.max"]
         with Connection(broker.start().port) as client:
-            update = {"feature": "norn.version", "max_version_level": 5, "upgrade_type": 1}
+            update = {"feature": "norn.version", "max_version_level": 9, "upgrade_type": 1}
             assert not codes(client.ask("UpdateFeatures", 1, **TIMEOUT, feature_updates=[update]))
             assert not codes(client.command("balance"))
             who = f'principal="User:ANONYMOUS" peer=127.0.0.1:{client.socket.getsockname()[1]}'
-        for change in ("raise the feature level to 5", "balance the replicas"):
+        for change in ("raise the feature level to 9", "balance the replicas"):
             broker.wait_for_log(f'{who} outcome="done" change="{change}"')
 
 

@@ -16,9 +16,8 @@ from voters import bootstrap
 from waiting import wait_for
 
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
-FIRST_RELEASE, LAST_RELEASE = "04bff83", "44a976b9"
-# The feature level of each release's data, which no start raises.
-LEVELS = {FIRST_RELEASE: 1, "d347db8": 1, LAST_RELEASE: 5, "1b733355": 6, "f45f816e": 7, "d1bc8dec": 7, "ad00b038": 8}
+FIRST_RELEASE = "04bff83"
+RELEASES = [FIRST_RELEASE, "d347db8", "44a976b9", "1b733355", "f45f816e", "d1bc8dec", "ad00b038"]
 # This commit shortly precedes version 0.5, and has the same formats.
 PRERELEASE = "f45f816e"
 
@@ -62,7 +61,7 @@ def elect_preferred(node, topic):
 
 
 def test_there_are_directories_of_each_release():
-    assert {f"{release}-{ending}" for release in LEVELS for ending in ("clean", "killed")} <= set(NAMES)
+    assert {f"{release}-{ending}" for release in RELEASES for ending in ("clean", "killed")} <= set(NAMES)
 
 
 @pytest.mark.parametrize("name", archives("clean", "killed", "power"))
@@ -82,7 +81,8 @@ def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name)
         assert broker.stop() == 0
         assert "migrat" not in broker.log().replace(str(tmp_path), "")
     image = [json.loads(line) for line in norn("metadata", "image", fixture.data / "a").stdout.splitlines()]
-    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": LEVELS[name.partition("-")[0]]}]
+    # A single node raises its level only as far as it must.
+    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": 8}]
 
 
 @pytest.mark.parametrize("name", archives("cluster"))
@@ -101,13 +101,9 @@ def test_a_cluster_keeps_transactions_compacted_topics_users_acls_and_share_grou
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("commit", "variable"),
-    [(LAST_RELEASE, "NORN_TEST_LAST_BINARY"), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY"), ("ad00b038", "NORN_TEST_LEVEL_8_BINARY")],
-)
-def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path, commit, variable):
-    release = os.environ[variable]
-    fixture = Fixture(f"{commit}-features-killed", tmp_path)
+def test_a_cluster_of_the_previous_release_rolls_forward_and_back_under_load_and_keeps_all_its_features(tmp_path):
+    release = os.environ["NORN_TEST_LEVEL_8_BINARY"]
+    fixture = Fixture("ad00b038-features-killed", tmp_path)
     for node in fixture.brokers:
         node.binary = release
     with fixture.cluster() as nodes:

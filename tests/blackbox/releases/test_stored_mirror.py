@@ -7,12 +7,8 @@ from broker import NORN, Broker
 from stored_data import Fixture
 from stored_mirror import StoredMirror
 
-# The commit of each release with a stored mirror, and the variable that names its binary.
-RELEASES = {"d1bc8dec": "NORN_TEST_LEVEL_7_BINARY", "ad00b038": "NORN_TEST_LEVEL_8_BINARY"}
 
-pytestmark = pytest.mark.parametrize("commit", RELEASES)
-
-
+@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038"])
 def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(tmp_path, commit):
     with Fixture(f"{commit}-mirror-killed", tmp_path).cluster() as nodes:
         mirror = StoredMirror(*nodes)
@@ -22,9 +18,9 @@ def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(tm
 
 
 @pytest.mark.full
-def test_a_mirror_goes_on_while_its_node_rolls_forward_and_back(tmp_path, commit):
-    release = os.environ[RELEASES[commit]]
-    stored = Fixture(f"{commit}-mirror-killed", tmp_path)
+def test_a_mirror_goes_on_while_its_node_rolls_forward_and_back(tmp_path):
+    release = os.environ["NORN_TEST_LEVEL_8_BINARY"]
+    stored = Fixture("ad00b038-mirror-killed", tmp_path)
     for node in stored.brokers:
         node.binary = release
     with stored.cluster() as (target, source):

@@ -1,7 +1,6 @@
 """The nodes and the store of the releases with tiered storage are read, upgraded and restored.
 
-Tests that are marked `full` also run their binaries: NORN_TEST_TIERED_BINARY names that of 0.4, NORN_TEST_LEVEL_7_BINARY that of 0.5,
-and NORN_TEST_LEVEL_8_BINARY that of 0.6.
+Tests that are marked `full` also run their binaries: NORN_TEST_TIERED_BINARY names that of 0.4, and NORN_TEST_LEVEL_8_BINARY that of 0.6.
 """
 
 import os
@@ -16,21 +15,14 @@ from tiered import KEPT_LOCALLY, TASK_INTERVAL, TieredCluster
 from voters import bootstrap
 from waiting import wait_for
 
-CAP = "internal.feature.level.max"
 DELAY = "remote.log.delete.delay.ms"
 HASTY = {TASK_INTERVAL: 200}
-
-old_builds = pytest.mark.parametrize("build", ["capped", pytest.param("release", marks=pytest.mark.full)])
+OLD_KEY = {KEY: "old"}
 
 
 @pytest.fixture
 def stored(tmp_path):
     return Fixture("1b733355-tiers-killed", tmp_path)
-
-
-def raise_level(tiers, nodes, old, new):
-    assert tiers.commands.done("cluster", "upgrade", f"--to={new}") == f"raised the feature level from {old} to {new}\n"
-    wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
 
 
 def raise_to_highest_level(tiers, nodes):
@@ -78,20 +70,18 @@ def test_the_retention_of_a_later_leader_deletes_no_record_that_was_restored_fro
         assert new.cli.values("recent") == ["uploaded", "later"]
 
 
-def test_the_nodes_go_on_and_can_be_restored_before_and_after_their_level_is_raised(tmp_path, stored):
+def test_the_nodes_of_level_6_own_their_store_after_the_upgrade_and_can_be_restored(tmp_path, stored):
     with stored.cluster() as nodes:
         tiers = Tiers(nodes)
         tiers.check()
         tiers.check_group()
+        wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
+        tiers.commands.done("tier", "purge", "--all")
         wait_for_pending_deletions(stored)
-        tiers.go_on("at level 6")
-        assert not list(stored.store.path.glob("*/store-*/owner-*"))
+        tiers.go_on("at level 8")
         with TieredCluster(1, tmp_path / "drill", stored.store) as drill:
             restore(stored, tiers, drill)
-
         tiers.connect(nodes)
-        raise_level(tiers, nodes, 6, 7)
-        tiers.go_on("at level 7")
     with stored.cluster():
         tiers.go_on("after a crash")
         tiers.check_group()
@@ -111,21 +101,16 @@ def test_the_nodes_from_level_7_on_own_their_store_again_and_go_on(tmp_path, com
 
 
 @pytest.mark.full
-@pytest.mark.parametrize(
-    ("commit", "variable", "level"),
-    [("1b733355", "NORN_TEST_TIERED_BINARY", 6), ("d1bc8dec", "NORN_TEST_LEVEL_7_BINARY", 7), ("ad00b038", "NORN_TEST_LEVEL_8_BINARY", 8)],
-)
-def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path, commit, variable, level):
-    release = os.environ[variable]
-    stored = Fixture(f"{commit}-tiers-killed", tmp_path)
+def test_a_cluster_of_the_previous_release_rolls_forward_and_back_under_load_and_is_raised_and_restored(tmp_path):
+    release = os.environ["NORN_TEST_LEVEL_8_BINARY"]
+    stored = Fixture("ad00b038-tiers-killed", tmp_path)
     for node in stored.brokers:
         node.binary = release
     with stored.cluster() as nodes:
         tiers = Tiers(nodes)
         servers = bootstrap(nodes)
-        if level >= 7:
-            # The store would keep the deleted objects for a day.
-            tiers.commands.done("tier", "purge", "--all")
+        # The store would keep the deleted objects for a day.
+        tiers.commands.done("tier", "purge", "--all")
         wait_for_pending_deletions(stored)
         create_topics(servers, "orders")
         tiers.commands.done("topic", "config", "orders", "remote.storage.enable=true", "local.retention.ms=1")
@@ -156,21 +141,18 @@ def test_a_cluster_of_a_release_rolls_forward_and_back_under_load_and_is_raised_
         tiers.check_group()
 
 
-def old_cluster(directory, bucket, build, **settings):
-    """A single node at level 6, whose requests have the key `old`."""
-    cluster = TieredCluster(1, directory, bucket, **{KEY: "old", **settings})
+def old_cluster(directory, bucket, **settings):
+    """A single node of 0.4."""
+    cluster = TieredCluster(1, directory, bucket, **settings)
     [node] = cluster.nodes
     del node.settings[DELAY]
-    if build == "release":
-        node.binary = os.environ["NORN_TEST_TIERED_BINARY"]
-    else:
-        node.settings[CAP] = "6"
+    node.binary = os.environ["NORN_TEST_TIERED_BINARY"]
     return cluster
 
 
-@old_builds
-def test_an_old_node_that_boots_after_a_take_over_changes_no_object(tmp_path, bucket, build):
-    with old_cluster(tmp_path / "old", bucket, build, **HASTY) as old:
+@pytest.mark.full
+def test_an_old_node_that_boots_after_a_take_over_changes_no_object(tmp_path, bucket):
+    with old_cluster(tmp_path / "old", bucket, **OLD_KEY, **HASTY) as old:
         old.create("t", **KEPT_LOCALLY)
         old.upload("t", "old")
 
@@ -187,18 +169,17 @@ def test_an_old_node_that_boots_after_a_take_over_changes_no_object(tmp_path, bu
         assert new.cli.values("t") == ["old", "new"]
 
 
-@old_builds
-def test_a_backup_from_before_the_upgrade_respects_the_leases_of_its_original(tmp_path, bucket, build):
-    clone = old_cluster(tmp_path / "clone", bucket, build)
-    with TieredCluster(1, tmp_path / "original", bucket, **{CAP: 6}) as original:
+@pytest.mark.full
+def test_a_backup_from_before_the_upgrade_respects_the_leases_of_its_original(tmp_path, bucket):
+    clone = old_cluster(tmp_path / "clone", bucket, **OLD_KEY)
+    with old_cluster(tmp_path / "original", bucket, **HASTY) as original:
         original.create("t")
         original.upload("t", "at level 6")
     original.clone_into(clone)
 
-    del original.nodes[0].settings[CAP]
+    original.nodes[0].binary = NORN
     with original:
         original.upload("t", "with the new build")
-        original.cli.done("cluster", "upgrade")
         wait_for(lambda: {name.rpartition("-")[2] for name in bucket.names("/claim-")} == {"held"})
         with clone.unchecked():
             clone.cli.done("topic", "delete", "t")

@@ -1,6 +1,6 @@
 """Rolling upgrades, rollbacks and the feature level.
 
-The old build is this one with a cap on its level. If NORN_TEST_OLD_BINARY names a release with level 1, each test also runs with that.
+The old build is this one with a cap on its level. If NORN_TEST_LEVEL_8_BINARY names version 0.6, each test also runs with that.
 """
 
 import os
@@ -12,11 +12,10 @@ from confluent_kafka import Consumer, TopicPartition
 from kafka import errors
 from kafka.admin import KafkaAdminClient
 from load import Load, Reader, commit, create_topics
-from profiles import PRODUCTION, TESTS
 from voters import bootstrap, three_voters
 from waiting import wait_for
 
-RELEASE = os.environ.get("NORN_TEST_OLD_BINARY")
+RELEASE = os.environ.get("NORN_TEST_LEVEL_8_BINARY")
 CAP = "internal.feature.level.max"
 
 pytestmark = pytest.mark.parametrize("old", ["capped", "release"] if RELEASE else ["capped"])
@@ -25,10 +24,9 @@ pytestmark = pytest.mark.parametrize("old", ["capped", "release"] if RELEASE els
 def install(node, build):
     """Chooses what the node's next start runs."""
     node.binary = RELEASE if build == "release" else NORN
-    node.profile = PRODUCTION if build == "release" else TESTS
     node.settings.pop(CAP, None)
     if build == "capped":
-        node.settings[CAP] = "1"
+        node.settings[CAP] = "8"
 
 
 def level(node):
@@ -63,17 +61,17 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
                 load.await_ack()
 
         roll(nodes[:2], "new")
-        assert_fails(upgrade(nodes[0]), "Node 3 only supports versions 1-1")
+        assert_fails(upgrade(nodes[0]), "Node 3 only supports versions 1-8")
         roll(nodes[2:], "new")
-        assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 1 to 9\n")
-        assert [level(node) for node in nodes] == [1, 1, 1]
+        assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 8 to 9\n")
+        assert [level(node) for node in nodes] == [8, 8, 8]
         # After a kill the old build also replays the new one's journal.
         roll(nodes[:1], old, Broker.kill)
         if old == "release":
             roll(nodes[1:], old)
             roll(nodes[1:], "new", Broker.kill)
         roll(nodes[:1], "new")
-        assert upgrade(nodes[1]) == (0, "raised the feature level from 1 to 9\n")
+        assert upgrade(nodes[1]) == (0, "raised the feature level from 8 to 9\n")
         wait_for(lambda: [level(node) for node in nodes] == [9, 9, 9])
         load.await_ack()
         load.stop()
@@ -87,14 +85,14 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
 
 def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path, old):
     with three_voters(tmp_path, lambda node_id, node: install(node, old if node_id == 3 else "new")) as (first, second, last):
-        assert (level(first), level(second)) == (1, 1)
+        assert (level(first), level(second)) == (8, 8)
         assert_fails(upgrade(first, "--exempt", "3"), "Node 3 cannot be exempted")
         last.kill()
         wait_for(lambda: "norn cluster upgrade --exempt 3" in upgrade(first)[1])
         assert upgrade(first, "--exempt", "3")[0] == 0
         wait_for(lambda: level(second) == 9)
         last.launch()
-        first.wait_for_log("node 3 speaks versions 1 to 1 of the protocol between nodes")
+        first.wait_for_log("node 3 speaks versions 1 to 8 of the protocol between nodes")
         assert not last.answers(2)
         last.kill()
         install(last, "new")
@@ -113,17 +111,17 @@ def test_a_single_node_keeps_the_level_of_its_data_until_it_is_raised(tmp_path, 
     with node:
         node.wait_for_log("`norn cluster upgrade` raises it")
         admin = KafkaAdminClient(bootstrap_servers=node.bootstrap)
-        assert admin.describe_features()["norn.version"]["finalized"] == (1, 1)
-        admin.update_features({"norn.version": 2})
-        assert admin.describe_features()["norn.version"]["finalized"] == (2, 2)
+        assert admin.describe_features()["norn.version"]["finalized"] == (8, 8)
+        admin.update_features({"norn.version": 9})
+        assert admin.describe_features()["norn.version"]["finalized"] == (9, 9)
         with pytest.raises(errors.InvalidUpdateVersionError, match="downgrade"):
-            admin.update_features({"norn.version": 1})
+            admin.update_features({"norn.version": 8})
         admin.close()
-        assert upgrade(node) == (0, "raised the feature level from 2 to 9\n")
+        assert upgrade(node) == (0, "the cluster is at feature level 9; the highest of this broker is 9\n")
         assert_fails(upgrade(node, "--to", "1"), "cannot be lowered")
         assert_fails(upgrade(node, "--to", "99"), "only supports versions 1-")
     install(node, old)
     assert node.launch().wait(60) == 1
-    assert re.search("feature level [2-9]|upgrade this node|start a newer Norn", node.log()), node.log()
+    assert re.search("feature level 9|upgrade this node|start a newer Norn", node.log()), node.log()
     with Broker(tmp_path / "new") as fresh:
         assert level(fresh) == 9

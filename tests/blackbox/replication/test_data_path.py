@@ -5,7 +5,7 @@ import pathlib
 import re
 
 import pytest
-from broker import Broker, admin_of, norn, wait_until_healthy
+from broker import Broker, admin_of, wait_until_healthy
 from confluent_kafka import Producer
 from confluent_kafka.admin import ConfigResource
 from peer_links import create, in_sync, linked_cluster, produce, start_all
@@ -17,15 +17,9 @@ LARGE, SMALL = 100_000, 1_000
 
 @pytest.fixture
 def brokers(tmp_path):
-    """A cluster at feature level 4, whose nodes allow higher ones."""
-    settings = {"num.replica.fetchers": LANES, "internal.feature.level.max": 4}
-    with linked_cluster(tmp_path / "path", **settings) as brokers:
+    with linked_cluster(tmp_path / "path", **{"num.replica.fetchers": LANES}) as brokers:
         start_all(brokers)
-        for broker in brokers:
-            broker.stop()
-            del broker.settings["internal.feature.level.max"]
-            broker.start()
-            wait_until_healthy(broker.bootstrap)
+        wait_until_healthy(brokers[0].bootstrap)
         yield brokers
 
 
@@ -58,12 +52,9 @@ def assert_equal_logs(brokers, topic, partitions):
         wait_for(lambda logs=logs: len({log.read_bytes() for log in logs}) == 1)
 
 
-def test_lanes_open_when_the_feature_level_allows_them(brokers):
+def test_records_travel_on_all_lanes(brokers):
     leader = brokers[0]
     create(leader, "lanes", [1, 2, 3], 12)
-    produce(leader, "lanes", [SMALL], 12)
-    wait_for(lambda: lanes(leader) == 2)
-    wait_for(lambda: norn("cluster", "upgrade", "-b", leader.bootstrap).returncode == 0)
     produce(leader, "lanes", [SMALL, LARGE], 12)
     wait_for(lambda: all(lanes(broker) == 2 * LANES for broker in brokers))
     produce(leader, "lanes", [SMALL, LARGE], 12)

@@ -4,8 +4,8 @@ import time
 
 import kafka
 import pytest
-from broker import FULL, Broker, admin_of, norn, wait_until_healthy
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from broker import FULL, norn, wait_until_healthy
+from confluent_kafka import Consumer, TopicPartition
 from load import PARTITIONS, Reader, TimedLoad, commit
 from mover import OFFSETS, Mover, configure
 from voters import three_voters
@@ -116,14 +116,6 @@ def test_a_replica_that_left_a_stopped_broker_is_deleted_at_its_start(cluster):
     cluster.wait_for_logs("away", [[1, 2], [1, 3]])
     wait_until_healthy(cluster.servers)
     assert "lost records" not in cluster.nodes[3].log()
-
-
-def test_below_their_level_throttles_name_the_command_that_raises_it(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=1) as broker:
-        admin = admin_of(broker.bootstrap)
-        configure(admin, "broker", 1, {LEADER_RATE: 2**63 - 1, FOLLOWER_RATE: None})
-        with pytest.raises(KafkaException, match="norn cluster upgrade"):
-            configure(admin, "broker", 1, {LEADER_RATE: 1000})
 
 
 def test_a_move_does_not_copy_records_that_are_deleted_meanwhile(cluster):

@@ -10,14 +10,14 @@ import pytest
 from acl_rows import OF_BROKER, fetch, topic
 from acl_server import (ALL, ALTER, ALTER_CONFIGS, CLUSTER_DENIED, DESCRIBE, GROUP, OPEN_PEER_PORT, PASSWORD, PREFIXED, READ, SETTINGS,
                         TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, WRITE, Acl, Connection, Server, acl_filter, batch, codes)
-from broker import Broker, Cluster, free_port
+from broker import Cluster
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from logins import Login
 from secured_broker import SecuredBroker
 from waiting import wait_for
 
 TIMEOUT_S = 60
-UNSUPPORTED_VERSION, INVALID_REQUEST, POLICY_VIOLATION = 35, 42, 44
+INVALID_REQUEST, POLICY_VIOLATION = 42, 44
 
 
 @contextlib.contextmanager
@@ -222,17 +222,6 @@ def test_acls_hold_from_the_first_request_after_a_restart(tmp_path):
         with Connection(server.port, owner) as allowed, Connection(server.port, other) as denied:
             assert append(denied, "guarded") == {TOPIC_DENIED}
             wait_for(lambda: not append(denied, "open") and not append(allowed, "guarded"))
-
-
-def test_acls_and_the_mode_wait_for_the_feature_level(tmp_path):
-    settings = {**SETTINGS, "listeners": f"SASL_PLAINTEXT://127.0.0.1:{(port := free_port())}", "super.users": "User:admin"}
-    old = Broker(tmp_path, internal__feature__level__max=3, **settings)
-    old.port = port
-    with old, Server(port) as server:
-        result = server.admin.ask("CreateAcls", 3, creations=[topic(READ).creation("u0")])["results"][0]
-        assert result["error_code"] == UNSUPPORTED_VERSION and "norn cluster upgrade" in result["error_message"]
-        assert set_mode(server.admin, "audit") == {UNSUPPORTED_VERSION}
-        assert append(server.user(), "t") == {TOPIC_DENIED}
 
 
 @pytest.mark.timed

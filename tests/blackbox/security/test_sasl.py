@@ -245,20 +245,6 @@ def test_the_first_user_works_on_each_of_three_nodes_and_stays_deleted(tmp_path)
         assert list(codes("successor", "next")) == [0] * 3
 
 
-def test_the_first_user_waits_for_its_feature_level(tmp_path):
-    with SecuredBroker(tmp_path, "SASL_PLAINTEXT", authorizer=False, plain_users={"jaas": "pw"}, internal__feature__level__max=3) as old:
-        old.wait_for_log("norn cluster upgrade")
-        old.stop()
-        del old.settings["internal.feature.level.max"]
-        old.start()
-        with Bare(old.port) as client:
-            assert client.log_in("admin", old.security.password) == FAILED
-        raised = old.norn("cluster", "upgrade", config=old.security.login("jaas", "pw", "PLAIN").write(tmp_path / "jaas.properties"))
-        assert raised.returncode == 0, raised.stderr
-        old.wait_for_log("created the cluster's first user")
-        assert login_error(old.bootstrap, old.security.admin) is None
-
-
 def test_users_survive_a_recovery_and_are_not_in_its_reports(tmp_path):
     security = Security(tmp_path / "keys", "SASL_PLAINTEXT", authorizer=False)
     with SecuredCluster(3, tmp_path, security) as cluster:

@@ -9,7 +9,7 @@ import confluent_kafka
 import kafka
 import pytest
 from acl_server import Connection
-from broker import JAVA_JAR, Broker, admin_of, norn, partitions_of, wait_until_healthy
+from broker import JAVA_JAR, Broker, admin_of, partitions_of, wait_until_healthy
 from compaction import QUICK_CLEANER, alter, create, metric, produce, read, rounds, text
 from confluent_kafka import TopicPartition
 from load import QUICK, commit, create_topics
@@ -124,19 +124,6 @@ def test_committed_offsets_are_compacted_with_default_settings(tmp_path):
         node.start()
         assert group.committed([TopicPartition("read", 0)], 60)[0].offset == 99
         group.close()
-
-
-def test_compaction_begins_when_the_feature_level_rises(tmp_path):
-    with Broker(tmp_path, internal__feature__level__max=2, **QUICK_CLEANER) as node:
-        create(node.bootstrap, "old")
-        written = produce(node.bootstrap, "old", rounds(40))
-        node.wait_for_log("Compaction needs feature level 3")
-        assert node.stop() == 0
-        del node.settings["internal.feature.level.max"]
-        node.start()
-        assert read(node.bootstrap, "old") == written
-        assert norn("cluster", "upgrade", "-b", node.bootstrap).returncode == 0
-        wait_for(lambda: read(node.bootstrap, "old") == survivors(written))
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from broker import wait_until_healthy
 from commands import numbers
-from tiered import EARLIEST_LOCAL, KEPT_LOCALLY, TASK_INTERVAL, Directory, TieredCluster
+from tiered import EARLIEST_LOCAL, KEPT_LOCALLY, Directory, TieredCluster
 from waiting import wait_for
 
 
@@ -83,24 +83,6 @@ def test_verify_follows_an_object_that_the_original_of_a_drill_has_replaced(tmp_
         for replacement in lost.parent.glob("*.records"):
             replacement.unlink()
         assert "t-0: offsets 0 to 0" in drill.cli.failed("tier", "verify")
-
-
-@pytest.mark.full
-def test_the_commands_of_the_first_release_with_tiers_work_against_its_broker(tmp_path, store):
-    with TieredCluster(1, tmp_path / "old", store, internal__feature__level__max=6) as old:
-        old.create("t")
-        old.upload("t", "record")
-    released = TieredCluster(1, tmp_path / "released", store, **{TASK_INTERVAL: 200})
-    released.nodes[0].binary = os.environ["NORN_TEST_TIERED_BINARY"]
-    del released.nodes[0].settings["remote.log.delete.delay.ms"]
-    with released:
-        cli = released.cli
-        assert listed(released, "t")["offsets"] == 1
-        assert "Norn 0.5 or later" in cli.failed("tier", "restore", "--from", old.id, "t", "--as", "other")
-        cli.done("tier", "restore", "--from", old.id, "--take-over")
-        assert [row["objects"] for row in cli.json("tier", "verify")] == [1]
-        assert [(row["tieredEnd"], row["waitingBytes"]) for row in cli.json("tier", "status")] == [(1, None)]
-        assert "Norn 0.5 or later" in cli.failed("tier", "purge", "t")
 
 
 def test_a_store_that_is_down_stops_no_producer_shows_in_health_and_loses_nothing(cluster):

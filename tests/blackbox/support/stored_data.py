@@ -8,12 +8,13 @@ import contextlib
 import fcntl
 import json
 import pathlib
+import re
 import socket
 import struct
 import tarfile
 import tempfile
 
-from broker import ROOT, Broker, admin_of, running, wait_until_healthy
+from broker import ROOT, Broker, admin_of, norn, wait_until_healthy
 from confluent_kafka import ConsumerGroupTopicPartitions, KafkaException, TopicCollection
 from confluent_kafka.admin import ConfigResource
 from kafka.record.default_records import DefaultRecordBatchBuilder
@@ -178,6 +179,20 @@ def node_of(directory, node, profile=TIMEOUTS):
     return broker
 
 
+AWAITS_UPGRADE = "waiting for feature level 8"
+
+
+def upgrade_if_awaited(nodes):
+    """Raises the level to 8 if these launched nodes wait for that, and returns once they are ready."""
+    first = nodes[0]
+    log = wait_for(first.log, lambda log: re.search(f"{AWAITS_UPGRADE}|^kafka ", log, re.MULTILINE) or not first.alive())
+    if AWAITS_UPGRADE in log:
+        # The command fails until each node has registered.
+        wait_for(lambda: norn("cluster", "upgrade", "--to=8", "-b", first.bootstrap), lambda done: done.returncode == 0)
+    for node in nodes:
+        node.wait_until_ready()
+
+
 class Fixture:
     """An unpacked archive, with a broker for each of its nodes."""
 
@@ -195,14 +210,23 @@ class Fixture:
         self.data = self.broker.directory / "data"
 
     @contextlib.contextmanager
-    def cluster(self):
-        """Runs all nodes as a healthy cluster."""
+    def launched(self):
+        """Runs all nodes, without waiting for them."""
         # The nodes have stored their ports, which another run of the tests would use too.
-        with open(pathlib.Path(tempfile.gettempdir()) / "norn-fixture-ports.lock", "w") as lock:
+        with open(pathlib.Path(tempfile.gettempdir()) / "norn-fixture-ports.lock", "w") as lock, contextlib.ExitStack() as stack:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            with running(*self.brokers):
-                wait_until_healthy(self.broker.bootstrap)
-                yield self.brokers
+            for broker in self.brokers:
+                stack.push(broker)
+                broker.launch()
+            yield self.brokers
+
+    @contextlib.contextmanager
+    def cluster(self):
+        """Runs all nodes as a healthy cluster. If its level is too low for their build, it is raised to 8."""
+        with self.launched():
+            upgrade_if_awaited(self.brokers)
+            wait_until_healthy(self.broker.bootstrap)
+            yield self.brokers
 
     def check(self):
         """The running brokers have all that was stored, and recognise a repeated batch of each producer."""
