@@ -169,8 +169,7 @@ fn plan(args: &Args) -> Plan {
     }
     plan.add_transactions(&Stream::detached(args.seed, "tape/transactions"));
     if !args.kafka {
-        // The brokers may run a release without share groups.
-        plan.add_share_groups(&Stream::detached(args.seed, "tape/share-groups"), true);
+        plan.add_share_groups(&Stream::detached(args.seed, "tape/share-groups"));
     }
     for topic in &mut plan.topics {
         topic.configs.remove("flush.mode");

@@ -10,7 +10,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
-use norn_core::metadata::FeatureLevel;
 use norn_core::tier::SILENT_CHECKS;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::DiskCtl;
@@ -40,7 +39,6 @@ impl FaultInjector {
             return;
         }
 
-        let is_guarded = self.log(|log| log.newest.image()).has_level(FeatureLevel::GUARDED_STORE);
         let stop = |host: &BrokerHost| {
             Box::pin(self.inject(Fault::GracefulStop { broker: host.index, down_ms: STOPPED_FOR_MS }))
         };
@@ -90,20 +88,18 @@ impl FaultInjector {
             }
             self.log(|log| log.copies.push(host.key));
 
-            // Below feature level 7, fencing tokens protect the store only if the originals have restarted since they were
-            // cloned.
             let may_see_silence =
                 Duration::from_millis(for_ms) >= Times::new(&host).lease_interval * SILENT_CHECKS;
-            if is_guarded && !may_see_silence {
-                self.log(|log| log.tiers.admit_clone(host.key));
-            } else if is_guarded || !is_stopped {
+            if may_see_silence {
                 tier::store().make_read_only(host.key);
+            } else {
+                self.log(|log| log.tiers.admit_clone(host.key));
             }
             hosts.push(host);
         }
 
         let until = self.after_ms(for_ms);
-        let deletes_from = if is_guarded { self.after_ms(for_ms / 2) } else { until };
+        let deletes_from = self.after_ms(for_ms / 2);
         let work = use_copies(hosts.clone(), self.log(|log| log.newest.clone()), first as u64, deletes_from);
         let number = host_numbers::FIRST_CLONE_PRODUCER + (first - FIRST_HOST) as u8;
         let drill = on_host("drill", number, async move {

@@ -1,25 +1,23 @@
-//! `feature-level`: until the level is raised, a build that supports only level 1 can read each entry, each snapshot
-//! (KAFKA-16583) and the quorum's membership. All nodes of a world run the current build, which reads newer formats too, so this
-//! check has its own decoder. A snapshot at level 6 has no record of level 7.
+//! `feature-level`: until the level is raised, the previous release can read each entry and each snapshot (KAFKA-16583). All
+//! nodes of a world run the current build, which reads newer formats too, so this check has its own decoder.
 //!
 //! # Not covered
 //!
-//! - The decoder knows only which metadata level 1 permits.
+//! - The decoder does not look into nested messages, or at the names of settings.
 
-use norn_core::metadata::{Batch, FeatureLevel, MirrorRecord, Record, State};
-use norn_quorum::Members;
+use norn_core::metadata::{Batch, FeatureLevel, Record, State};
 
 use super::{ensure, Checked};
 
 const CHECKER: &str = "feature-level";
-/// The kinds of records of the first level, each with its highest tag. All have version 1.
-const KINDS: [(u64, u64); 17] = [
+/// The kinds of records of feature level 8, each with its highest tag. All have version 1.
+const KINDS: [(u64, u64); 38] = [
     (1, 1),
     (2, 1),
     (3, 15),
     (4, 3),
     (5, 2),
-    (6, 10),
+    (6, 12),
     (7, 9),
     (8, 1),
     (9, 4),
@@ -29,6 +27,27 @@ const KINDS: [(u64, u64); 17] = [
     (20, 2),
     (21, 3),
     (22, 4),
+    (23, 1),
+    (40, 4),
+    (41, 1),
+    (42, 8),
+    (60, 7),
+    (61, 2),
+    (62, 1),
+    (70, 4),
+    (71, 3),
+    (80, 14),
+    (81, 4),
+    (82, 2),
+    (83, 3),
+    (84, 2),
+    (85, 2),
+    (90, 2),
+    (91, 2),
+    (92, 2),
+    (93, 3),
+    (94, 4),
+    (95, 3),
     (100, 2),
     (101, 1),
 ];
@@ -38,7 +57,7 @@ const CHECKSUM_LEN: usize = 4;
 
 #[derive(Default)]
 pub(super) struct LevelCheck {
-    /// Whether a controller has proposed a higher level.
+    /// Whether a controller has proposed the highest level.
     is_raised: bool,
 }
 
@@ -48,59 +67,27 @@ impl LevelCheck {
             return Ok(());
         }
         let records = Batch::decode(command).map(|batch| batch.records).unwrap_or_default();
-        self.is_raised = records.iter().any(|record| matches!(record, Record::FeatureLevel { level: 2.. }));
-        let is_of_rate = |record: &&Record| matches!(record, Record::Config { name, value: Some(_), .. } if name.ends_with(".rate"));
-        let setting = records.iter().find(is_of_rate).map(|record| format!("{record:?}"));
-        let new = first_new(command.get(FORMAT_LEN..).unwrap_or_default()).or(setting);
+        self.is_raised = records.contains(&Record::FeatureLevel { level: FeatureLevel::HIGHEST.0 });
+        let new = first_new(command.get(FORMAT_LEN..).unwrap_or_default());
         ensure(self.is_raised || new.is_none(), CHECKER, || {
-            format!(
-                "a metadata entry at feature level 1 contains data of a later level: {}",
-                new.unwrap_or_default()
-            )
+            format!("a metadata entry contains data of a later feature level: {}", new.unwrap_or_default())
         })
     }
 
     pub fn snapshot(state: &State) -> Checked {
-        if state.image().feature_level() == FeatureLevel::TIERS_AND_MIRRORS {
-            let new = state.records().find(|record| {
-                matches!(record, Record::TierOwner(_) | Record::TierPurge { .. } | Record::TierReach { .. })
-                    || matches!(
-                        record,
-                        Record::Mirror(
-                            MirrorRecord::Exclusions { .. }
-                                | MirrorRecord::Note { .. }
-                                | MirrorRecord::Settings { .. }
-                        )
-                    )
-            });
-            return ensure(new.is_none(), CHECKER, || {
-                format!("a metadata snapshot at feature level 6 contains data of a later level: {new:?}")
-            });
-        }
-        if state.image().feature_level().0 > 1 {
+        if state.image().has_level(FeatureLevel::HIGHEST) {
             return Ok(());
         }
         let new = state
             .snapshot(1 << 20)
             .find_map(|chunk| first_new(&chunk[FORMAT_LEN..chunk.len() - CHECKSUM_LEN]));
         ensure(new.is_none(), CHECKER, || {
-            format!(
-                "a metadata snapshot at feature level 1 contains data of a later level: {}",
-                new.unwrap_or_default()
-            )
-        })
-    }
-
-    pub fn members(&self, members: &Members) -> Checked {
-        let has_address = members.raft_ids().any(|raft_id| members.address(raft_id).is_some());
-        let is_old = !has_address && members.voting_nodes().iter().eq(members.founders().keys());
-        ensure(self.is_raised || is_old, CHECKER, || {
-            format!("the quorum's membership requires a feature level above 1: {members:?}")
+            format!("a metadata snapshot contains data of a later feature level: {}", new.unwrap_or_default())
         })
     }
 }
 
-/// Describes the first record kind, version or field that feature level 1 does not support.
+/// Describes the first record kind, version or field that feature level 8 does not support.
 fn first_new(mut records: &[u8]) -> Option<String> {
     while !records.is_empty() {
         let kind = varint(&mut records);
@@ -113,14 +100,20 @@ fn first_new(mut records: &[u8]) -> Option<String> {
         };
         while !fields.is_empty() {
             let key = varint(&mut fields);
-            let value = varint(&mut fields);
-            // The first level has only the wire types of varints (0) and of bytes with their length (2).
-            if key >> 3 > *tag_max || key & 0b101 != 0 {
+            if key >> 3 > *tag_max {
                 return Some(format!("a record of kind {kind} with the field {}", key >> 3));
             }
-            if key & 0b010 != 0 {
-                fields = fields.get(value as usize..).unwrap_or_default();
-            }
+            // Protobuf's wire types: a varint, eight bytes, bytes with their length, and four bytes.
+            let skipped = match key & 0b111 {
+                0 => {
+                    varint(&mut fields);
+                    0
+                }
+                1 => 8,
+                2 => varint(&mut fields) as usize,
+                _ => 4,
+            };
+            fields = fields.get(skipped..).unwrap_or_default();
         }
     }
     None
@@ -145,9 +138,13 @@ mod tests {
             |check: &mut LevelCheck, more: &[u8]| check.proposed(&[&known[..], more].concat()).is_ok();
         let mut check = LevelCheck::default();
         assert!(holds(&mut check, &[6, 1, 3, 10 << 3 | 2, 1, 0xff]));
-        let new: [&[u8]; 3] = [&[23, 1, 0], &[6, 2, 0], &[6, 1, 3, 11 << 3 | 2, 1, 4]];
+        let new: [&[u8]; 3] = [&[24, 1, 0], &[6, 2, 0], &[6, 1, 3, 13 << 3 | 2, 1, 4]];
         assert_eq!(new.map(|more| holds(&mut check, more)), [false; 3]);
-        check.proposed(&Batch { records: vec![Record::FeatureLevel { level: 2 }] }.encode()).unwrap();
+        check
+            .proposed(
+                &Batch { records: vec![Record::FeatureLevel { level: FeatureLevel::HIGHEST.0 }] }.encode(),
+            )
+            .unwrap();
         assert_eq!(new.map(|more| holds(&mut check, more)), [true; 3]);
     }
 }

@@ -341,11 +341,7 @@ impl Cluster {
     fn check_level_and_removals(&mut self, node: NodeId, observation: &norn_quorum::Observation) -> Checked {
         match observation {
             norn_quorum::Observation::Proposed { command, .. } => self.level.proposed(command),
-            norn_quorum::Observation::Members(members) => {
-                let level = self.level.members(members);
-                let removals = self.removals.members(node, members);
-                level.and(removals)
-            }
+            norn_quorum::Observation::Members(members) => self.removals.members(node, members),
             _ => Ok(()),
         }
     }

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_broker::ReplicaObservation;
-use norn_core::metadata::{FeatureLevel, FlushMode, Image, Partition, PartitionEpoch};
+use norn_core::metadata::{FlushMode, Image, Partition, PartitionEpoch};
 use norn_core::replica::{EpochEnd, ReplicaState};
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
@@ -117,7 +117,7 @@ impl PartitionCheck {
             }
             ReplicaObservation::Acknowledged(first) => return self.check_acknowledged(process.node, *first),
             ReplicaObservation::AcknowledgedByLeader(_) | ReplicaObservation::Resigned { .. } => {}
-            ReplicaObservation::Cleans(end) => return self.check_cleaned(process.node, *end, image),
+            ReplicaObservation::Cleans(end) => return self.check_cleaned(process.node, *end),
             ReplicaObservation::LogStart(start) => replica.log_start = Some(*start),
             ReplicaObservation::Deleted(start) => {
                 self.deleted = self.deleted.max(Some(*start));
@@ -351,13 +351,12 @@ impl PartitionCheck {
         })
     }
 
-    fn check_cleaned(&self, node: NodeId, end: Offset, image: &Image) -> Checked {
+    fn check_cleaned(&self, node: NodeId, end: Offset) -> Checked {
         let committed = self.committed();
-        let level = image.feature_level();
-        ensure(end <= committed && level >= FeatureLevel::EXACTLY_ONCE, "compaction", || {
+        ensure(end <= committed, "compaction", || {
             format!(
-                "node {node} compacted uncommitted records, or at too low a feature level: it compacted \
-                 up to offset {end} at level {level}, and records up to {committed} are committed"
+                "node {node} compacted uncommitted records: it compacted up to offset {end}, and records up \
+                 to {committed} are committed"
             )
         })
     }

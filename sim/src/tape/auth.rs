@@ -23,13 +23,10 @@ const REQUEST_TIMEOUT_MS: u64 = 10_000;
 
 /// Gives the world SASL and an authorizer.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
-    let may_lack_level = tape.world.may_lack_level();
     let session_ms = if rng.chance(0.6) { rng.range(10_000..25_000) } else { 0 };
     let provider = provider(rng, tape.world.phases.chaos().end - QUIET_MS);
-    let mut mechanisms = vec![Mechanism::Plain];
-    if !may_lack_level {
-        mechanisms.extend([*rng.pick(&[Mechanism::ScramSha256, Mechanism::ScramSha512]); 2]);
-    }
+    let scram = *rng.pick(&[Mechanism::ScramSha256, Mechanism::ScramSha512]);
+    let mut mechanisms = vec![Mechanism::Plain, scram, scram];
 
     // A broker that starts during an outage has no keys.
     if provider.outages_ms.is_empty() {
@@ -42,8 +39,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
         logins: (0..rng.range(1..6))
             .map(|_| (*rng.pick(&mechanisms), *rng.pick(framings)))
             .collect::<Vec<_>>(),
-        is_super: may_lack_level || rng.chance(0.35),
-        may_lack_level,
+        is_super: rng.chance(0.35),
         allows_without_acl: rng.chance(0.4),
         session_ms,
         login_frame_bytes: 1 << rng.range(11..15),

@@ -85,7 +85,7 @@ impl Shape {
             hosts.push(BrokerNode { config, ..host(index) });
         }
         if self.is_old {
-            levels::install_old_build(rng, &mut hosts[..founders]);
+            levels::install_old_build(&mut hosts[..founders]);
         }
     }
 
@@ -159,7 +159,7 @@ impl Shape {
     }
 }
 
-/// Reassignments and throttles until `end` (ms), also at the first level, which must refuse them.
+/// Reassignments and throttles until `end` (ms).
 fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
     let mut changes = vec![];
     let mut at_ms = rng.below(1_000);

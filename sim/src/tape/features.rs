@@ -91,7 +91,7 @@ pub(super) fn has_mirror(rng: &Stream, others: &[Feature]) -> bool {
 
 impl World {
     /// Whether the world begins with an old build.
-    pub(super) fn may_lack_level(&self) -> bool {
+    pub(super) fn has_old_build(&self) -> bool {
         self.brokers.iter().any(|host| host.config.contains_key(LEVEL_MAX))
     }
 
@@ -116,7 +116,7 @@ mod tests {
             ShareGroups => !clients.share_groups().is_empty(),
             ConsumerGroups => clients.groups.is_some(),
             Changes => world.is_changing(),
-            Upgrade => world.may_lack_level(),
+            Upgrade => world.has_old_build(),
             Logins => world.security.auth.is_some(),
             Tls => world.security.tls.is_some(),
             Tiering => world.store.is_some(),

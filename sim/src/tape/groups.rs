@@ -10,8 +10,7 @@ use super::Tape;
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     let session_ms = rng.range(3_000..9_000);
     let plan = tape.clients.add_groups(rng, session_ms as i32);
-    plan.may_lack_level = tape.world.may_lack_level();
-    plan.has_copiers = !plan.may_lack_level && rng.chance(0.7);
+    plan.has_copiers = rng.chance(0.7);
     tape.world.configure(&settings(rng, session_ms));
 }
 

@@ -341,7 +341,8 @@ impl Tape {
     }
 
     /// Parses the JSON of a file at `path`.
-    pub fn from_json(json: Value, path: &str) -> Result<Self, TapeError> {
+    pub fn from_json(mut json: Value, path: &str) -> Result<Self, TapeError> {
+        levels::raise_stored(&mut json);
         let path = path.to_owned();
         let parsed = serde_json::from_value(json.clone());
         let tape: Self = parsed.map_err(|source| TapeError::Parse { path: path.clone(), source })?;

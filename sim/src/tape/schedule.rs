@@ -27,7 +27,7 @@ impl World {
             "reassign" | "balance" | "throttle" | "unclean-election" => is_cluster,
             "configure" | "trim" | "recreate" | "requests" => true,
             // In a changing cluster, these requests may have become legal by the time they arrive.
-            "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.may_lack_level(),
+            "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.has_old_build(),
             // The clones would need their own certificates.
             "copies" => is_cluster && self.security.tls.is_none(),
             kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => self.store.is_some(),

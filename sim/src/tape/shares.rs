@@ -11,7 +11,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     for client in &mut tape.clients.clients {
         client.think_ms += client.think_ms / 4;
     }
-    tape.clients.add_share_groups(rng, tape.world.may_lack_level());
+    tape.clients.add_share_groups(rng);
     tape.world.configure(&settings(rng));
 }
 

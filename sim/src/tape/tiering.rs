@@ -130,10 +130,9 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
     }
     tape.clients.topics.push(trimmed_topic(rng, tape.clients.default_sync));
 
-    let is_old = tape.world.may_lack_level();
     let mut tiered = vec![];
     let mut later = vec![];
-    let draw_is_later = || is_old || (has_operator && rng.chance(LATER));
+    let draw_is_later = || has_operator && rng.chance(LATER);
     for (index, topic) in tape.clients.topics.iter_mut().enumerate() {
         let is_suited = !topic.auto && !topic.is_compacted() && topic.partitions <= PARTITIONS_MAX;
         if topic.name == TRIMMED_TOPIC || (is_suited && rng.chance(TIERED)) {
@@ -236,15 +235,10 @@ fn trim_before_switches(rng: &Stream, tape: &mut Tape) {
     }
 }
 
-/// Lets the operator tier these topics, after the upgrade if there is one. An old build with tiers gets them before it.
+/// Lets the operator tier these topics in the first half of the faults.
 fn switch_on(rng: &Stream, tape: &mut Tape, topics: Vec<String>) {
-    let upgrade_ms = tape.faults.iter().rfind(|timed| timed.fault == Fault::Upgrade).map(|timed| timed.at_ms);
     for topic in topics {
-        if super::levels::has_old_tiers(&tape.world) {
-            let early = Fault::SwitchTier { topic: topic.clone(), mode: TierMode::On, for_ms: 0 };
-            tape.faults.push(Timed::new(0, early));
-        }
-        let at_ms = upgrade_ms.unwrap_or(rng.below(tape.world.phases.chaos_ms / 2));
+        let at_ms = rng.below(tape.world.phases.chaos_ms / 2);
         tape.faults.push(Timed::new(at_ms, Fault::SwitchTier { topic, mode: TierMode::On, for_ms: 0 }));
     }
     tape.faults.sort_by_key(|timed| timed.at_ms);

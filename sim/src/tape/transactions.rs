@@ -29,7 +29,6 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
         plan.configs.extend(compacted.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
     plan.ids_expire = rng.chance(0.3);
-    plan.may_lack_level = tape.world.may_lack_level();
     tape.world.configure(&settings(rng, plan.ids_expire, is_offsets_async || !plan.sync));
     super::compaction::shrink_map_for_transactions(tape);
 }

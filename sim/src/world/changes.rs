@@ -10,7 +10,7 @@ use std::future::Future;
 use std::time::Duration;
 
 use norn_clients::workload::tools::{Tools, ALL_THROTTLED, KAFKA_RATES};
-use norn_core::metadata::{FeatureLevel, Partition};
+use norn_core::metadata::Partition;
 use norn_env::clock;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
@@ -44,7 +44,7 @@ struct Moved {
 }
 
 impl Moved {
-    /// `None` if this world or its level permits no moves, or has fewer brokers than `needed` beside the one that is `down`.
+    /// `None` if this world permits no moves, or has fewer brokers than `needed` beside the one that is `down`.
     fn new(
         seed: u64,
         name: &'static str,
@@ -56,7 +56,7 @@ impl Moved {
         let mut up = brokers(hosts);
         up.retain(|host| Some(host.node()) != down);
         let is_changing = hosts.iter().any(|host| host.spec.is_newcomer());
-        if !is_changing || up.len() < needed || !newest.image().has_level(FeatureLevel::NODE_CHANGES) {
+        if !is_changing || up.len() < needed {
             return None;
         }
         let tools = Tools::new(seed, name, addresses(&up));

@@ -9,7 +9,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use norn_clients::check::{Content, Event, History, TopicPartition};
 use norn_clients::workload::{txn_plan, TopicPlan};
-use norn_core::metadata::FeatureLevel;
 use norn_env::clock;
 use norn_log::LogId;
 
@@ -189,7 +188,7 @@ fn unfinished(
     let setting = |name: &str| plan.configs.get(name).map(String::as_str);
     let is_eager =
         setting("min.cleanable.dirty.ratio") == Some("0") && setting("min.compaction.lag.ms").is_none();
-    if !is_eager || !fault_log.newest.image().has_level(FeatureLevel::EXACTLY_ONCE) {
+    if !is_eager {
         return None;
     }
 

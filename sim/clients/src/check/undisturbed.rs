@@ -34,13 +34,6 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
             {
                 None
             }
-            // The member checks this error itself, since it knows whether the cluster may be below the feature level.
-            Event::Errored { what, error, .. }
-                if *error == ResponseError::UnsupportedVersion.code()
-                    && what.starts_with("ConsumerGroupHeartbeat") =>
-            {
-                None
-            }
             Event::Errored { client, what, error, span, route } => {
                 let lacks_fault = meanings(what, *error)
                     .all(|error| is_error_unexplained(ctx, *client, route, error, *span));

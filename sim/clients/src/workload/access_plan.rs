@@ -12,8 +12,6 @@ pub struct AccessPlan {
     pub logins: Vec<(Mechanism, Framing)>,
     /// Whether their user is a super user. Otherwise it has ACLs for everything.
     pub is_super: bool,
-    /// Whether the cluster may be below the feature level of users, ACLs and quotas.
-    pub may_lack_level: bool,
     /// `allow.everyone.if.no.acl.found`.
     pub allows_without_acl: bool,
     /// `connections.max.reauth.ms`; 0 for none.

@@ -19,8 +19,6 @@ pub struct GroupPlan {
     pub partitions: [i32; 2],
     /// `group.consumer.session.timeout.ms` of the brokers.
     pub session_ms: i32,
-    /// Whether the cluster may be below the feature level of the protocol.
-    pub may_lack_level: bool,
     /// Whether the transactional consume-transform-produce clients also use the consumer protocol.
     pub has_copiers: bool,
 }

@@ -250,8 +250,6 @@ impl ConsumerMember {
         match ResponseError::try_from_code(error) {
             Some(NotCoordinator | CoordinatorNotAvailable | CoordinatorLoadInProgress | RequestTimedOut) => {}
             Some(UnreleasedInstanceId) if self.instance.is_some() && !has_joined => {}
-            Some(UnsupportedVersion)
-                if actor.plan.groups.as_ref().is_some_and(|plan| plan.may_lack_level) => {}
             Some(FencedMemberEpoch | UnknownMemberId | FencedInstanceId | GroupIdNotFound) if has_joined => {
                 self.note(actor, MemberStep::Evicted { error }, span);
                 self.reset(self.has_strays || actor.cluster.rng().chance(0.3));

@@ -26,8 +26,6 @@ pub struct ShareGroupPlan {
     pub locks_max: u32,
     /// Whether all members leave at the same times, for a while. Their records then stay available, and offsets can be reset.
     pub has_breaks: bool,
-    /// Whether the cluster may be below the feature level of share groups.
-    pub may_lack_level: bool,
 }
 
 /// A share consumer.
@@ -45,7 +43,7 @@ pub struct SharePlan {
 
 impl Plan {
     /// Adds a topic with a producer, and share groups that consume it and some of the other topics.
-    pub fn add_share_groups(&mut self, rng: &Stream, may_lack_level: bool) {
+    pub fn add_share_groups(&mut self, rng: &Stream) {
         let topics = vec![self.topics.len()];
         self.topics.push(topic(rng, self.default_sync));
         let window = rng.range(1..4) as usize;
@@ -53,7 +51,7 @@ impl Plan {
         self.add_paced(rng, Role::Idempotent { topics, window, acks: -1, records_max, padding_max: 20 }, 400);
         let groups = if rng.chance(0.25) { 2 } else { 1 };
         for number in 0..groups {
-            let group = self.share_group(rng, number, may_lack_level);
+            let group = self.share_group(rng, number);
             let is_reset = group.has_breaks && !group.from_latest && rng.chance(0.5);
             for member in 0..rng.range(2..5 - groups) {
                 let plan = SharePlan {
@@ -76,7 +74,7 @@ impl Plan {
         }
     }
 
-    fn share_group(&self, rng: &Stream, number: u64, may_lack_level: bool) -> ShareGroupPlan {
+    fn share_group(&self, rng: &Stream, number: u64) -> ShareGroupPlan {
         let transactional = self.txn_topics();
         let small = self
             .topics
@@ -98,7 +96,6 @@ impl Plan {
             delivery_limit: *rng.pick(&[2, 3, 5, 10]),
             locks_max: *rng.pick(&[30, 200, 2_000, 2_000]),
             has_breaks: rng.chance(0.7),
-            may_lack_level,
         }
     }
 

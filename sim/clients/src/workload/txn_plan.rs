@@ -24,8 +24,6 @@ pub struct TxnPlan {
     pub configs: BTreeMap<String, String>,
     /// Whether the brokers forget an idle transactional id within the run.
     pub ids_expire: bool,
-    /// Whether the cluster may be below the feature level of transactions.
-    pub may_lack_level: bool,
 }
 
 /// The role of a transactional client.

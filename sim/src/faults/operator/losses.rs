@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use madsim::runtime::Handle;
 use norn_broker::{RecoveryError, Survivor};
-use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::metadata::Topic;
 use norn_core::recovery::Report;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
@@ -81,12 +81,7 @@ impl Operator {
     pub(super) async fn lost_majority(&mut self, change: &Fault) {
         let Fault::LostMajority { broker, is_wiped } = *change else { return };
         let injector = self.injector.clone();
-        let is_ready = || {
-            injector.is_quiet()
-                && injector.log(|log| {
-                    log.corrupted.is_empty() && log.newest.image().has_level(FeatureLevel::NODE_CHANGES)
-                })
-        };
+        let is_ready = || injector.is_quiet() && injector.log(|log| log.corrupted.is_empty());
         if !injector.comes_true(injector.end, is_ready).await || self.newest.voters().len() < 3 {
             return;
         }

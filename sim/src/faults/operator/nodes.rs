@@ -20,12 +20,8 @@ const RESTART_BEFORE_END: Duration = Duration::from_secs(2);
 const VOTERS: &str = "controller.quorum.voters";
 
 impl Operator {
-    fn may_change_nodes(&self) -> bool {
-        self.newest.image().has_level(FeatureLevel::NODE_CHANGES)
-    }
-
     pub(super) async fn join(&mut self, change: &Fault, host: &BrokerHost) {
-        if host.presence() != Presence::Spare || !self.may_change_nodes() {
+        if host.presence() != Presence::Spare {
             return;
         }
         self.begin(change);
@@ -40,7 +36,7 @@ impl Operator {
         let node = host.node();
         let voters = self.newest.voters();
         let others = voters.iter().filter(|voter| **voter != node).count();
-        if !host.is_member() || !self.may_change_nodes() || voters.contains(&node) == votes || others == 0 {
+        if !host.is_member() || voters.contains(&node) == votes || others == 0 {
             return;
         }
         if votes && !self.prepare_first_node().await {
@@ -105,7 +101,7 @@ impl Operator {
         let others = voters.iter().filter(|voter| **voter != node).count();
         let brokers =
             self.injector.brokers.iter().filter(|other| other.is_broker() && other.key != host.key).count();
-        if !host.is_member() || !self.may_change_nodes() || others == 0 || brokers < self.brokers_min {
+        if !host.is_member() || others == 0 || brokers < self.brokers_min {
             return;
         }
         if voters.contains(&node) {
@@ -226,7 +222,7 @@ impl Operator {
             return;
         }
 
-        let Some(target) = hosts.iter().map(level_max).min().filter(|target| *target > level.max(1)) else {
+        let Some(target) = hosts.iter().map(level_max).min().filter(|target| *target > level) else {
             return;
         };
         self.begin(change);

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::metadata::Topic;
 use norn_env::sim::world;
 use serde::{Deserialize, Serialize};
 
@@ -51,7 +51,7 @@ impl Operator {
             }
             _ => image.topic_by_name("t0").is_some(),
         };
-        if !is_unsafe || !image.has_level(FeatureLevel::NODE_CHANGES) {
+        if !is_unsafe {
             return;
         }
         self.injector.note(change);

@@ -1,7 +1,7 @@
 //! Operator actions on replicas: reassignments, throttles and balancing.
 
 use norn_clients::workload::tools::{Move, KAFKA_RATES, MOVE_RATE};
-use norn_core::metadata::{FeatureLevel, Image, Partition};
+use norn_core::metadata::{Image, Partition};
 use norn_env::sim::Stream;
 
 use super::{pause, Operator};
@@ -88,10 +88,7 @@ impl Operator {
 
     pub(super) async fn throttle(&mut self, change: &Fault, is_kafkas: bool, bytes_per_s: u64, for_ms: u64) {
         let rates: &[&str] = if is_kafkas { &KAFKA_RATES } else { &[MOVE_RATE] };
-        // Below the required feature level the request must change nothing, so the checks tolerate no effect.
-        if self.newest.image().has_level(FeatureLevel::NODE_CHANGES) {
-            self.begin(change);
-        }
+        self.begin(change);
         self.tools().throttle(rates, Some(bytes_per_s)).await;
         self.injector.wait_ms(for_ms).await;
         self.lift_throttles().await;

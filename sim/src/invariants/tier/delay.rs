@@ -1,4 +1,4 @@
-//! `tier-delay`: an object that was committed at feature level 7 is deleted only `remote.log.delete.delay.ms` after a manifest
+//! `tier-delay`: a committed object is deleted only `remote.log.delete.delay.ms` after a manifest
 //! listed it as deleted. Nobody purges the topics of the world's own cluster, so nothing shortens that delay.
 
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ impl Delays {
     }
 
     pub fn committed(&mut self, manifest: &Manifest, slowest_clock_ms: i64) {
-        if self.delay_ms == 0 || manifest.extension.store.is_none() {
+        if self.delay_ms == 0 {
             return;
         }
         for entry in &manifest.objects {

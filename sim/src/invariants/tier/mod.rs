@@ -6,8 +6,6 @@
 //! - `tier-restore`: the newest manifest in the store, committed or not, is enough to restore all these records without the
 //!   metadata.
 //! - `retention`: retention leaves at least `retention.bytes`, with each offset counted once.
-//! - `feature-level`: the metadata has no store below the feature level of tiered storage. Below level 7, neither the metadata
-//!   nor the store has data of that level.
 //! - `tier-owner` and `tier-delay` have their own modules.
 
 mod delay;
@@ -22,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
-use norn_core::metadata::{FeatureLevel, Image, ImageDelta, Tier, TierOwner, Topic};
+use norn_core::metadata::{Image, ImageDelta, Tier, Topic};
 use norn_core::producer::{ProducerTable, StoredProducers, Trust};
 use norn_core::replica::EpochEnd;
 use norn_core::tier::{Manifest, ObjectKind, ObjectName, Prefix};
@@ -72,9 +70,6 @@ struct PartitionTier {
     local_starts: BTreeMap<u64, Offset>,
     /// The producers of the batches below this offset may be unknown for a good reason.
     forgotten_below: Offset,
-    /// Whether a manifest may lack its extension fields and producer state, because the partition was tiered below feature
-    /// level 7.
-    was_unguarded: bool,
 }
 
 impl TierCheck {
@@ -88,7 +83,7 @@ impl TierCheck {
             return self.store_changed(change, &faults());
         }
         if let Some(request) = value.downcast_ref() {
-            return self.requests.observe(request, &self.image, &faults());
+            return self.requests.observe(request, &faults());
         }
         match value.downcast_ref() {
             Some(Observation::Image(image)) if image.applied() > self.image.applied() => {
@@ -104,8 +99,7 @@ impl TierCheck {
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
                 let partition = self.tier_mut(log);
-                let was_unguarded = partition.was_unguarded;
-                let may_forget = || may_forget_producers(log, was_unguarded, &faults());
+                let may_forget = || may_forget_producers(log, &faults());
                 let checked = partition.observe_batches(observation, may_forget);
                 checked.map_err(|finding| in_partition(log, finding))
             }
@@ -120,28 +114,10 @@ impl TierCheck {
     fn follow(&mut self, image: &Arc<Image>, faults: &FaultLog) -> Checked {
         let delta = ImageDelta::between(&self.image, image);
         self.image = image.clone();
-        let is_allowed = image.tier_store().is_none() || image.has_level(FeatureLevel::TIERS_AND_MIRRORS);
-        let mut checked = ensure(is_allowed, "feature-level", || {
-            format!(
-                "the metadata has an object store at feature level {}, which does not support one",
-                image.feature_level()
-            )
-        });
-        let is_guarded = image.has_level(FeatureLevel::GUARDED_STORE);
-        checked = checked.and(ensure(
-            is_guarded || image.tier_owner() == TierOwner::default(),
-            "feature-level",
-            || {
-                format!(
-                    "the metadata has an owner epoch at feature level {}, which does not support one",
-                    image.feature_level()
-                )
-            },
-        ));
-        checked = checked.and(ensure(!image.tier_owner().has_yielded, "tier-owner", || {
+        let mut checked = ensure(!image.tier_owner().has_yielded, "tier-owner", || {
             "the cluster gave up ownership of its object store, although no other cluster has owned it"
                 .to_owned()
-        }));
+        });
         for topic in &delta.deleted {
             self.partitions.retain(|(id, _), _| *id != topic.id);
         }
@@ -149,7 +125,6 @@ impl TierCheck {
             for (index, assignment) in topic.partitions() {
                 let partition = self.partitions.entry((topic.id, index)).or_default();
                 partition.was_untiered |= !topic.is_tiered();
-                partition.was_unguarded |= topic.is_tiered() && !is_guarded;
                 if topic.mirrored().is_some() {
                     partition.exact_from = Offset(i64::MAX);
                 }
@@ -277,9 +252,6 @@ impl PartitionTier {
     fn check_extension(&self, topic: &Topic, manifest: &Manifest, faults: &FaultLog) -> Checked {
         let extension = &manifest.extension;
         let id = manifest.id;
-        if self.was_unguarded && extension.producers.is_empty() {
-            return Ok(());
-        }
         ensure(extension.store.is_some(), COMPLETE, || format!("manifest {id} has no store id"))?;
         let producers = StoredProducers::decode(&extension.producers).map_err(|error| {
             Finding::new(COMPLETE, format!("cannot decode the producer state in manifest {id}: {error}"))
@@ -294,7 +266,7 @@ impl PartitionTier {
 
         let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == "disk-full");
         let is_own = |name: &str, index: i32| *name == *topic.name && index == manifest.prefix.partition;
-        if self.was_unguarded || had_full_disk || may_have_lost_records(faults, is_own) {
+        if had_full_disk || may_have_lost_records(faults, is_own) {
             return Ok(());
         }
         self.check_producers(manifest.end, &producers.table(Trust::All)).map_err(|finding| Finding {
@@ -429,22 +401,8 @@ fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool)
         || faults.damaged_logs.iter().any(|(topic, index)| selects(topic, *index))
 }
 
-/// Returns whether faults may have destroyed the log's producer state. Corrupt files lose that state. Below level 7 the store has
-/// no copy of it, so a full disk or the loss of a leader's log loses it too.
-fn may_forget_producers(log: &LogId, was_unguarded: bool, faults: &FaultLog) -> bool {
-    let is_damaged = faults.has_flipped(&log.topic, log.partition)
-        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition));
-    if is_damaged || !was_unguarded {
-        return is_damaged;
-    }
-
-    let image = faults.newest.image();
-    let mode = image.topic(log.topic_id).and_then(|topic| topic.configs.get("flush.mode"));
-    let is_async = mode.map_or(faults.is_async_by_default, |mode| mode == "async");
-    faults.partition_may_have_lost(&log.topic, log.partition, !is_async)
-        || faults.periods.iter().any(|period| period.fault.kind() == "disk-full")
-        || image
-            .topic(log.topic_id)
-            .and_then(|topic| topic.partition(PartitionIndex(log.partition)))
-            .is_some_and(|partition| partition.last_unclean_epoch != LeaderEpoch::NONE)
+/// Returns whether faults may have corrupted the files with the log's producer state.
+fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
+    faults.has_flipped(&log.topic, log.partition)
+        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition))
 }

@@ -56,7 +56,7 @@ impl Owners {
         if let Some(taker) = self.takers.get(&taken_name(&object.prefix.cluster, object.prefix.topic_id)) {
             return *taker == party;
         }
-        // Below feature level 7, a folder has no epoch.
+        // A folder has no owner before its first epoch.
         let Some(folder) = self.folders.get(cluster_of(name)) else { return true };
         // An upload needs no confirmation, since it counts only through a manifest.
         let is_upload = object.kind == ObjectKind::Records && content.is_some();

@@ -1,8 +1,7 @@
-//! Checks each put and deletion at the moment at which a node sends it: its sender, its time and its format.
+//! Checks each put and deletion at the moment at which a node sends it: its sender, its time and its content.
 
 use bytes::Bytes;
-use norn_core::metadata::{FeatureLevel, Image};
-use norn_core::tier::{is_fork, Claim, Lease, Manifest, ObjectKind, ObjectName};
+use norn_core::tier::{is_fork, Manifest, ObjectKind, ObjectName};
 use norn_env::sim::objects::RequestedChange;
 use norn_env::sim::{node, world};
 
@@ -30,7 +29,7 @@ impl RequestCheck {
         }
     }
 
-    pub fn observe(&mut self, request: &RequestedChange, image: &Image, faults: &FaultLog) -> Checked {
+    pub fn observe(&mut self, request: &RequestedChange, faults: &FaultLog) -> Checked {
         let name = &request.name;
         let sender = node::current();
         let party = if faults.host_keys.contains(&sender) { Party::World } else { Party::Other(sender) };
@@ -43,7 +42,7 @@ impl RequestCheck {
         }
 
         if let Some(content) = &request.content {
-            return self.check_put(name, content, image, faults);
+            return self.check_put(name, content, faults);
         }
         // A damaged object has nothing that a restore could bring back.
         if faults.tiers.before_damage(name).is_some() {
@@ -55,12 +54,7 @@ impl RequestCheck {
         }
     }
 
-    fn check_put(&mut self, name: &str, content: &Bytes, image: &Image, faults: &FaultLog) -> Checked {
-        let is_allowed = image.has_level(FeatureLevel::GUARDED_STORE) || is_of_level_6(name, content);
-        ensure(is_allowed, "feature-level", || {
-            format!("{name} has a format that feature level {} does not support", image.feature_level())
-        })?;
-
+    fn check_put(&mut self, name: &str, content: &Bytes, faults: &FaultLog) -> Checked {
         if ObjectName::parse(name).is_none_or(|object| object.kind != ObjectKind::Manifest) {
             return Ok(());
         }
@@ -75,21 +69,4 @@ impl RequestCheck {
             format!("{name} forks the remote log, although no fault lost any records")
         })
     }
-}
-
-/// Whether a build of feature level 6 writes such objects.
-fn is_of_level_6(name: &str, content: &[u8]) -> bool {
-    if ObjectName::parse(name).is_some() {
-        return format_version(content) == Some(1);
-    }
-    name.ends_with("/marker") || (Claim::of_name(name).is_some() && Lease::of_name(name).is_none())
-}
-
-/// The version of the manifest or footer with which these bytes end: magic, version, fields, length, checksum.
-fn format_version(content: &[u8]) -> Option<u16> {
-    let (covered, _checksum) = content.split_last_chunk::<4>()?;
-    let len = u32::from_be_bytes(*covered.last_chunk::<4>()?);
-    let start = content.len().checked_sub(len as usize)?;
-    let (_magic, rest) = content[start..].split_first_chunk::<4>()?;
-    Some(u16::from_be_bytes(*rest.first_chunk::<2>()?))
 }

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::metadata::Topic;
 use norn_core::tier::Span;
 use norn_env::sim::DiskCtl;
 use norn_log::LogView;
 use norn_protocol::types::{Offset, PartitionId};
 
 use super::ledger::{Lag, Work};
-use super::survey::{Replica, Survey};
+use super::survey::Replica;
 
 /// Retention limits on the age and size of a log. The brokers' own retention code is under test, so this file has a separate
 /// implementation.
@@ -57,7 +57,7 @@ impl Limits {
 pub struct Storage(BTreeMap<(usize, PartitionId), Offset>);
 
 impl Storage {
-    pub fn look(&mut self, survey: &Survey<'_>, replica: &Replica<'_>, lags: &mut Vec<Lag>) {
+    pub fn look(&mut self, replica: &Replica<'_>, lags: &mut Vec<Lag>) {
         let Replica { topic, progress, .. } = *replica;
         let first = progress.log.segments[0].base();
         if first > Offset::ZERO {
@@ -79,16 +79,14 @@ impl Storage {
         }
         // A full disk postpones the roll until the cleaner's next round.
         let may_roll = topic.is_internal() && !replica.host.met_full_disk();
-        if may_roll && survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
+        if may_roll {
             if let Some(base) =
                 progress.internal_active_bytes.and_then(|limit| overgrown_base(&progress.log, limit))
             {
                 lags.push(replica.own_work("rolling of internal topics").must_leave(base.0));
             }
         }
-        if survey.image.has_level(FeatureLevel::EXACTLY_ONCE) {
-            lags.extend(due_cleaning(replica));
-        }
+        lags.extend(due_cleaning(replica));
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
 use norn_broker::{Observation, ReplicaProgress, ShownReplica};
-use norn_core::metadata::{FeatureLevel, Image, Partition, Topic};
+use norn_core::metadata::{Image, Partition, Topic};
 use norn_env::clock::{self, Instant};
 use norn_env::duty::ShownDuty;
 use norn_env::sim::{node, pending, probes, ClockCtl};
@@ -211,7 +211,7 @@ impl Surveyor {
                 lags.push(work("unfencing").must_leave(0));
             }
 
-            if shown.members.get(&host.key).is_some_and(|members| awaits_address(host, members, image)) {
+            if shown.members.get(&host.key).is_some_and(|members| awaits_address(host, members)) {
                 lags.push(work("stored addresses").must_leave(0));
             }
 
@@ -260,7 +260,7 @@ impl Surveyor {
                 }
             }
             for replica in &replicas {
-                self.storage.look(survey, replica, lags);
+                self.storage.look(replica, lags);
             }
 
             let Some(leader) = replicas.iter().find(|replica| partition.leader == Some(replica.host.node()))
@@ -318,11 +318,9 @@ fn is_at_work(host: &BrokerHost, image: &Image) -> bool {
 }
 
 /// Returns whether the quorum has not yet stored the address that this member announced to its leader.
-fn awaits_address(host: &BrokerHost, members: &Members, image: &Image) -> bool {
+fn awaits_address(host: &BrokerHost, members: &Members) -> bool {
     let newest = members.of_node(host.node().0 as u64).max();
-    newest.is_some_and(|id| members.address(id).is_none())
-        && image.has_level(FeatureLevel::NODE_CHANGES)
-        && !host.is_controller()
+    newest.is_some_and(|id| members.address(id).is_none()) && !host.is_controller()
 }
 
 fn is_assigned(image: &Image, id: PartitionId, host: usize) -> bool {

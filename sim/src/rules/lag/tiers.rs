@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use norn_core::metadata::{StoreReach, Tier, TierOwner};
-use norn_core::tier::{Delay, Manifest};
+use norn_core::tier::{Delay, Ledger};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
@@ -18,8 +18,8 @@ use crate::world::BrokerHost;
 /// Follows the tiers of one cluster.
 pub struct Tiers {
     times: Times,
-    /// The feature level and the store's owner in the last sample, once the cluster has a store.
-    standing: Option<(FeatureLevel, TierOwner)>,
+    /// The store's owner in the last sample, once the cluster has a store.
+    owner: Option<TierOwner>,
     /// Until this time, the cluster may be waiting for a former owner to stay inactive.
     owns_from: Duration,
     /// The deletions of each partition, by the generation of its tier and the key of its leader's host. An object that is due
@@ -38,24 +38,18 @@ struct Deletions {
 
 impl Tiers {
     pub fn new(host: &BrokerHost) -> Self {
-        Self {
-            times: Times::new(host),
-            standing: None,
-            owns_from: Duration::ZERO,
-            deletions: BTreeMap::new(),
-        }
+        Self { times: Times::new(host), owner: None, owns_from: Duration::ZERO, deletions: BTreeMap::new() }
     }
 
     pub fn begin_look(&mut self, survey: &Survey<'_>) {
         let image = &survey.image;
         let Some(store) = image.tier_store() else { return };
         let now = world().elapsed();
-        let former = self.standing.replace((image.feature_level(), image.tier_owner()));
-        let is_upgraded = former.is_some_and(|(level, _)| level != image.feature_level());
-        if former.is_some_and(|(_, owner)| owner != image.tier_owner()) {
+        let former = self.owner.replace(image.tier_owner());
+        if former.is_some_and(|owner| owner != image.tier_owner()) {
             self.owns_from = now;
         }
-        if is_upgraded || store.is_superseded {
+        if store.is_superseded {
             self.owns_from = now + self.times.silence_max();
         }
     }

@@ -13,13 +13,13 @@ const OPTIONAL_SINCE: i16 = 4;
 
 /// Whether the response finalizes exactly the features of `level`, and supports them.
 pub fn are_those_of(level: FeatureLevel, response: &ApiVersionsResponse, version: i16) -> bool {
-    let mut expected = BTreeMap::from([("metadata.version", 25), ("norn.version", level.0 as i16)]);
-    if level >= FeatureLevel::EXACTLY_ONCE {
-        expected.insert("transaction.version", 2);
-    }
-    if level >= FeatureLevel::GROUPS {
-        expected.extend([("group.version", 1), ("share.version", 1)]);
-    }
+    let expected = BTreeMap::from([
+        ("metadata.version", 25),
+        ("norn.version", level.0 as i16),
+        ("transaction.version", 2),
+        ("group.version", 1),
+        ("share.version", 1),
+    ]);
 
     let supported = &response.supported_features;
     let has_support = if version >= OPTIONAL_SINCE {
@@ -46,8 +46,15 @@ mod tests {
 
     #[test]
     fn a_response_fits_only_its_own_level_and_only_if_it_is_complete() {
-        let mut response = ApiVersionsResponse::default().with_finalized_features_epoch(1);
-        for (name, level) in [("metadata.version", 25), ("norn.version", 1)] {
+        let mut response = ApiVersionsResponse::default().with_finalized_features_epoch(8);
+        let features = [
+            ("metadata.version", 25),
+            ("norn.version", 8),
+            ("transaction.version", 2),
+            ("group.version", 1),
+            ("share.version", 1),
+        ];
+        for (name, level) in features {
             response
                 .finalized_features
                 .push(FinalizedFeatureKey::default().with_name(name.into()).with_max_version_level(level));
@@ -55,9 +62,9 @@ mod tests {
                 .supported_features
                 .push(SupportedFeatureKey::default().with_name(name.into()).with_max_version(level));
         }
-        assert!(are_those_of(FeatureLevel::FIRST, &response, OPTIONAL_SINCE));
-        assert!(!are_those_of(FeatureLevel::GROUPS, &response, OPTIONAL_SINCE));
+        assert!(are_those_of(FeatureLevel::SAFEGUARDS, &response, OPTIONAL_SINCE));
+        assert!(!are_those_of(FeatureLevel::HIGHEST, &response, OPTIONAL_SINCE));
         response.finalized_features.pop();
-        assert!(!are_those_of(FeatureLevel::FIRST, &response, OPTIONAL_SINCE));
+        assert!(!are_those_of(FeatureLevel::SAFEGUARDS, &response, OPTIONAL_SINCE));
     }
 }

@@ -2,7 +2,7 @@
 
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::liveness::{Client, NewTopic, Work};
-use norn_core::metadata::{FeatureLevel, Image, TIERED_SETTING};
+use norn_core::metadata::{Image, TIERED_SETTING};
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
@@ -52,9 +52,11 @@ impl Load {
         };
 
         add(TRIMMED, &[], Work::Deletions);
-        let policy = if image.has_level(FeatureLevel::EXACTLY_ONCE) { "compact,delete" } else { "delete" };
-        let expiring =
-            [("cleanup.policy", policy), ("retention.bytes", "200"), ("min.cleanable.dirty.ratio", "0")];
+        let expiring = [
+            ("cleanup.policy", "compact,delete"),
+            ("retention.bytes", "200"),
+            ("min.cleanable.dirty.ratio", "0"),
+        ];
         add(EXPIRING, &expiring, Work::Records);
         if has_working_store(phase) && image.topics().any(|topic| topic.is_tiered()) {
             let work = if phase.spec.fault.is_of_store() { Work::Records } else { Work::RemoteReads };
@@ -148,17 +150,9 @@ fn old_partitions(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
 /// The clients of the coordinators that the world has. The first client of another one would create 50 partitions.
 fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
     let all = [
-        (Work::Group(partition(EXPIRING, 0)), FeatureLevel::FIRST, "offsets.topic.num.partitions"),
-        (
-            Work::Transactions(partition(EXPIRING, 0)),
-            FeatureLevel::EXACTLY_ONCE,
-            "transaction.state.log.num.partitions",
-        ),
-        (
-            Work::ShareGroup(partition(EXPIRING, 0)),
-            FeatureLevel::GROUPS,
-            "share.coordinator.state.topic.num.partitions",
-        ),
+        (Work::Group(partition(EXPIRING, 0)), "offsets.topic.num.partitions"),
+        (Work::Transactions(partition(EXPIRING, 0)), "transaction.state.log.num.partitions"),
+        (Work::ShareGroup(partition(EXPIRING, 0)), "share.coordinator.state.topic.num.partitions"),
     ];
     let is_intact = |name: &&str| {
         let Some(topic) = image.topic_by_name(name) else { return true };
@@ -166,9 +160,9 @@ fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
     };
 
     let mut works = vec![];
-    for (work, level, setting) in all {
+    for (work, setting) in all {
         let is_set_up = phase.victims.faulty[0].setting(setting).is_some();
-        if is_set_up && image.has_level(level) && internal_topics(&work).iter().all(is_intact) {
+        if is_set_up && internal_topics(&work).iter().all(is_intact) {
             works.push(work);
         }
     }

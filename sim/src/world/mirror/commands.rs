@@ -43,13 +43,12 @@ impl Commands {
         &mut self.tools
     }
 
-    /// Excludes the tape's topic if the feature level allows that.
-    pub async fn create(&mut self, options: &MirrorOptions, replace: bool) {
-        let excludes = self.shared.spec.acts.has_excluded_topic && self.shared.has_notes();
+    pub async fn create(&mut self, options: &MirrorOptions) {
+        let excludes = self.shared.spec.acts.has_excluded_topic;
         let command = Command::Create {
             name: NAME.to_owned(),
             options: options.clone(),
-            replace,
+            replace: false,
             dry_run: false,
             exclude_topics: excludes.then(|| EXCLUDED_TOPIC.to_owned()),
             exclude_groups: None,
@@ -77,7 +76,7 @@ impl Commands {
             self.accept.clear();
         }
         if let Some(names) = self.name_obstacles(&answer) {
-            if self.shared.has_notes() && self.rng.chance(0.5) {
+            if self.rng.chance(0.5) {
                 self.send(Command::Accept { name: NAME.to_owned(), differences: names }).await;
             } else {
                 self.accept = names;
@@ -86,19 +85,14 @@ impl Commands {
         answer.error_code == 0 && answer.waits.is_empty()
     }
 
-    /// Requests the deletion of the mirror once. Below feature level 7, only force overrides an incompatibility.
+    /// Requests the deletion of the mirror once.
     pub async fn delete(&mut self) {
         let name = NAME.to_owned();
         let Some(answer) = self.send(Command::Delete { name: name.clone(), force: false }).await else {
             return;
         };
         let Some(names) = self.name_obstacles(&answer) else { return };
-        let remedy = if self.shared.has_notes() {
-            Command::Accept { name, differences: names }
-        } else {
-            Command::Delete { name, force: true }
-        };
-        self.send(remedy).await;
+        self.send(Command::Accept { name, differences: names }).await;
     }
 
     /// If incompatibilities blocked a command, records that the operator accepts them, and returns their names.

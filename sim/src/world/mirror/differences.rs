@@ -7,12 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_broker::{Observation, ReplicaObservation};
 use norn_core::acl::Mode;
-use norn_core::metadata::FeatureLevel;
 use norn_core::mirror::api::ListedDifference;
 use norn_core::mirror::difference::Difference;
 
 use super::scenarios::TAKEN_TOPIC;
-use super::{Checked, Cluster, Shared, DIFFERENCES, MOVED_GROUP, NAME, SHARE_GROUP};
+use super::{Checked, Cluster, Shared, DIFFERENCES, MOVED_GROUP, NAME};
 use crate::report::Finding;
 use crate::tape::mirror::{MirroredTopic, PREFIX};
 use crate::world::Secured;
@@ -33,8 +32,6 @@ pub(super) struct Causes {
     here: Replicas,
     /// The numbers of brokers that could get replicas while the mirror existed.
     brokers: BTreeSet<usize>,
-    /// Whether the mirror has existed below feature level 7.
-    has_lacked_level: bool,
     has_audited: bool,
     /// The topics of which the source has deleted records.
     trimmed: BTreeSet<String>,
@@ -59,7 +56,6 @@ impl Causes {
         let Observation::Image(image) = observation else { return };
         if image.mirror(NAME).is_some() {
             self.brokers.insert(image.brokers().filter(|broker| !image.is_leaving(broker.node)).count());
-            self.has_lacked_level |= !image.has_level(FeatureLevel::CHECKED_MIRRORS);
             self.has_audited |= image.authorizer_mode().is_some_and(|mode| mode != Mode::Enforce);
         }
     }
@@ -134,8 +130,7 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
         ["rejected", _, "settings"] => has_local_configs,
         ["replicas", topic] => {
             // Until the mirrored topic exists, the incompatibility concerns the replicas that it would get.
-            let by_default = if causes.has_lacked_level { default_replicas(mirror) } else { usize::MAX };
-            let here = fewest(&causes.here, topic).min(causes.fewest_brokers()).min(by_default);
+            let here = fewest(&causes.here, topic).min(causes.fewest_brokers());
             here < most(&causes.at_source, topic)
         }
         ["setting", _, FLUSH_MODE] => hosts_with(mirror, FLUSH_MODE, "async").contains(&true),
@@ -149,7 +144,6 @@ fn has_cause(shared: &Shared, difference: &Difference) -> bool {
             !difference.topics.is_empty()
                 && difference.topics.iter().all(|topic| causes.committed_here.contains(topic))
         }
-        ["group", SHARE_GROUP] => causes.has_lacked_level,
         ["acls", "authorizer"] => shared.has_acls && causes.has_audited,
         ["acls", _, "denial"] => shared.has_acls,
         ["acls", ALLOW_EVERYONE] => shared.has_acls && allows_everyone(mirror),

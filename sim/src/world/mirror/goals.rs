@@ -81,10 +81,7 @@ pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), St
     let ends: Vec<_> = contents.iter().map(|content| content.offsets.end).collect();
     // Offsets wait for the other topics too. Each of those catches up, halts or is promoted without waiting for this one.
     compare_commits(pair, &commits, &ends)?;
-    if pair.shared.has_notes() {
-        compare_starts(pair, reader, &ends).await?;
-    }
-    Ok(())
+    compare_starts(pair, reader, &ends).await
 }
 
 fn compare_metadata(pair: &Pair, copy: &Topic, original: &Topic) -> Result<(), String> {

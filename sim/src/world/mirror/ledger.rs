@@ -2,8 +2,8 @@
 //!
 //! - `mirror-equal`: a leader writes only what its source has committed, without its producers. A copy begins with the source's cleanup
 //!   policy, and halts only if the source has lost the topic or has had an unclean election. An excluded topic has no copy.
-//! - `mirror-promote`: clients write only after the promotion, and the mirror only before it. From feature level 7 on, a promoted topic
-//!   is never copied again.
+//! - `mirror-promote`: clients write only after the promotion, and the mirror only before it. A promoted topic is
+//!   never copied again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_clients::check::Seen;
 use norn_clients::client::{decode_batches, Decoded};
 use norn_core::group::partition_for;
-use norn_core::metadata::{FeatureLevel, Image, Topic};
+use norn_core::metadata::{Image, Topic};
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
@@ -44,7 +44,7 @@ pub(super) struct Ledger {
     pub high_watermarks: BTreeMap<(String, i32), i64>,
     /// The names of the topics that have ever halted or been promoted.
     pub stopped: BTreeSet<String>,
-    /// The names of the promoted topics that have existed at feature level 7.
+    /// The names of the promoted topics.
     promoted: BTreeSet<String>,
 }
 
@@ -190,7 +190,7 @@ impl Ledger {
         if !origin.is_copying() {
             self.stopped.insert(name.to_owned());
         }
-        if topic.mirrored().is_none() && self.image.has_level(FeatureLevel::CHECKED_MIRRORS) {
+        if topic.mirrored().is_none() {
             self.promoted.insert(name.to_owned());
         }
 

@@ -28,7 +28,6 @@
 //!   held back.
 //! - A divergence may go unnoticed in a compacted or tiered copy, which may lack its last batch.
 //! - No source was itself promoted, no group is excluded, and nobody runs `norn mirror recopy`.
-//! - Few mirrors begin at feature level 6, where a promoted topic may be copied again after its deletion.
 
 mod commands;
 mod dialect;
@@ -52,7 +51,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::workload::Phase;
-use norn_core::metadata::{FeatureLevel, Topic};
+use norn_core::metadata::Topic;
 use norn_env::sim::{node, world, Stream};
 use norn_env::sync::Mutex;
 use norn_env::{clock, task};
@@ -154,11 +153,6 @@ struct Shared {
 impl Shared {
     fn has_faults(&self) -> bool {
         *self.phase.borrow() < Phase::Heal
-    }
-
-    /// Whether the metadata can store acceptances and exclusions.
-    fn has_notes(&self) -> bool {
-        self.mirror.image().has_level(FeatureLevel::CHECKED_MIRRORS)
     }
 
     fn note(&self, checked: Checked) {

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures::future::join_all;
-use norn_core::metadata::{FeatureLevel, MirrorOptions};
+use norn_core::metadata::MirrorOptions;
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock::{self, Instant};
@@ -32,7 +32,7 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     }
 
     let leading = join_all(pairs.into_iter().map(lead));
-    futures::join!(leading, Box::pin(scenarios::run(&shared, &options)));
+    futures::join!(leading, Box::pin(scenarios::run(&shared)));
     if shared.spec.acts.has_taken_name && shared.findings.lock().is_empty() {
         shared.note(scenarios::promote_all(&shared).await);
     }
@@ -41,17 +41,12 @@ pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     }
 }
 
-/// Below its feature level a mirror is rejected, and the attempts end with the faults.
 async fn create(shared: &Arc<Shared>, options: &MirrorOptions) -> Checked {
     tracing::info!(target: "norn_sim::fault", "the mirror is created with {options:?}");
     let mut commands = Commands::new(shared, "mirror-operator");
     let mut attempts = Attempts::new(shared, PROGRESS);
     while shared.mirror.image().mirror(NAME).is_none() {
-        if !shared.has_faults() && !shared.mirror.image().has_level(FeatureLevel::TIERS_AND_MIRRORS) {
-            break;
-        }
-        let replace = false;
-        commands.create(options, replace).await;
+        commands.create(options).await;
         attempts.pause(&format!("the mirror has not been created: {}", commands.said)).await?;
     }
     Ok(())
@@ -62,11 +57,6 @@ async fn delete(shared: &Arc<Shared>) -> Checked {
     let mut commands = Commands::new(shared, "mirror-operator");
     let mut attempts = Attempts::new(shared, PROGRESS);
     while shared.mirror.image().mirror(NAME).is_some() {
-        // At feature level 6, a broker forgets a deleted topic when it restarts.
-        if scenarios::retired_copy(shared).is_some_and(|copy| copy.mirrored().is_some()) {
-            let force = true;
-            commands.promote(Some(scenarios::RETIRED_TOPIC), force).await;
-        }
         commands.delete().await;
         attempts.pause(&format!("the mirror has not been deleted: {}", commands.said)).await?;
     }

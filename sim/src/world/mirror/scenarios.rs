@@ -11,7 +11,7 @@ use std::sync::Arc;
 use norn_clients::workload::mirrored::{Producer, TopicClient};
 use norn_clients::workload::tools::Tools;
 use norn_clients::workload::{TopicPlan, TrimPlan};
-use norn_core::metadata::{MirrorOptions, Topic};
+use norn_core::metadata::Topic;
 use norn_env::clock;
 use norn_env::sim::Stream;
 
@@ -24,13 +24,12 @@ use crate::world::{addresses, BrokerHost};
 
 pub(super) const TAKEN_TOPIC: &str = "mir-taken";
 pub(super) const EXCLUDED_TOPIC: &str = "mir-excluded";
-pub(super) const RETIRED_TOPIC: &str = "mir-retired";
+const RETIRED_TOPIC: &str = "mir-retired";
 const DEFAULT_REPLICAS: i16 = -1;
 
-/// Performs the tape's additional mirror events. The mirror exists, and has these options.
-pub(super) async fn run(shared: &Arc<Shared>, options: &MirrorOptions) {
-    let (taken, excluded, retired) =
-        futures::join!(take_name(shared), exclude(shared, options), retire(shared));
+/// Performs the tape's additional mirror events. The mirror exists.
+pub(super) async fn run(shared: &Arc<Shared>) {
+    let (taken, excluded, retired) = futures::join!(take_name(shared), exclude(shared), retire(shared));
     shared.note(taken.and(excluded).and(retired));
 }
 
@@ -49,21 +48,9 @@ async fn take_name(shared: &Arc<Shared>) -> Checked {
     Ok(())
 }
 
-/// A mirror from feature level 6 gets its exclusion if the level rises during the faults.
-async fn exclude(shared: &Arc<Shared>, options: &MirrorOptions) -> Checked {
+async fn exclude(shared: &Arc<Shared>) -> Checked {
     if !shared.spec.acts.has_excluded_topic {
         return Ok(());
-    }
-    let mut commands = Commands::new(shared, EXCLUDED_TOPIC);
-    while shared.mirror.image().mirror_exclusions(NAME).topics != EXCLUDED_TOPIC {
-        if !shared.has_faults() {
-            return Ok(());
-        }
-        if shared.has_notes() {
-            let replace = true;
-            commands.create(options, replace).await;
-        }
-        clock::sleep(POLL_INTERVAL).await;
     }
     create_at_source(shared, EXCLUDED_TOPIC).await?;
     write_at_source(shared, EXCLUDED_TOPIC).await;
@@ -94,7 +81,7 @@ async fn retire(shared: &Arc<Shared>) -> Checked {
     Ok(())
 }
 
-pub(super) fn retired_copy(shared: &Shared) -> Option<Arc<Topic>> {
+fn retired_copy(shared: &Shared) -> Option<Arc<Topic>> {
     shared.mirror.image().topic_by_name(RETIRED_TOPIC).cloned()
 }
 

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use norn_core::metadata::{FeatureLevel, Image};
+use norn_core::metadata::Image;
 use norn_core::tier::{ObjectKind, ObjectName};
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::PartitionIndex;
@@ -76,8 +76,7 @@ impl Damage {
         let tier = topic.tier(PartitionIndex(object.prefix.partition))?;
         let bytes = store().get(name)?;
         let is_new = BatchHeader::parse(&bytes).ok()?.base_offset >= tier.end;
-        let is_repairable =
-            image.has_level(FeatureLevel::GUARDED_STORE) && self.topics.contains(&topic.name.to_string());
+        let is_repairable = self.topics.contains(&topic.name.to_string());
         (is_new && is_repairable).then_some(bytes)
     }
 }

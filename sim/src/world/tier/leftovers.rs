@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
 use norn_core::tier::candidacy::is_endpoints_name;
-use norn_core::tier::{is_fork, Claim, DropCause, Manifest, ObjectKind, ObjectName, OwnerEpoch, Prefix};
+use norn_core::tier::{is_fork, DropCause, Lease, Manifest, ObjectKind, ObjectName, OwnerEpoch, Prefix};
 use norn_protocol::types::TopicId;
 
 use super::{manifest, newest_manifest};
 
-/// The current fencing token of a cluster below feature level 7, and the tokens that brokers are replacing.
-const CLAIMS_MAX: usize = 3;
 /// A broker's present lease, and the one that it is replacing.
 const LEASES_OF_BROKER: usize = 2;
 /// While uploads lag or a deleted topic waits, a coordinator keeps two snapshots of offsets for each topic, and some between them.
@@ -91,14 +89,14 @@ impl Leftovers<'_> {
 
     /// Checks that only the cluster's own bookkeeping is left, and that it is bounded.
     fn check_bookkeeping(&self, names: &BTreeSet<String>) -> Result<(), String> {
-        let mut claims = vec![];
+        let mut leases = vec![];
         let mut epochs = vec![];
         let mut endpoints = vec![];
         let mut snapshots: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
         // A probe that was interrupted may leave its marker.
         for name in names.iter().filter(|name| !name.ends_with("/marker")) {
-            if Claim::of_name(name).is_some() {
-                claims.push(name);
+            if Lease::of_name(name).is_some() {
+                leases.push(name);
             } else if OwnerEpoch::number_of(name).is_some() {
                 epochs.push(name);
             } else if is_endpoints_name(name) {
@@ -117,8 +115,8 @@ impl Leftovers<'_> {
         let present = self.image.topics().filter(|topic| topic.uses_store()).count();
         let topics = present + self.image.deleted_tiers().count() + self.forgotten.len();
         let snapshots_max = SNAPSHOTS_BETWEEN + SNAPSHOTS_OF_TOPIC * topics;
-        let claims_max = if epochs.is_empty() { CLAIMS_MAX } else { LEASES_OF_BROKER * self.brokers };
-        let mut limits = vec![(claims, claims_max), (epochs, 1), (endpoints, self.brokers)];
+        let mut limits =
+            vec![(leases, LEASES_OF_BROKER * self.brokers), (epochs, 1), (endpoints, self.brokers)];
         limits.extend(snapshots.into_values().map(|kept| (kept, snapshots_max)));
         for (kept, max) in limits {
             if kept.len() > max {

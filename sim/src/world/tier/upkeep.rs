@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use norn_core::metadata::{FeatureLevel, Image, Tier};
+use norn_core::metadata::{Image, Tier};
 use norn_core::tier::{cluster_folder, Manifest, MergeLimits, ObjectName, Retention};
 use norn_env::clock;
 
@@ -45,15 +45,14 @@ fn look(brokers: &[BrokerHost], log: &FaultLog) -> Result<(), Finding> {
     if !image.topics().any(|topic| topic.is_tiered()) {
         return Ok(());
     }
-    let is_guarded = image.has_level(FeatureLevel::GUARDED_STORE);
     let may_not_load = log.corrupted.iter().any(|flip| *flip.topic == *OFFSETS_TOPIC)
         || log.damaged_logs.iter().any(|(topic, _)| topic == OFFSETS_TOPIC);
-    if is_guarded && !may_not_load {
+    if !may_not_load {
         let offsets = log.tiers.with(|observed| observed.offsets.clone());
         offsets.check(&image).map_err(|detail| Finding::new("tier-restore", detail))?;
     }
 
-    let must_merge = is_guarded && log.tiers.damaged_count() == 0;
+    let must_merge = log.tiers.damaged_count() == 0;
     let mut all_metrics = String::new();
     for host in brokers {
         let Some(monitor) = host.monitor() else { return Ok(()) };

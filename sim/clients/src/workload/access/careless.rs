@@ -159,7 +159,6 @@ impl Attempt {
     async fn change_nonce(&mut self) -> Option<()> {
         let nonce = *self.rng.pick(&[Nonce::Repeated, Nonce::Other, Nonce::Other, Nonce::Prefixed]);
         let claim = match nonce {
-            Nonce::Repeated if self.realm.plan.may_lack_level => return None,
             Nonce::Repeated => Claim::Valid(FIRST_USER.to_owned()),
             _ => Claim::Invalid(format!("a valid proof and the nonce {nonce:?}")),
         };

@@ -13,7 +13,7 @@ use super::realm::{Realm, THROTTLED_USER};
 use crate::check::{AccessEvent, Acl, Event, Quota, Rule};
 use crate::client::sasl::{Mechanism, ITERATIONS};
 use crate::client::{Cluster, Connection, ANY_VERSION};
-use crate::workload::errors::{passes, RESOURCE_NOT_FOUND, UNSUPPORTED_VERSION};
+use crate::workload::errors::{passes, RESOURCE_NOT_FOUND};
 use crate::workload::requests::{self, BROKER};
 
 /// Kafka's codes for pattern types (literal, prefixed) and for permission types (deny, allow).
@@ -34,10 +34,9 @@ pub async fn make(
     let error = send(realm, cluster, connection, &rule, value).await;
     let span = realm.history.since(sent);
     let is_acked = error == Some(0) || (error == Some(RESOURCE_NOT_FOUND) && value.is_none());
-    let may_fail = |error| passes(error) || (error == UNSUPPORTED_VERSION && realm.plan.may_lack_level);
     if is_acked {
         realm.record(AccessEvent::ChangeAcked { change, broker: connection.broker(), span });
-    } else if let Some(error) = error.filter(|error| !may_fail(*error)) {
+    } else if let Some(error) = error.filter(|error| !passes(*error)) {
         let detail = format!("setting {rule:?} to {value:?}: error {error}");
         realm.history.record(Event::Malformed { client: cluster.client(), detail, at: span.done });
     }

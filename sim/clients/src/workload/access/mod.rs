@@ -69,11 +69,9 @@ impl<'a> SetUp<'a> {
         }
     }
 
-    /// Switches all brokers from audit mode to enforcing ACLs, if the cluster's feature level supports that.
+    /// Switches all brokers from audit mode to enforcing ACLs.
     pub async fn enforce(&mut self) {
-        if !self.realm.plan.may_lack_level {
-            self.set(Rule::Audit, 0).await;
-        }
+        self.set(Rule::Audit, 0).await;
     }
 
     /// Creates the topics of the guests and of the throttled client, if the plan has those.

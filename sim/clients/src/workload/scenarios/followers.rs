@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::{ApiVersionsRequest, BrokerId};
+use kafka_protocol::messages::BrokerId;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock;
 use uuid::Uuid;
@@ -25,16 +25,6 @@ const ATTEMPTS: usize = 3;
 /// Checks follower fetching (KIP-392). The leader must redirect the consumer at once. The follower must serve the records, and
 /// return OFFSET_NOT_AVAILABLE for an offset beyond its log.
 pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
-    let versions = ApiVersionsRequest::default()
-        .with_client_software_name("scenario".into())
-        .with_client_software_version("1".into());
-    let features = session.call(3, &versions).await?.finalized_features;
-    if features.iter().any(|feature| feature.name.as_str() == "norn.version" && feature.max_version_level < 2)
-    {
-        // Below feature level 2, the follower may run Norn 0.2.
-        return Ok(());
-    }
-
     let offset = produce(session, None, plain()).await?;
     for _ in 1..ATTEMPTS {
         if read_from_follower(session, offset).await.is_ok() {

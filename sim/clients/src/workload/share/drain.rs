@@ -8,7 +8,6 @@ use super::consumer::Consumer;
 use super::offsets;
 use crate::check::ShareEvent;
 use crate::workload::actor::Actor;
-use crate::workload::errors::UNSUPPORTED_VERSION;
 use crate::workload::reading::{latest, TRANSFERRED_IN_TIME};
 use crate::workload::share_plan::{ShareGroupPlan, SharePlan};
 
@@ -36,9 +35,7 @@ async fn drain(actor: &mut Actor, group: ShareGroupPlan) {
     let mut consumer = Consumer::new(actor, plan).await;
     let mut deadline = actor.history().now() + MOVES_WITHIN;
     while bounds.values().any(|(start, end)| start < end) && actor.history().now() < deadline {
-        if consumer.group.stay(actor).await == Err(UNSUPPORTED_VERSION) {
-            return;
-        }
+        let _ = consumer.group.stay(actor).await;
         let mut behind = consumer.group.assigned.clone();
         behind.retain(|tp| bounds.get(tp).is_some_and(|(start, end)| start < end));
         if consumer.poll(actor, &behind).await.is_empty() {

@@ -93,7 +93,6 @@ impl Group {
     pub fn check(&self, actor: &Actor, key: i16, error: i16, possible: &[ResponseError]) {
         let is_possible = match ResponseError::try_from_code(error) {
             None | Some(CoordinatorLoadInProgress | CoordinatorNotAvailable | NotCoordinator) => true,
-            Some(UnsupportedVersion) => self.plan.may_lack_level,
             Some(other) => passes(error) || possible.contains(&other),
         };
         if !is_possible {

@@ -1,6 +1,6 @@
 //! Share consumers (KIP-932). They accept, release and reject records, let locks expire, and drop their sessions.
 //!
-//! They consume the topic `s0`, and often another one. Below feature level 5 they are rejected, and retry.
+//! They consume the topic `s0`, and often another one.
 //! Two facts in the history come from the partition leaders: when a leader loads or drops its state, and
 //! which records have had their last delivery. A run against real processes lacks both, so it skips
 //! `share-exclusive`, and one delivery satisfies `share-progress`.

@@ -16,7 +16,7 @@ use crate::client::topic_name;
 use crate::workload::actor::Actor;
 
 /// The errors that guarantee that nothing was changed.
-const REFUSALS: [ResponseError; 3] = [NonEmptyGroup, GroupIdNotFound, UnsupportedVersion];
+const REFUSALS: [ResponseError; 2] = [NonEmptyGroup, GroupIdNotFound];
 /// How far a reset goes back at most.
 const REWOUND_MAX: u64 = 60;
 

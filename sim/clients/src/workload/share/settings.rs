@@ -1,4 +1,4 @@
-//! The settings of a share group. Its members apply them, since the cluster may reach the required feature level at any time.
+//! The settings of a share group, which its members apply.
 
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
 use kafka_protocol::protocol::Request;

@@ -8,7 +8,6 @@ use crate::check::{MemberStep, TopicPartition};
 use crate::client::{CallError, Connection};
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
-use crate::workload::errors::UNSUPPORTED_VERSION;
 use crate::workload::heartbeats::ConsumerMember;
 use crate::workload::membership::REBALANCE_MS;
 use crate::workload::subscription::{Subscription, TopicIds};
@@ -43,7 +42,6 @@ pub async fn run(actor: &mut Actor, seat: &mut Seat, topics: TopicIds) -> End {
                 consumer.member.leave(actor, &connection, end == End::Left).await;
                 return end;
             }
-            Err(CallError::Unsupported) if seat.plan.may_lack_level => return End::Unsupported,
             Err(_) => seat.back_off(actor).await,
         }
     }
@@ -63,10 +61,8 @@ impl Consumer {
         if may_change && actor.cluster.rng().chance(resubscribes * self.member.interval.as_secs_f64()) {
             self.member.subscribe(Subscription::draw(actor.cluster.rng()));
         }
-        match self.member.heartbeat(actor, connection).await? {
-            0 => {}
-            UNSUPPORTED_VERSION => return Err(CallError::Unsupported),
-            _ => return Err(CallError::Lost),
+        if self.member.heartbeat(actor, connection).await? != 0 {
+            return Err(CallError::Lost);
         }
 
         let next_heartbeat = clock::now() + self.member.interval;

@@ -50,17 +50,14 @@ impl Goal {
     async fn is_stable(&self, actor: &mut Actor, connection: &Connection) -> Result<bool, CallError> {
         let request = ConsumerGroupDescribeRequest::default()
             .with_group_ids(vec![GroupId(self.group.to_string().into())]);
-        let (response, span) = match actor.cluster.call(connection, ANY_VERSION, |_| request).await {
-            Err(CallError::Unsupported) => return Ok(true),
-            other => other?,
-        };
+        let (response, span) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
         let Some(described) = response.groups.first() else {
             actor.unexpected(format!("{} is not described", self.group));
             return Ok(true);
         };
         let lack = match ResponseError::try_from_code(described.error_code) {
             None => lack(described, &list_topics(actor, connection, WITH_IDS).await?),
-            Some(GroupIdNotFound | UnsupportedVersion) => None,
+            Some(GroupIdNotFound) => None,
             Some(error) => Some(format!("its description has the error {error:?}")),
         };
         let is_stable = lack.is_none();

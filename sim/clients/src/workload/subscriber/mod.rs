@@ -1,8 +1,6 @@
 //! The clients of groups with the consumer protocol (KIP-848). Members join and leave all the time, with either protocol, so that their
 //! groups migrate. They read no records, and commit rising numbers for the partitions that they own.
 //!
-//! Below feature level 5 a member is rejected, and joins with the classic protocol.
-//!
 //! # Not covered
 //!
 //! - No change of a group is large enough to need several batches.
@@ -42,7 +40,7 @@ pub async fn run(actor: &mut Actor, role: GroupRole) {
     let mut end = End::Left;
     while end != End::AtGoal {
         seat.draw_stay(actor);
-        end = if end == End::Unsupported || actor.cluster.rng().below(100) < classic_percent {
+        end = if actor.cluster.rng().below(100) < classic_percent {
             classic::run(actor, &mut seat).await
         } else {
             consumer::run(actor, &mut seat, topics.clone()).await

@@ -24,8 +24,6 @@ const GOAL_POLL_INTERVAL: Duration = Duration::from_millis(400);
 pub enum End {
     /// The member has left or vanished, and will join again.
     Left,
-    /// The cluster is below the feature level of the consumer protocol.
-    Unsupported,
     /// The group has reached its goal after the faults.
     AtGoal,
 }

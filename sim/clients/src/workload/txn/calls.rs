@@ -186,7 +186,6 @@ fn refusal(actor: &Actor, key: i16, error: i16) -> i16 {
         Some(InvalidTransactionTimeout) => {
             matches!(&actor.me.role, Role::Transactional(TxnRole::Write(plan)) if plan.timeout_ms > TIMEOUT_MS_MAX)
         }
-        Some(UnsupportedVersion) => actor.plan.transactions.as_ref().is_some_and(|plan| plan.may_lack_level),
         _ => false,
     };
     if !is_possible {

@@ -24,8 +24,6 @@ const BLOCKS_INPUT: f64 = 0.2;
 const HAS_OFFSET: f64 = 0.4;
 /// The longest pause before the transaction begins, so that other producers write earlier records.
 const BEGINS_WITHIN_MS: u64 = 1_000;
-/// The errors of a cluster that permits no such transaction.
-const NOT_PERMITTED: [ResponseError; 2] = [UnsupportedVersion, InvalidTransactionTimeout];
 /// The errors which say that the coordinator has ended or forgotten a transaction.
 const ENDED: [ResponseError; 4] =
     [ProducerFenced, InvalidProducerEpoch, InvalidTxnState, InvalidProducerIdMapping];
@@ -45,7 +43,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         match producer.prepare(actor).await {
             Ok(_) if actor.works() => {}
             Ok(_) => break,
-            Err(error) if is_among(error, &NOT_PERMITTED) && !actor.works() => return,
+            Err(error) if error == InvalidTransactionTimeout.code() && !actor.works() => return,
             Err(_) => {
                 pause_after_refusal(actor).await;
                 continue;

@@ -2,7 +2,7 @@
 //!
 //! The topics are `txn-in` and `txn-out`. Each new producer uses transaction version 1 or 2 (KIP-890).
 //! Writers commit, abort, stall beyond their timeout, or are replaced during an open transaction. In half of
-//! the worlds their epochs begin near 32,767. Below feature level 3 the clients are rejected, and retry.
+//! the worlds their epochs begin near 32,767.
 //!
 //! # Not covered
 //!

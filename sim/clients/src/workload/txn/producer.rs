@@ -339,7 +339,7 @@ impl Producer {
         let timeout = Duration::from_millis(self.plan.timeout_ms);
         let is_late = actor.history().now() > txn.began + timeout.mul_f64(IN_TIME);
         let is_planned = match ResponseError::try_from_code(error) {
-            Some(RequestTimedOut | UnsupportedVersion | UnknownServerError) => true,
+            Some(RequestTimedOut | UnknownServerError) => true,
             // `undisturbed` checks evictions.
             Some(IllegalGeneration | UnknownMemberId | RebalanceInProgress) => true,
             Some(InvalidProducerIdMapping) => {

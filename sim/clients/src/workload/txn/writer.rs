@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::producer::{Exposure, Producer, Txn};
 use crate::check::TopicPartition;
 use crate::workload::actor::Actor;
-use crate::workload::errors::UNSUPPORTED_VERSION;
 use crate::workload::txn_plan::{ProducerPlan, Protocol, TOPICS};
 
 /// The interval at which writers switch to a new transactional id. A new id may start near the maximum epoch, and old ids can
@@ -70,14 +69,10 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
         if producer.is_exposed() && actor.cluster.rng().chance(0.7) {
             producer.renew();
         }
-        match producer.prepare(actor).await {
-            Ok(_) => {}
-            Err(UNSUPPORTED_VERSION) if is_last => return,
-            Err(_) => {
-                producer = Producer::new(actor, &plan, producer.id().clone());
-                pause_after_refusal(actor).await;
-                continue;
-            }
+        if producer.prepare(actor).await.is_err() {
+            producer = Producer::new(actor, &plan, producer.id().clone());
+            pause_after_refusal(actor).await;
+            continue;
         }
 
         let ending = Ending::draw(actor, &producer);

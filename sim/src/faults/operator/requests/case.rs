@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt::{Debug, Display};
 use std::time::Duration;
 
-use norn_core::metadata::{FeatureLevel, Image};
+use norn_core::metadata::Image;
 use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
 
@@ -71,10 +71,6 @@ impl Expected {
     pub fn may_fail(mut self, condition: bool) -> Self {
         self.takes_any_error |= condition;
         self
-    }
-
-    pub fn needs(self, image: &Image, level: FeatureLevel) -> Self {
-        self.must(!image.has_level(level), ErrorCode::UnsupportedVersion)
     }
 
     fn allows(&self, code: i16) -> bool {

@@ -67,9 +67,7 @@ pub(super) fn login() -> Option<Login> {
             realm.login(WORKLOAD_USER, mechanism, framing)
         }
         // These hosts connect as soon as any node listens.
-        _ if (host == "setup" || is_administrator()) && !realm.plan.may_lack_level => {
-            realm.login(FIRST_USER, Mechanism::ScramSha256, newest)
-        }
+        _ if host == "setup" || is_administrator() => realm.login(FIRST_USER, Mechanism::ScramSha256, newest),
         // Checks measure how soon these clients resume without a controller, and SCRAM would wait a second for one.
         _ => realm.login(TOOLS_USER, Mechanism::Plain, newest),
     })

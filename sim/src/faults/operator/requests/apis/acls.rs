@@ -3,7 +3,7 @@
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::*;
-use norn_core::metadata::{FeatureLevel, Image};
+use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
 
 use super::facts::AclFields;
@@ -70,11 +70,10 @@ impl Api for CreateAclsRequest {
                 acl.pattern == MATCH || [acl.resource_type, acl.operation, acl.permission].contains(&ANY);
             let is_misnamed =
                 acl.name.is_empty() || acl.resource_type == CLUSTER || !acl.principal.contains(':');
-            let rule = |image: &Image| {
+            let rule = |_: &Image| {
                 Expected::valid()
                     .must(is_off, SecurityDisabled)
                     .must(is_filter || is_misnamed, InvalidRequest)
-                    .needs(image, FeatureLevel::SECURITY)
             };
             if case.expect(format!("{acl:?}"), result.error_code, rule) {
                 case.facts.add(&Object::Acl(acl));

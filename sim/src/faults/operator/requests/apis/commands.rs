@@ -1,7 +1,7 @@
 //! The commands of Norn's private API. Other operator actions send the commands that change nodes, mirrors and the store, so the
 //! commands here are read-only or must be rejected.
 
-use norn_core::metadata::{FeatureLevel, Image, MirrorOptions};
+use norn_core::metadata::{Image, MirrorOptions};
 use norn_core::nodes::{Answer, NodeState};
 use norn_protocol::types::NodeId;
 use serde_json::{json, Value};
@@ -25,7 +25,7 @@ pub struct Command {
 
 #[derive(Clone, Copy)]
 enum Outcome {
-    AcceptedFrom(FeatureLevel),
+    Accepted,
     Refused,
     /// The outcome depends on the object store, so only the response time is checked.
     Any,
@@ -43,18 +43,18 @@ pub fn draw(draw: &Draw) -> Command {
 }
 
 fn arguments(name: &str, draw: &Draw) -> (Value, Outcome) {
-    let accepted = Outcome::AcceptedFrom(FeatureLevel::FIRST);
     let nobody = [-1, UNKNOWN_NODE];
     let source = json!({ "cluster": draw.image.cluster_id(), "topic_id": Uuid::from_u128(77) });
     let restore =
         json!({ "source": source, "name": UNKNOWN, "configs": {}, "takes_over": false, "is_dry_run": true });
     match name {
-        "list" => (json!({}), accepted),
-        "plan_balance" => (json!({}), Outcome::AcceptedFrom(FeatureLevel::NODE_CHANGES)),
+        "list" => (json!({}), Outcome::Accepted),
+        "plan_balance" => (json!({}), Outcome::Accepted),
         "add" | "cancel_removal" => (json!({ "node": draw.one(&nobody) }), Outcome::Refused),
         "remove" => (json!({ "node": draw.mostly(&indispensable(draw), &nobody) }), Outcome::Refused),
         "check_acl" => {
-            let (principal, outcome) = draw.one(&[("User:nobody", accepted), ("nobody", Outcome::Refused)]);
+            let (principal, outcome) =
+                draw.one(&[("User:nobody", Outcome::Accepted), ("nobody", Outcome::Refused)]);
             let question = json!({
                 "principal": principal,
                 "host": "192.0.2.1",
@@ -71,7 +71,9 @@ fn arguments(name: &str, draw: &Draw) -> (Value, Outcome) {
                 Outcome::Refused,
             )
         }
-        "mirror_status" => draw.one(&[(json!({}), accepted), (json!({ "name": UNKNOWN }), Outcome::Refused)]),
+        "mirror_status" => {
+            draw.one(&[(json!({}), Outcome::Accepted), (json!({ "name": UNKNOWN }), Outcome::Refused)])
+        }
         "mirror_promote" | "mirror_delete" => {
             (json!({ "name": UNKNOWN, "force": draw.flag() }), Outcome::Refused)
         }
@@ -98,8 +100,8 @@ fn arguments(name: &str, draw: &Draw) -> (Value, Outcome) {
 impl Command {
     pub fn check(&self, answer: &Value, case: &mut Case) {
         let code = answer["error_code"].as_i64().unwrap_or_default() as i16;
-        let is_accepted = case.expect("the command", code, |image| match self.outcome {
-            Outcome::AcceptedFrom(level) => Expected::valid().needs(image, level),
+        let is_accepted = case.expect("the command", code, |_| match self.outcome {
+            Outcome::Accepted => Expected::valid(),
             Outcome::Refused => Expected::valid().must_fail(true),
             Outcome::Any => Expected::valid().may_fail(true),
         });

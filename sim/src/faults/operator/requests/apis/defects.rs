@@ -2,14 +2,13 @@
 
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
-use norn_core::metadata::FeatureLevel;
 use norn_protocol::ErrorCode;
 
 use super::draw::{SHARES_TOPIC, UNKNOWN};
 use super::{text, Api, Case, Draw, Expected};
 
 pub fn consumer_heartbeat(draw: &Draw) -> Option<ConsumerGroupHeartbeatRequest> {
-    if !draw.setup.has_consumer_groups || !draw.image.has_level(FeatureLevel::GROUPS) {
+    if !draw.setup.has_consumer_groups {
         return None;
     }
     let join = ConsumerGroupHeartbeatRequest::default()

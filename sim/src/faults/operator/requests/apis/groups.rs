@@ -8,7 +8,7 @@ use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use norn_core::assignor::Assignment;
 use norn_core::group::{partition_for, GroupType};
-use norn_core::metadata::{FeatureLevel, Image};
+use norn_core::metadata::Image;
 use norn_protocol::types::{NodeId, TopicId};
 use norn_protocol::ErrorCode::*;
 use uuid::Uuid;
@@ -160,10 +160,7 @@ fn check_group(
     describe: impl Fn(&Group, &Image) -> Option<GroupRow>,
 ) {
     let node = case.node;
-    let rule = |image: &Image| {
-        at_coordinator(image, OFFSETS_TOPIC, id, node)
-            .may(!image.has_level(FeatureLevel::GROUPS), UnsupportedVersion)
-    };
+    let rule = |image: &Image| at_coordinator(image, OFFSETS_TOPIC, id, node);
     let is_missing = code == GroupIdNotFound.code();
     if !is_missing && !case.expect(id, code, rule) {
         return;

@@ -11,7 +11,6 @@ use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
 use norn_core::group::{partition_for, GroupType};
-use norn_core::metadata::FeatureLevel;
 use norn_env::sim::world;
 
 use super::draw::{OFFSETS_TOPIC, SHARES_TOPIC};
@@ -54,7 +53,7 @@ impl OwnGroup {
 
         let session = |name: &str| Duration::from_millis(host.smallest_setting(name, 45_000));
         let mut kinds = vec![(GroupType::Classic, Duration::from_millis(CLASSIC_SESSION_MS as u64))];
-        if draw.setup.has_consumer_groups && draw.image.has_level(FeatureLevel::GROUPS) {
+        if draw.setup.has_consumer_groups {
             kinds.extend([(GroupType::Consumer, session("group.consumer.session.timeout.ms")); 3]);
         }
         if draw.image.topic_by_name(SHARES_TOPIC).is_some() {

@@ -82,10 +82,7 @@ impl Api for UnregisterBrokerRequest {
     }
 
     fn check(&self, response: &UnregisterBrokerResponse, case: &mut Case) {
-        let level = FeatureLevel::NODE_CHANGES;
-        case.expect("the change", response.error_code, |image| {
-            Expected::valid().needs(image, level).must_fail(image.has_level(level))
-        });
+        case.expect("the change", response.error_code, |_| Expected::valid().must_fail(true));
     }
 }
 

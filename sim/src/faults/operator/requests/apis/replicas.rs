@@ -9,7 +9,7 @@ use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
-use norn_core::metadata::{FeatureLevel, Image, Partition};
+use norn_core::metadata::{Image, Partition};
 use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
 
@@ -88,10 +88,6 @@ fn expect_move(image: &Image, partition: &Partition, target: &[NodeId], may_chan
     Expected::valid()
         .must(!are_legal_replicas(image, target) || adds_leaving, InvalidReplicaAssignment)
         .must(!may_change_factor && target.len() != partition.target().len(), InvalidReplicationFactor)
-        .must(
-            target != partition.target() && !image.has_level(FeatureLevel::NODE_CHANGES),
-            UnsupportedVersion,
-        )
 }
 
 /// Requires that the partition has shown the effect at some time. The cluster may have changed it again since.

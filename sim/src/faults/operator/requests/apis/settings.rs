@@ -3,7 +3,7 @@
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::*;
-use norn_core::metadata::{ConfigMap, FeatureLevel, Image};
+use norn_core::metadata::{ConfigMap, Image};
 use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
 
@@ -132,7 +132,7 @@ impl Alteration<'_> {
             TOPIC => valid
                 .must(image.topic_by_name(name).is_none(), UnknownTopicOrPartition)
                 .may_fail(!name.starts_with(OWN_PREFIX)),
-            GROUP => valid.must(name.is_empty(), InvalidRequest).needs(image, FeatureLevel::GROUPS),
+            GROUP => valid.must(name.is_empty(), InvalidRequest),
             BROKER => {
                 let is_known =
                     name.is_empty() || name.parse().is_ok_and(|node| image.broker(NodeId(node)).is_some());

@@ -10,7 +10,7 @@ use kafka_protocol::messages::alter_user_scram_credentials_request::{
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::describe_user_scram_credentials_request::UserName;
 use kafka_protocol::messages::*;
-use norn_core::metadata::{FeatureLevel, Image};
+use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
 
 use super::draw::UNKNOWN;
@@ -96,7 +96,6 @@ impl Api for AlterUserScramCredentialsRequest {
                 )
                 .must(has_repeats(edits.iter()), DuplicateResource)
                 .must(self.deletions.iter().any(|edit| !exists(edit.mechanism)), ResourceNotFound)
-                .needs(image, FeatureLevel::SECURITY)
         };
 
         case.answers_each(response.results.iter().map(|result| result.user.as_str()), [user].into_iter());
@@ -198,8 +197,7 @@ impl Api for AlterClientQuotasRequest {
         let entry = &self.entries[0];
         let is_invalid = self.entries.len() > 1 || !is_legal_entry(entry);
         for result in &response.entries {
-            let rule =
-                |image: &Image| Expected::valid().must_fail(is_invalid).needs(image, FeatureLevel::SECURITY);
+            let rule = |_: &Image| Expected::valid().must_fail(is_invalid);
             if !case.expect("the entry", result.error_code, rule) || self.validate_only {
                 continue;
             }
