@@ -75,15 +75,6 @@ mod tests {
     use crate::tape::Timed;
 
     #[test]
-    fn only_a_tape_that_names_no_manners_gets_the_implied_ones() {
-        let mut json = serde_json::to_value(Tape::idle(1)).unwrap();
-        assert_eq!(serde_json::from_value::<Tape>(json.clone()).unwrap().manners, Manners::default());
-
-        json.as_object_mut().unwrap().remove("manners");
-        assert_eq!(serde_json::from_value::<Tape>(json).unwrap().manners, Manners::implied());
-    }
-
-    #[test]
     fn brokers_must_remember_until_a_fault_gives_records_up() {
         let mut tape = Tape::idle(1);
         tape.faults.push(Timed::new(100, Fault::Restart { broker: 0 }));

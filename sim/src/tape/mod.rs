@@ -75,7 +75,7 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
-    #[serde(default = "Manners::implied", skip_serializing_if = "Manners::is_implied")]
+    #[serde(default)]
     pub manners: Manners,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<mirror::Mirror>,

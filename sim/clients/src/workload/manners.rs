@@ -10,7 +10,6 @@ use crate::client::Habits;
 /// The misbehaviour of all clients, in addition to their roles. All of it is off by default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Manners {
     /// The percentage of requests that are preceded by a duplicate of an earlier request.
     pub repeat_percent: u64,
@@ -34,16 +33,6 @@ pub struct Manners {
 }
 
 impl Manners {
-    /// Returns the settings for a tape that specifies none. Such tapes rely on late transactional requests and on missed
-    /// assignments.
-    pub fn implied() -> Self {
-        Self { repeat_percent: 30, loss_percent: 10, is_by_role: true, ..Self::default() }
-    }
-
-    pub fn is_implied(&self) -> bool {
-        *self == Self::implied()
-    }
-
     /// Returns the settings that apply to a client with this role.
     pub(super) fn for_role(mut self, role: &Role) -> Self {
         if self.is_by_role && !matches!(role, Role::Transactional(_)) {
