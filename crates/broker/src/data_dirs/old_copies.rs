@@ -95,7 +95,7 @@ mod tests {
         assert!(!has_missed(run(4), directory, &former, 1), "a recovery raises all epochs");
         assert!(!has_missed(run(4), Uuid::from_u128(2), &former, 0), "the disk was away");
 
-        let rolled_back = Broker { features: FeatureLevel::GUARDED_STORE.and_below(), ..former };
+        let rolled_back = Broker { features: FeatureLevel(7).and_below(), ..former };
         assert!(!has_missed(run(4), directory, &rolled_back, 0));
     }
 }

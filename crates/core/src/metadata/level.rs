@@ -8,7 +8,7 @@ use std::fmt;
 use super::broker::FeatureRange;
 
 /// A set of record kinds, fields, messages and file formats. Each level includes those below it. An image without a cluster has
-/// level 0.
+/// level 0. Only the levels that the code still distinguishes have names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct FeatureLevel(pub u16);
 
@@ -17,19 +17,9 @@ impl FeatureLevel {
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// Nodes join and leave, replicas move, and a node may be a controller only.
     pub const NODE_CHANGES: FeatureLevel = FeatureLevel(2);
-    /// Logs are compacted, and producers write in transactions.
-    pub const EXACTLY_ONCE: FeatureLevel = FeatureLevel(3);
     /// The metadata holds users, ACLs and quotas.
     pub const SECURITY: FeatureLevel = FeatureLevel(4);
-    /// Groups use the consumer and share protocols and have settings, and changes of ISRs travel in batches.
-    pub const GROUPS: FeatureLevel = FeatureLevel(5);
-    /// Topics keep their older records in an object store, and mirrors copy topics from other clusters.
-    pub const TIERS_AND_MIRRORS: FeatureLevel = FeatureLevel(6);
-    /// The object store names its owner, keeps deleted records for a while, and has the data needed to restore the cluster.
-    pub const GUARDED_STORE: FeatureLevel = FeatureLevel(7);
-    /// Mirrors store what they exclude, what the operator has accepted, and what they have promoted.
-    pub const CHECKED_MIRRORS: FeatureLevel = FeatureLevel(7);
-    /// The records, calls and formats that version 0.5 cannot read. `docs/operating/upgrades.md` lists them.
+    /// The records, calls and formats that version 0.5 cannot read. `docs/operating/upgrades.md` lists all levels.
     pub const SAFEGUARDS: FeatureLevel = FeatureLevel(8);
     /// The records, calls and formats that version 0.6 cannot read. `docs/operating/upgrades.md` lists them.
     pub const SAFE_DEFAULTS: FeatureLevel = FeatureLevel(9);
@@ -57,7 +47,7 @@ impl fmt::Display for FeatureLevel {
      it with `norn cluster upgrade`."
 )]
 pub struct LevelTooLow {
-    /// The subject of the message, such as "Moving replicas".
+    /// The subject of the message, such as "This request".
     pub what: &'static str,
     pub needed: FeatureLevel,
     pub current: FeatureLevel,
