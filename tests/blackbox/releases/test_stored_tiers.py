@@ -9,7 +9,7 @@ import pytest
 from broker import NORN, Broker, wait_until_healthy
 from bucket import KEY
 from load import Load, Reader, create_topics
-from stored_data import Fixture
+from stored_data import Fixture, upgrade_if_awaited
 from stored_tiers import Tiers
 from tiered import KEPT_LOCALLY, TASK_INTERVAL, TieredCluster
 from voters import bootstrap
@@ -86,6 +86,30 @@ def test_the_nodes_of_level_6_own_their_store_after_the_upgrade_and_can_be_resto
         tiers.go_on("after a crash")
         tiers.check_group()
     take_over(stored, tiers, tmp_path / "new")
+
+
+def test_the_nodes_of_level_6_change_no_object_if_their_upgrade_follows_a_take_over(tmp_path, stored):
+    with TieredCluster(1, tmp_path / "new", stored.store, **HASTY) as new:
+        new.cli.done("tier", "restore", f"--from={stored.expected['cluster_id']}", "--take-over")
+    objects = set(stored.store.objects())
+    with stored.launched() as nodes:
+        upgrade_if_awaited(nodes)
+        wait_for(lambda: all("has taken topics of this one over" in node.get("/healthz")[1] for node in nodes))
+    assert set(stored.store.objects()) == objects
+
+
+def test_a_backup_of_level_6_adopts_the_records_that_its_upgraded_original_has_tiered(tmp_path, stored):
+    backup = Fixture("1b733355-tiers-killed", tmp_path / "backup")
+    for node in backup.brokers:
+        node.settings |= stored.store.settings
+    with stored.cluster() as nodes:
+        tiers = Tiers(nodes)
+        tiers.go_on("by the original")
+    with backup.cluster() as nodes:
+        wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
+        tiers.connect(nodes)
+        tiers.check()
+        tiers.go_on("by the backup")
 
 
 @pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038", pytest.param("f45f816e", marks=pytest.mark.full)])
