@@ -51,14 +51,15 @@ run: build-quick ## build without optimisation and start a broker on 127.0.0.1:9
 	@echo "Status page: http://127.0.0.1:$${NORN_HTTP_PORT:-9644}/" >&2
 	exec $(QUICK) serve
 
-seed: build-seed ## build the simulator incrementally, and run SEED=n or TAPE=file; MUTANT=name puts a known bug back
+seed: ## build the simulator incrementally, and run SEED=n or TAPE=file; MUTANT=name puts a known bug back
+	sim/cargo.sh build --profile $(SEED_PROFILE) --locked
 	@sim/seed.sh $(SEED_PROFILE) '$(MUTANT)' $(if $(SEED),--seed '$(SEED)') $(if $(TAPE),--tape '$(TAPE)') $(ARGS)
 
 demo: chart ## put two deadlocks back; see the simulator find, replay, shrink and draw each
 	@sim/demo.sh $(DEADLOCKS)
 
 ##@ Build
-.PHONY: build build-pgo build-quick build-sim build-seed chart build-drive build-old build-portable package wheel dist book
+.PHONY: build build-pgo build-quick build-sim chart build-drive build-old build-portable package wheel dist book
 build: ## build the fully optimised broker: target/release/norn
 	$(STAMP) $(CARGO) build --release --locked -p norn
 
@@ -90,9 +91,6 @@ build-sim: ## build the simulator: target/sim/release/norn-sim
 	sim/cargo.sh build --profile $(SIM_PROFILE) --locked
 	@! command -v npm > /dev/null || sim/chart.sh || echo 'The simulator is built, but writes no pages until `make chart` succeeds.' >&2
 
-build-seed: ## build the simulator incrementally, without optimisation: target/sim/debug/norn-sim
-	sim/cargo.sh build --profile $(SEED_PROFILE) --locked
-
 chart: ## install the chart library of the simulator's pages, with npm
 	@sim/chart.sh
 
@@ -107,7 +105,7 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-sim test-ci test-all unit-full race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python deny unit unit-sim tools blackbox blackbox-full kafka-libs old-kafka-libs mirror-test monitoring-test minio-test image-test examples-test page-test sweep-short corpus deadlocks
+.PHONY: test test-sim test-ci test-all race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python deny unit unit-sim tools blackbox-full kafka-libs mirror-test monitoring-test minio-test image-test examples-test sweep-short corpus deadlocks
 test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
@@ -121,7 +119,7 @@ test-all: ## run these three, then fresh seeds, all known bugs, coverage and lon
 	$(MAKE) test
 	$(MAKE) test-sim
 	$(MAKE) test-ci
-	$(MAKE) unit-full
+	NORN_TEST_SIZE=full $(MAKE) unit unit-sim SIM_PROFILE=checks
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full
@@ -170,9 +168,6 @@ unit: ## run the unit and property tests
 unit-sim: ## run the unit tests in the simulator's build
 	sim/cargo.sh test --profile $(SIM_PROFILE) --locked $(ARGS)
 
-unit-full: ## run the unit tests of both builds with all cases of the property and model tests
-	NORN_TEST_SIZE=full $(MAKE) unit unit-sim SIM_PROFILE=checks
-
 RACES := --locked --manifest-path tests/races/Cargo.toml --target-dir target/races
 race-test: ## check the hand-written queues of partitions for races between threads, with loom
 	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) run $(RACES)
@@ -180,26 +175,22 @@ race-test: ## check the hand-written queues of partitions for races between thre
 tools: ## install the test tools: Kafka clients, Python linters, a browser, the chart library
 	@tests/scripts/tools.sh
 
-blackbox: build build-sim build-drive tools ## test the optimised broker with real clients
-	$(PYTEST) -n 3 --dist worksteal -m "not timed" --ignore tests/page tests
-	$(PYTEST) -m timed --ignore tests/page tests
-
-blackbox-full: build-old ## run the black-box tests at full size, and upgrade from earlier releases
-	NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" \
+blackbox-full: build build-sim build-drive build-old tools ## run the black-box tests at full size, and upgrade from earlier releases
+	export NORN_TEST_FULL=1 PYTEST_ADDOPTS="-o faulthandler_timeout=3600" \
 	  NORN_TEST_TIERED_BINARY=$(CURDIR)/target/old-$(TIERED_COMMIT)/debug/norn \
-	  NORN_TEST_LEVEL_8_BINARY=$(CURDIR)/target/old-$(LEVEL_8_COMMIT)/debug/norn $(MAKE) blackbox
+	  NORN_TEST_LEVEL_8_BINARY=$(CURDIR)/target/old-$(LEVEL_8_COMMIT)/debug/norn; \
+	$(PYTEST) -n 3 --dist worksteal -m "not timed" --ignore tests/page tests && $(PYTEST) -m timed --ignore tests/page tests
 
+COPY_JARS := mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
-	mvn -q -B -f tests/kafka/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka
-
-old-kafka-libs: ## download the jars of Apache Kafka 2.8 and ZooKeeper into target/kafka-2.8 (needs Maven)
-	mvn -q -B -f tests/kafka/pom-2.8.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory=$(CURDIR)/target/kafka-2.8
+	$(COPY_JARS) -f tests/kafka/pom.xml -DoutputDirectory=$(CURDIR)/target/kafka
 
 kafka-tools-test: build-quick tools kafka-libs ## run the tests that use Apache Kafka's own command-line tools
 	KAFKA_LIBS=$(CURDIR)/target/kafka NORN_TEST_BINARY=$(CURDIR)/$(QUICK) \
 	  $(PYTEST) -m kafka_tools --ignore tests/blackbox/mirrors/test_mirror_kafka.py tests/blackbox
 
-mirror-test: build-quick tools kafka-libs old-kafka-libs ## move from Apache Kafka 4.3 and 2.8, and fail over with running Java consumers
+mirror-test: build-quick tools kafka-libs ## move from Apache Kafka 4.3 and 2.8, and fail over with running Java consumers
+	$(COPY_JARS) -f tests/kafka/pom-2.8.xml -DoutputDirectory=$(CURDIR)/target/kafka-2.8
 	KAFKA_LIBS=$(CURDIR)/target/kafka OLD_KAFKA_LIBS=$(CURDIR)/target/kafka-2.8 NORN_TEST_FULL=1 NORN_TEST_BINARY=$(CURDIR)/$(QUICK) \
 	  $(PYTEST) $(addprefix tests/blackbox/mirrors/,test_mirror_kafka.py test_mirror_old_kafka.py test_mirror_running_consumers.py)
 
@@ -219,9 +210,6 @@ wheel-test: wheel ## install the wheel in an empty virtual environment, and run 
 examples-test: build tools ## check that seeds of `norn dev` expose five mistakes, and pass their corrections (needs Go)
 	$(VENV)/bin/python examples/check.py $(ARGS)
 
-page-test: build-quick build-sim tools ## test the status page and the simulator's report page in a browser
-	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/page
-
 sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
 	@tests/scripts/sweep-short.sh
 
@@ -232,22 +220,17 @@ deadlocks: ## put the two deadlocks of `make demo` back, and check that a seed f
 	sim/cargo.sh build --profile $(SIM_PROFILE) --locked
 	$(NSIM) mutants --lean --profile $(SIM_PROFILE) --stall-limit 3 --jobs $(JOBS) $(DEADLOCKS) $(ARGS)
 
-.PHONY: tidy ratchet reference
+.PHONY: tidy reference
 tidy: ## check crate dependencies, banned calls and file lengths
 	$(STAMP) $(CARGO) test $(BROKER) --test tree
-
-ratchet: tidy ## the same as tidy: the length limits have no exceptions
 
 reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
 	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/support/reference.py
 
 ##@ Real clusters on this machine
-.PHONY: cluster chaos chaos-real outages degraded
+.PHONY: cluster chaos-real outages degraded
 cluster: build ## start three brokers as one cluster, until Ctrl-C; SECURE=1 adds TLS, logins and ACLs
 	exec python3 $(if $(filter-out 0,$(SECURE)),cluster/secured.py,cluster/cluster.py run)
-
-chaos: build tools ## kill the leader of a cluster, check that no record is lost, and time each step
-	$(VENV)/bin/python cluster/cluster.py story
 
 chaos-real: build build-sim build-drive tools ## inject faults into real brokers and check what clients saw, for MINUTES=5
 	python3 cluster/chaos.py --minutes $(MINUTES)
@@ -259,7 +242,7 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 	$(VENV)/bin/python cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
-.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-all bench-volumes fuzz fuzz-all
+.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-all bench-volumes fuzz
 sweep: build-sim ## run the seeds SEEDS=10001..12001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
@@ -290,13 +273,10 @@ model-mutants: ## put known bugs into the state machines, and check that their m
 	tests/scripts/model-mutants.sh core
 	tests/scripts/model-mutants.sh quorum
 
-FUZZ  ?= frame_decoder
-fuzz: ## fuzz FUZZ=frame_decoder|record_batch|message_set|mirror_source|log_recovery|commands|compaction|config_file|group_record|keys|producer_snapshot|format1|recovery_report|sasl|share_record|tier_object|transaction_record (needs cargo-fuzz and nightly)
-	$(CARGO) +nightly fuzz run --fuzz-dir fuzz $(FUZZ)
-
+FUZZ  ?= $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs)))
 SECONDS_EACH ?= 60
-fuzz-all: ## run each fuzz target for SECONDS_EACH=60; ARGS go to `cargo fuzz run`
-	failed=; for target in $(basename $(notdir $(wildcard fuzz/fuzz_targets/*.rs))); do \
+fuzz: ## run each fuzz target, or FUZZ=name, for SECONDS_EACH=60; ARGS go to `cargo fuzz run` (needs cargo-fuzz and nightly)
+	failed=; for target in $(FUZZ); do \
 	  $(CARGO) +nightly fuzz run --fuzz-dir fuzz $(ARGS) $$target -- -max_total_time=$(SECONDS_EACH) || failed+=" $$target"; \
 	done; [[ -z $$failed ]] || { echo "These fuzz targets failed:$$failed" >&2; exit 1; }
 

@@ -1,16 +1,14 @@
 #!/usr/bin/env python3
-"""Three brokers on this machine as one cluster: to try it out, or to see it survive the end of a leader."""
+"""Three brokers on this machine as one cluster."""
 
 import argparse
 import itertools
 import os
 import random
-import shutil
 import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.request
 from pathlib import Path
@@ -18,7 +16,6 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parent.parent
 BINARY = Path(os.environ.get("NORN_TEST_BINARY", ROOT / "target/release/norn"))
 START_SECONDS = 60
-TOPIC = "story"
 
 
 class Node:
@@ -139,87 +136,6 @@ def run(options):
             print("\nstopping")
 
 
-class Steps:
-    """Prints each step of the story with the time that it took."""
-
-    def __init__(self):
-        self._last = time.monotonic()
-        self._number = 0
-
-    def done(self, text):
-        now = time.monotonic()
-        self._number += 1
-        print(f"{self._number}. {text}: {(now - self._last) * 1000:.0f} ms", flush=True)
-        self._last = now
-
-
-def story(_):
-    """Kills the leader of a topic between two halves of its records, and starts it again."""
-    data = Path(tempfile.mkdtemp(prefix="norn-cluster-"))
-    try:
-        tell(data)
-    finally:
-        shutil.rmtree(data, ignore_errors=True)
-
-
-def tell(data):
-    from kafka import KafkaProducer
-    from kafka.admin import KafkaAdminClient, NewTopic
-
-    steps = Steps()
-    cluster = Cluster(3, data)
-    for node in cluster.nodes:
-        node.settings.append("num.network.threads=4")
-    with cluster:
-        steps.done("three nodes start and serve")
-        admin = KafkaAdminClient(bootstrap_servers=cluster.bootstrap)
-        admin.create_topics([NewTopic(TOPIC, num_partitions=1, replication_factor=3)])
-        producer = KafkaProducer(bootstrap_servers=cluster.bootstrap, acks="all", retries=1000, retry_backoff_ms=10,
-                                 request_timeout_ms=5000, max_in_flight_requests_per_connection=1)
-        produce(producer, range(50))
-        assert consume(cluster, 50) == [str(number) for number in range(50)]
-        steps.done("50 records are produced with acks=all, and consumed")
-        leader = partition(admin)["leader_id"]
-        cluster.nodes[leader - 1].kill()
-        steps.done(f"node {leader}, the leader, is killed (SIGKILL)")
-        rest = [node for node in cluster.nodes if node.id != leader]
-        survivors = KafkaAdminClient(bootstrap_servers=",".join(node.address for node in rest))
-        wait_for(lambda: partition(survivors)["leader_id"] not in (leader, -1))
-        steps.done(f"node {partition(survivors)['leader_id']} leads")
-        produce(producer, range(50, 100))
-        steps.done("50 more records are produced with acks=all")
-        assert consume(cluster, 100) == [str(number) for number in range(100)]
-        steps.done("all 100 records are consumed, in their order")
-        cluster.nodes[leader - 1].start()
-        cluster.nodes[leader - 1].wait_until_served()
-        wait_for(lambda: len(partition(survivors)["isr_nodes"]) == 3)
-        steps.done(f"node {leader} is back, and in sync")
-        producer.close()
-
-
-def produce(producer, numbers):
-    for sent in [producer.send(TOPIC, str(number).encode()) for number in numbers]:
-        sent.get(START_SECONDS)
-
-
-def consume(cluster, count):
-    """Reads from the beginning with kcat, which knows nothing of the producer."""
-    command = ["kcat", "-b", cluster.bootstrap, "-C", "-t", TOPIC, "-p", "0", "-o", "beginning", "-c", str(count), "-q"]
-    read = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS, check=True)
-    return read.stdout.split()
-
-
-def partition(admin):
-    """The topic's only partition. A client that asks a node which has just ended has to ask another one."""
-    from kafka.errors import KafkaError
-
-    while True:
-        try:
-            return admin.describe_topics([TOPIC])[0]["partitions"][0]
-        except KafkaError:
-            time.sleep(0.01)
-
-
 def wait_for(condition):
     deadline = time.monotonic() + START_SECONDS
     while not condition():
@@ -235,7 +151,6 @@ def main():
     start.add_argument("--nodes", type=int, default=3)
     start.add_argument("--data", default=str(ROOT / "norn-cluster"), help="where the nodes keep their data and logs")
     start.set_defaults(command=run)
-    commands.add_parser("story", help=story.__doc__).set_defaults(command=story)
     options = parser.parse_args()
     if not BINARY.exists():
         raise SystemExit(f"{BINARY} is missing: make build")

@@ -210,7 +210,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
-      - run: make unit-full
+      - run: NORN_TEST_SIZE=full make unit unit-sim SIM_PROFILE=checks
   kafka-tools:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -237,7 +237,7 @@ jobs:
         run: |
           program=$(tests/scripts/install-tool.sh cargo-fuzz 0.13.2 --debug)
           dirname "$program" >> "$GITHUB_PATH"
-      - run: make fuzz-all SECONDS_EACH=120
+      - run: make fuzz SECONDS_EACH=120
       - uses: actions/upload-artifact@v6
         if: failure()
         with:

@@ -1,4 +1,4 @@
-<!-- The jars of Apache Kafka 2.8 and its ZooKeeper, for `make old-kafka-libs`. -->
+<!-- The jars of Apache Kafka 2.8 and its ZooKeeper, for `make mirror-test`. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>norn</groupId>
