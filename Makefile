@@ -79,7 +79,7 @@ dist: build-portable ## pack the portable build as the wheel, a tarball and a .d
 	deploy/package.sh $(PORTABLE) target/dist
 
 build-pgo: tools kafka-libs ## build the broker with profile-guided optimisation: target/pgo/norn
-	$(LINE_TABLES) $(STAMP) $(VENV)/bin/python bench/pgo.py --kafka target/kafka
+	$(LINE_TABLES) $(STAMP) $(VENV)/bin/python tests/bench/pgo.py --kafka target/kafka
 
 book: ## build the manual as a site with search in target/book, and check its links
 	@docs/book/build.sh
@@ -208,7 +208,7 @@ wheel-test: wheel ## install the wheel in an empty virtual environment, and run 
 	tests/release/wheel.sh target/wheels/*.whl
 
 examples-test: build tools ## check that seeds of `norn dev` expose five mistakes, and pass their corrections (needs Go)
-	$(VENV)/bin/python examples/check.py $(ARGS)
+	$(VENV)/bin/python docs/examples/check.py $(ARGS)
 
 sweep-short: build-sim ## run 100 fixed seeds and 100 that depend on the commit
 	@tests/scripts/sweep-short.sh
@@ -225,21 +225,21 @@ tidy: ## check crate dependencies, banned calls and file lengths
 	$(STAMP) $(CARGO) test $(BROKER) --test tree
 
 reference: build-quick tools ## regenerate the pages of settings, APIs and metrics in docs/reference
-	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=cluster $(VENV)/bin/python tests/blackbox/support/reference.py
+	NORN_TEST_BINARY=$(CURDIR)/$(QUICK) PYTHONPATH=tests/cluster $(VENV)/bin/python tests/blackbox/support/reference.py
 
 ##@ Real clusters on this machine
 .PHONY: cluster chaos-real outages degraded
 cluster: build ## start three brokers as one cluster, until Ctrl-C; SECURE=1 adds TLS, logins and ACLs
-	exec python3 $(if $(filter-out 0,$(SECURE)),cluster/secured.py,cluster/cluster.py run)
+	exec python3 $(if $(filter-out 0,$(SECURE)),tests/cluster/secured.py,tests/cluster/cluster.py run)
 
 chaos-real: build build-sim build-drive tools ## inject faults into real brokers and check what clients saw, for MINUTES=5
-	python3 cluster/chaos.py --minutes $(MINUTES)
+	python3 tests/cluster/chaos.py --minutes $(MINUTES)
 
 outages: build tools ## measure how long clients wait when nodes start, restart, die and freeze
-	$(VENV)/bin/python cluster/outages.py
+	$(VENV)/bin/python tests/cluster/outages.py
 
 degraded: build tools ## measure the cost of a dead or slow peer and of a slow disk
-	$(VENV)/bin/python cluster/degraded.py
+	$(VENV)/bin/python tests/cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
 .PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-all bench-volumes fuzz
@@ -281,10 +281,10 @@ fuzz: ## run each fuzz target, or FUZZ=name, for SECONDS_EACH=60; ARGS go to `ca
 	done; [[ -z $$failed ]] || { echo "These fuzz targets failed:$$failed" >&2; exit 1; }
 
 bench: build tools ## measure throughput and latency
-	$(VENV)/bin/python bench/bench.py
+	$(VENV)/bin/python tests/bench/bench.py
 
 bench-all: build tools kafka-libs ## run the main benchmarks beside Kafka: target/bench/report.md (half an hour; needs what bench-volumes needs)
-	$(VENV)/bin/python bench/all.py $(ARGS)
+	$(VENV)/bin/python tests/bench/all.py $(ARGS)
 
 bench-volumes: build tools kafka-libs ## compare with Kafka on emulated cloud volumes (needs root or sudo, xfsprogs and libfuse3-dev)
-	$$([ "$$(id -u)" = 0 ] || echo sudo) $(VENV)/bin/python -B bench/volumes.py $(ARGS)
+	$$([ "$$(id -u)" = 0 ] || echo sudo) $(VENV)/bin/python -B tests/bench/volumes.py $(ARGS)

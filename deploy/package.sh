@@ -23,6 +23,7 @@ install_tree() {
   install -D -m 755 "$stage/norn" "$1/bin/norn"
   install -D -m 644 -t "$1/share/doc/norn" LICENSE "$stage/THIRD-PARTY-LICENSES" ./*.md
   cp -R docs "$1/share/doc/norn/"
+  rm -r "$1/share/doc/norn/docs/examples"
   install -D -m 644 -t "$1/share/norn" deploy/{server,single-node}.properties deploy/{grafana-dashboard.json,prometheus-rules.yml}
   mkdir -p "$1"/{lib/systemd/system,share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}}
   sed "s|^ExecStart=/usr/local|ExecStart=$2|" deploy/norn.service > "$1/lib/systemd/system/norn.service"

@@ -53,7 +53,7 @@ simulated_tests() {
   sim/cargo.sh test --profile $SIM_PROFILE --locked --bins --test '*' "$@" && sim/cargo.sh test-libraries --profile $SIM_PROFILE --locked "$@"
 }
 
-# The test files that run norn-sim, themselves or through cluster/chaos.py.
+# The test files that run norn-sim, themselves or through tests/cluster/chaos.py.
 tests_with_simulator() { grep -rlE '\bSIM\b|chaos\.py|import chaos' --include 'test_*.py' tests | sort; }
 run_pytest() {
   NORN_TEST_BINARY=$PWD/target/debug/norn NORN_TEST_SIM=$PWD/$SIM \

@@ -252,8 +252,8 @@ jobs:
       - uses: ./.github/actions/toolchain
       - uses: actions/setup-go@v6
         with:
-          go-version-file: examples/go/go.mod
-          cache-dependency-path: examples/go/go.sum
+          go-version-file: docs/examples/go/go.mod
+          cache-dependency-path: docs/examples/go/go.sum
       - run: make examples-test
       - uses: actions/upload-artifact@v6
         if: failure()

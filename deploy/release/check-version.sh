@@ -11,5 +11,5 @@ require() {
   grep -qxF "$2" "$1" || { echo "$1 lacks the line: $2" >&2; exit 1; }
 }
 require Cargo.toml "version = \"$version\""
-require python/pyproject.toml "version = \"$version\""
+require crates/norn/python/pyproject.toml "version = \"$version\""
 require CHANGELOG.md "## $version"

@@ -15,8 +15,8 @@ deploy/release/check-glibc.sh "$program"
 platform=manylinux_2_28_$(uname -m)
 
 version=$("$program" --version | cut -d ' ' -f 2)
-if ! grep -qxF "version = \"$version\"" python/pyproject.toml; then
-  echo "$program has version $version, but python/pyproject.toml has another" >&2
+if ! grep -qxF "version = \"$version\"" crates/norn/python/pyproject.toml; then
+  echo "$program has version $version, but crates/norn/python/pyproject.toml has another" >&2
   exit 1
 fi
 
@@ -26,7 +26,7 @@ trap 'rm -rf "$stage"' EXIT
 
 # setuptools writes into the source directory, and would pack what an earlier build has left there.
 mkdir "$stage/source"
-cp -R python/pyproject.toml python/norn_broker LICENSE "$stage/source"
+cp -R crates/norn/python/pyproject.toml crates/norn/python/norn_broker LICENSE "$stage/source"
 "$tools/python" -m pip wheel --quiet --disable-pip-version-check --no-build-isolation --no-deps --wheel-dir "$stage" "$stage/source"
 "$tools/wheel" unpack --dest "$stage" "$stage"/*.whl > /dev/null
 

@@ -10,7 +10,7 @@ source=target/book-source
 rm -rf $source && mkdir -p $source/src
 cp docs/book/book.toml docs/book/manual.css $source
 cp -R docs/book/SUMMARY.md ./*.md LICENSE docs $source/src
-rm -r $source/src/docs/book
+rm -r $source/src/docs/{book,examples}
 
 "$mdbook" build $source --dest-dir "$PWD/target/book"
 python3 docs/book/check_links.py target/book

@@ -22,7 +22,7 @@ def test_failed_sections_are_recorded_and_the_others_still_run(tmp_path):
     (tmp_path / "kafka-clients-1.2.3.jar").touch()
     report = tmp_path / "report.md"
     options = ["--norn", NORN.absolute(), "--kafka", tmp_path, "--report", report, "--sections", "fails", "hangs", "passes"]
-    result = subprocess.run([sys.executable, "-c", WITH_FAKE_SECTIONS, *options], cwd=ROOT / "bench", capture_output=True, text=True)
+    result = subprocess.run([sys.executable, "-c", WITH_FAKE_SECTIONS, *options], cwd=ROOT / "tests/bench", capture_output=True, text=True)
 
     assert (result.returncode, result.stderr) == (1, "These sections failed: fails hangs\n")
     heading, fails, hangs, passes = report.read_text().split("\n## ")

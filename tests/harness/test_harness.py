@@ -175,7 +175,8 @@ def imported_names(path):
 
 def test_no_module_imports_a_test_file_or_the_harness_of_the_demonstrations():
     forbidden = ("test_", "conftest", "cluster.Cluster", "cluster.Node", "cluster.wait_for", "secured.Secured")
-    found = [f"{path.name}: {name}" for path in TESTS.rglob("*.py") for name in imported_names(path) if name.startswith(forbidden)]
+    modules = [path for path in TESTS.rglob("*.py") if path.parent not in (TESTS / "bench", TESTS / "cluster")]
+    found = [f"{path.name}: {name}" for path in modules for name in imported_names(path) if name.startswith(forbidden)]
     assert found == [], "tests share code only through tests/blackbox/support"
 
 
@@ -183,7 +184,7 @@ def test_a_port_is_given_out_again_only_after_all_others():
     # Another process keeps this one's order of ports as it is.
     program = f"import cluster; print(*(cluster.free_port() for _ in range({PORTS_PER_PROCESS + 1})))"
     environment = {**os.environ, "PYTEST_XDIST_WORKER": "gw8"}
-    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT / "cluster", env=environment, capture_output=True, text=True, timeout=60)
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT / "tests/cluster", env=environment, capture_output=True, text=True, timeout=60)
     ports = done.stdout.split()
     assert len(ports) == PORTS_PER_PROCESS + 1, done.stderr
     first_half = ports[: PORTS_PER_PROCESS // 2]

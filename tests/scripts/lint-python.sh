@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs ruff and mypy on the Python files that ruff.toml does not exclude. Outside of tests/, functions need type annotations.
+# Runs ruff and mypy on the Python files that ruff.toml does not exclude. Only tests may lack type annotations.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 bin=${VENV:-.venv}/bin
@@ -16,8 +16,11 @@ while read -r directory; do
     [[ ${file%/*} != "$directory" ]] || own+=("$file")
   done <<< "$files"
   annotations=--disallow-untyped-defs
-  [[ $directory/ != "$(pwd -P)"/tests/* ]] || annotations=--allow-untyped-defs
-  MYPYPATH=$directory:${blackbox}cluster "$bin/mypy" --no-error-summary --cache-dir target/mypy --follow-imports silent \
+  case ${directory#"$(pwd -P)"/}/ in
+    tests/bench/ | tests/cluster/) ;;
+    tests/*) annotations=--allow-untyped-defs ;;
+  esac
+  MYPYPATH=$directory:${blackbox}tests/cluster "$bin/mypy" --no-error-summary --cache-dir target/mypy --follow-imports silent \
     --ignore-missing-imports $annotations "${own[@]}" || failed=1
 done < <(xargs -d '\n' dirname <<< "$files" | sort -u)
 exit $failed

@@ -1,4 +1,4 @@
-//! `norn-drive`: runs the clients of a seed against real brokers, and writes their history. `cluster/chaos.py` uses it.
+//! `norn-drive`: runs the clients of a seed against real brokers, and writes their history. `tests/cluster/chaos.py` uses it.
 
 // This program runs outside of any simulation, with real files and threads.
 #![allow(clippy::disallowed_methods)]

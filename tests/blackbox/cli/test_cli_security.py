@@ -356,7 +356,7 @@ def test_changes_of_topics_wait_for_their_quota(node, cli):
 
 def test_the_secured_cluster_prints_settings_that_work(tmp_path):
     out = tmp_path / "out"
-    command = [sys.executable, ROOT / "cluster/secured.py", "--data", tmp_path]
+    command = [sys.executable, ROOT / "tests/cluster/secured.py", "--data", tmp_path]
     with out.open("w") as file, subprocess.Popen(command, stdout=file, env={**os.environ, "NORN_TEST_BINARY": str(NORN)}) as cluster:
         try:
             wait_for(lambda: "Ctrl-C" in out.read_text() or cluster.poll() is not None)

@@ -9,7 +9,7 @@ import pytest
 from broker import NORN, ROOT
 from dev_cluster import reports_in, run_dev
 
-SHIPPING = shlex.join([sys.executable, str(ROOT / "examples/python/shipping.py")])
+SHIPPING = shlex.join([sys.executable, str(ROOT / "docs/examples/python/shipping.py")])
 # Commits offset 1 of topic t, without joining the group.
 COMMIT = shlex.join([sys.executable, "-c", """
 import os, sys

@@ -18,7 +18,7 @@ def run(command, directory):
     words = shlex.split(command)
     if words[0] == "pytest":
         # The plugin is not installed here.
-        environment["PYTHONPATH"] = str(ROOT / "python")
+        environment["PYTHONPATH"] = str(ROOT / "crates/norn/python")
         words += ["-p", "norn_broker.plugin", f"--norn-binary={NORN}"]
     else:
         words[0] = NORN

@@ -1,4 +1,4 @@
-"""The pytest plugin in python/, and the report since a checkpoint that it reads from the control port."""
+"""The pytest plugin in crates/norn/python, and the report since a checkpoint that it reads from the control port."""
 
 import json
 import os
@@ -40,7 +40,7 @@ def scratch(tmp_path):
 
 
 def run_python(directory, *args, **variables):
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "python"), "PYTEST_ADDOPTS": "", "TMPDIR": str(directory / "scratch"), **variables}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "crates/norn/python"), "PYTEST_ADDOPTS": "", "TMPDIR": str(directory / "scratch"), **variables}
     command = [sys.executable, *args]
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=5 * TIMEOUT_S)
 

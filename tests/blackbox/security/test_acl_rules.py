@@ -1,7 +1,7 @@
 """What each API needs of the ACLs, in each of its versions, and what a denial reveals.
 
 Apache Kafka passes the tests that use `server`. To compare, give a single Kafka node a SASL_PLAINTEXT listener on 127.0.0.1 and the
-settings that `PYTHONPATH=cluster python tests/blackbox/support/acl_server.py` prints. Then set NORN_TEST_KAFKA_PORT to its port,
+settings that `PYTHONPATH=tests/cluster python tests/blackbox/support/acl_server.py` prints. Then set NORN_TEST_KAFKA_PORT to its port,
 and KAFKA_LIBS.
 """
 

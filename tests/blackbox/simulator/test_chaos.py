@@ -43,7 +43,7 @@ def test_the_history_of_a_real_broker_passes_but_not_with_a_record_less(broker, 
 
 @pytest.mark.timed
 def test_a_short_round_of_faults_passes_and_leaves_its_page(tmp_path):
-    command = [sys.executable, ROOT / "cluster/chaos.py", "--minutes", "0", "--round-seconds", "10", "--out", tmp_path]
+    command = [sys.executable, ROOT / "tests/cluster/chaos.py", "--minutes", "0", "--round-seconds", "10", "--out", tmp_path]
     played = subprocess.run(command, capture_output=True, text=True, timeout=600)
     if "link faults need namespaces" in played.stderr:
         pytest.skip(played.stderr)

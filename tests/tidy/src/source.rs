@@ -78,7 +78,7 @@ pub fn read_tree(root: &Path) -> io::Result<Vec<Source>> {
     paths.into_iter().map(read).collect()
 }
 
-/// The paths of the manual: the Markdown files in the root, and all files in `docs` except those that build the site.
+/// The paths of the manual: the Markdown files in the root, and all files in `docs` except the examples and the site's build.
 pub fn manual(root: &Path) -> io::Result<Vec<String>> {
     let mut paths = vec![];
     for entry in fs::read_dir(root)? {
@@ -86,6 +86,7 @@ pub fn manual(root: &Path) -> io::Result<Vec<String>> {
     }
     walk(&root.join("docs"), "", &mut paths)?;
     paths.retain(|path| !path.starts_with(root.join("docs/book")));
+    paths.retain(|path| !path.starts_with(root.join("docs/examples")));
     Ok(paths.iter().map(|path| relative(root, path)).collect())
 }
 

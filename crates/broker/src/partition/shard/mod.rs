@@ -25,7 +25,7 @@
 //! - Separate shards for each disk. A shard never waits for a disk, so a hanging disk cannot delay the
 //!   partitions of another.
 //! - One replication message for a whole round. The Appends and Acks of a round already share a socket write.
-//!   `replication` and `peers` take about 4 % of the CPU time in a profile of `bench/spread.py`, which does
+//!   `replication` and `peers` take about 4 % of the CPU time in a profile of `tests/bench/spread.py`, which does
 //!   not justify a second protocol.
 //! - Buffering small batches in memory until a segment has 64 KiB to write. That saves about a quarter of the
 //!   CPU time at peak load. After a kill, however, the journal would hold the replica's only copy of

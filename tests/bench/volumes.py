@@ -24,7 +24,7 @@ from contenders import Contender
 from machine import describe_machine
 from volume_operations import Figures
 
-sys.path.append(str(ROOT / "cluster"))
+sys.path.append(str(ROOT / "tests/cluster"))
 from volume import MKFS, Limits, Volume, mounted  # noqa: E402
 
 

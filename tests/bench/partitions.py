@@ -21,7 +21,7 @@ from pathlib import Path
 
 from machine import print_machine
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 PARTITIONS_PER_TOPIC = 100
 TOPICS_PER_CREATION = 50
 SECONDS = 600

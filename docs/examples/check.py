@@ -15,8 +15,9 @@ from pathlib import Path
 from typing import Any
 
 EXAMPLES = Path(__file__).resolve().parent
-BUILD = EXAMPLES.parent / "target/examples"
-JAVA_LIBS = EXAMPLES.parent / "tests/java/target/libs"
+ROOT = EXAMPLES.parents[1]
+BUILD = ROOT / "target/examples"
+JAVA_LIBS = ROOT / "tests/java/target/libs"
 CLIENTS = ["python", "java", "go"]
 PROTOCOLS = ["classic", "consumer"]
 EXPOSING_SEEDS = range(1, 21)
@@ -196,7 +197,7 @@ def seed_range(text: str) -> range:
 def main() -> None:
     names = [application.name for application in APPLICATIONS + SERVICES]
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=Path, default=EXAMPLES.parent / "target/release/norn")
+    parser.add_argument("--binary", type=Path, default=ROOT / "target/release/norn")
     parser.add_argument("--only", choices=["mistaken", "corrected"])
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=CLIENTS)
     parser.add_argument("--protocols", nargs="+", choices=PROTOCOLS, default=PROTOCOLS)

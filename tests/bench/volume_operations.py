@@ -14,7 +14,7 @@ from confluent_kafka import Consumer, KafkaError, Message, Producer, TopicPartit
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
 
-sys.path.append(str(ROOT / "cluster"))
+sys.path.append(str(ROOT / "tests/cluster"))
 from volume import Volume  # noqa: E402
 
 Figures = dict[str, float]

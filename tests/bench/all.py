@@ -14,7 +14,7 @@ from pathlib import Path
 
 from machine import describe_machine, disk_of
 
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).resolve().parents[2]
 # The status with which `timeout` reports that it has stopped its command.
 TIMED_OUT = 124
 # After SIGINT, a script has this long to stop its brokers and unmount its volumes.
@@ -31,27 +31,27 @@ class Section:
 
 
 PATHS = "--norn {norn} --kafka {kafka} --data {data}"
-VOLUMES = "{python} bench/volumes.py --norn {norn} --kafka {kafka} --lead-in 3 --seconds 8"
+VOLUMES = "{python} tests/bench/volumes.py --norn {norn} --kafka {kafka} --lead-in 3 --seconds 8"
 FIXED_RATE = "light fleet p100-40 p6-112 p24-112 p100-96 p1000-56 p3000-24"
 # The most important come first. Together they take about 35 minutes on two cores.
 SECTIONS = {
-    "everyday": Section("{python} bench/everyday.py --rounds 8 --warm-up 3 " + PATHS, 900),
-    "busy-partitions": Section("{python} bench/everyday.py --partitions 1000 --runs flood --seconds 4 --warm-up 4 " + PATHS, 600),
+    "everyday": Section("{python} tests/bench/everyday.py --rounds 8 --warm-up 3 " + PATHS, 900),
+    "busy-partitions": Section("{python} tests/bench/everyday.py --partitions 1000 --runs flood --seconds 4 --warm-up 4 " + PATHS, 600),
     "volumes-norn": Section(f"{VOLUMES} --contenders norn --warm-up 10", 900, needs_root=True),
     "volumes-kafka": Section(f"{VOLUMES} --contenders kafka --loads {FIXED_RATE} cold_read", 900, needs_root=True),
     "volumes-kafka-fsync": Section(f"{VOLUMES} --contenders kafka-fsync --loads light p100-40", 480, needs_root=True),
-    "one-partition": Section("{python} bench/beside_kafka.py --nodes 1 --seconds 3 " + PATHS, 480),
-    "one-partition-replicated": Section("{python} bench/beside_kafka.py --nodes 3 --seconds 3 " + PATHS, 600),
-    "spread": Section("{python} bench/spread.py --partitions 100 1000 --seconds 1.5 --norn {norn} --data {data}", 300),
-    "idle-partitions": Section("{python} bench/partitions.py --partitions 5000 --binary {norn} --data {data}", 300),
+    "one-partition": Section("{python} tests/bench/beside_kafka.py --nodes 1 --seconds 3 " + PATHS, 480),
+    "one-partition-replicated": Section("{python} tests/bench/beside_kafka.py --nodes 3 --seconds 3 " + PATHS, 600),
+    "spread": Section("{python} tests/bench/spread.py --partitions 100 1000 --seconds 1.5 --norn {norn} --data {data}", 300),
+    "idle-partitions": Section("{python} tests/bench/partitions.py --partitions 5000 --binary {norn} --data {data}", 300),
     "outages": Section(
-        "env NORN_TEST_BINARY={norn} {python} cluster/outages.py --starts 0 --restarts 2 --kills 5 --freezes 2 --mixed 0 --wide 0 "
+        "env NORN_TEST_BINARY={norn} {python} tests/cluster/outages.py --starts 0 --restarts 2 --kills 5 --freezes 2 --mixed 0 --wide 0 "
         "--data {data}",
         480,
     ),
-    "transactions": Section("{python} bench/transactions.py --seconds 2 --warm-up 15 " + PATHS, 300),
-    "share": Section("{python} bench/share.py --nodes 1 --records 500000 " + PATHS, 300),
-    "tls": Section("{python} bench/security.py tls --rounds 3 " + PATHS, 300),
+    "transactions": Section("{python} tests/bench/transactions.py --seconds 2 --warm-up 15 " + PATHS, 300),
+    "share": Section("{python} tests/bench/share.py --nodes 1 --records 500000 " + PATHS, 300),
+    "tls": Section("{python} tests/bench/security.py tls --rounds 3 " + PATHS, 300),
 }
 
 
