@@ -93,7 +93,7 @@ fn start(me: ClientPlan, manners: Manners, workload: Workload, finished: Finishe
     let processes = AtomicU32::new(0);
     let process = move || {
         let work =
-            workload.clone().run_client_with(manners, me.clone(), processes.fetch_add(1, Ordering::Relaxed));
+            workload.clone().run_client(manners, me.clone(), processes.fetch_add(1, Ordering::Relaxed));
         let finished = finished.clone();
         task::supervised("client", async move {
             finished.lock().remove(&client);

@@ -87,12 +87,7 @@ impl Workload {
     }
 
     /// Runs the client's process with this number, from 0. Returns when it has finished its work after [`Phase::Heal`].
-    pub async fn run_client(self, me: ClientPlan, process: u32) {
-        self.run_client_with(Manners::default(), me, process).await;
-    }
-
-    /// Like [`Self::run_client`], for a client that misbehaves as `manners` specifies.
-    pub async fn run_client_with(self, manners: Manners, me: ClientPlan, process: u32) {
+    pub async fn run_client(self, manners: Manners, me: ClientPlan, process: u32) {
         let stream = format!("client/{}/{process}", me.number);
         let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
         let manners = manners.for_role(&me.role);

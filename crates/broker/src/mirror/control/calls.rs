@@ -40,7 +40,7 @@ pub(super) enum Call {
     Report {
         mirror: Uuid,
         order: Option<Order>,
-        /// A random id that is the same in all duplicates of a call with an order. Older versions neither send nor read it.
+        /// A random id that is the same in all duplicates of a call with an order.
         #[serde(default)]
         call_id: Option<u64>,
     },
