@@ -27,11 +27,6 @@ impl Cleanup {
     pub fn deletes(self) -> bool {
         matches!(self, Cleanup::Delete | Cleanup::CompactDelete)
     }
-
-    /// Returns whether the log is compacted.
-    pub fn compacts(self) -> bool {
-        matches!(self, Cleanup::Compact | Cleanup::CompactDelete)
-    }
 }
 
 /// Settings of one log. Durations in milliseconds, sizes in bytes; names are Kafka's topic configs.

@@ -61,11 +61,6 @@ pub fn encode_request<R: Request>(
     Ok(buf.freeze())
 }
 
-/// Returns the correlation id of a response frame. The caller finds the request by it, and so the version to decode.
-pub fn correlation(frame: &Bytes) -> Result<i32, ResponseError> {
-    Ok(Reader::new(frame).i32()?)
-}
-
 /// Decodes a response frame (without its size prefix) to a request of this version: correlation id and body.
 pub fn decode_response<R: Request>(version: i16, frame: Bytes) -> Result<(i32, R::Response), ResponseError> {
     decode::<R>(version, frame, |_| Ok(()))

@@ -94,7 +94,6 @@ mod tests {
             let bytes = encode(5, ApiKey::Metadata, version, &body).unwrap();
             assert_eq!(bytes[..4], (bytes.len() as i32 - 4).to_be_bytes());
             let frame = bytes.slice(4..);
-            assert_eq!(client::correlation(&frame), Ok(5));
             let (correlation, read) = client::decode_response::<MetadataRequest>(version, frame).unwrap();
             assert_eq!((correlation, read.topics.len()), (5, 1), "{version}");
         }

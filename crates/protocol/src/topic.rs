@@ -50,12 +50,6 @@ pub fn collision_key(name: &str) -> String {
     name.replace('.', "_")
 }
 
-/// Returns whether two topics would share a metric name. As in Kafka, a name collides with itself too.
-pub fn collides(a: &str, b: &str) -> bool {
-    let same = |x: u8, y: u8| x == y || (matches!(x, b'.' | b'_') && matches!(y, b'.' | b'_'));
-    a.len() == b.len() && a.bytes().zip(b.bytes()).all(|(x, y)| same(x, y))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -81,11 +75,11 @@ mod tests {
 
     #[test]
     fn dots_and_underscores_collide() {
+        let collides = |one: &str, other: &str| collision_key(one) == collision_key(other);
         assert!(collides("a.b", "a_b"));
         assert!(collides("a.b_c", "a_b.c"));
         assert!(collides("same", "same"));
         assert!(!collides("a-b", "a_b"));
         assert!(!collides("a.b", "a.bc"));
-        assert_eq!(collision_key("a.b_c"), collision_key("a_b.c"));
     }
 }

@@ -21,13 +21,6 @@ pub struct Overrides {
     pub broker: ConfigMap,
 }
 
-impl Overrides {
-    /// Names and values for `Config::overridden`, lowest precedence first.
-    pub fn by_precedence(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.cluster.iter().chain(&self.broker).map(|(name, value)| (name.as_str(), value.as_str()))
-    }
-}
-
 /// One setting in the response to DescribeConfigs. Values are not converted between the units of synonyms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {

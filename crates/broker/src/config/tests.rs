@@ -418,7 +418,8 @@ fn described_settings_have_their_source_synonyms_and_dynamic_values() {
     assert_eq!(find("num.partitions").source, ConfigSource::StaticBroker);
     assert!(find("num.partitions").read_only);
     assert_eq!(find("default.replication.factor").value.as_deref(), Some("1"));
-    assert_eq!(topic_defaults(&config.overridden(overrides.by_precedence()))["retention.ms"], "9");
+    let changes = overrides.cluster.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    assert_eq!(topic_defaults(&config.overridden(changes))["retention.ms"], "9");
 }
 
 #[test]

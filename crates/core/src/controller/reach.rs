@@ -21,7 +21,6 @@ use crate::nodes::listed;
 
 /// A request about the brokers' access to the object store. Each is safe to retry, and its outdated parts change nothing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum ReachRequest {
     /// These broker registrations can access the object store with this id.
     Found { store: Uuid, brokers: Vec<(NodeId, BrokerEpoch)> },

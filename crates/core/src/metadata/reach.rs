@@ -12,7 +12,6 @@ use super::size::Resize;
 
 /// The last report about one broker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
-#[non_exhaustive]
 pub struct ReachReport {
     /// The id of the store that the broker has looked for.
     pub store: Uuid,
@@ -23,7 +22,6 @@ pub struct ReachReport {
 /// A broker's known access to the object store, ordered from worst to best. An outage that affects all brokers does not change
 /// it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum StoreReach {
     /// The broker has failed to read the store's marker while another one could.
     Lacking,

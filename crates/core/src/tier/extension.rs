@@ -14,7 +14,6 @@ use super::{
 
 /// The extension of a manifest. It is empty in a manifest of version 1, which Norn 0.4 wrote.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Extension {
     /// The store id of the writer. It tells clusters with the same cluster id apart.
     pub store: Option<Uuid>,
@@ -32,7 +31,6 @@ pub struct Extension {
 
 /// An object that is no longer part of the log, but is still in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Dropped {
     pub object: ObjectEntry,
     /// When it was dropped (Unix ms).
@@ -42,7 +40,6 @@ pub struct Dropped {
 
 /// The reason why an object is no longer part of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DropCause {
     /// The object's records were deleted.
     Deleted,

@@ -97,7 +97,6 @@ struct State {
     /// When each node last got a wrong 404 for a name.
     missed: BTreeMap<(u64, String), Instant>,
     changes: u64,
-    overwritten: Vec<String>,
 }
 
 impl State {
@@ -220,11 +219,6 @@ impl ObjectsCtl {
         self.state().changes
     }
 
-    /// The names of the objects that a put has overwritten with different bytes.
-    pub fn overwritten(&self) -> Vec<String> {
-        self.state().overwritten.clone()
-    }
-
     /// Applies the changes that are due, and counts those that are still on their way. An observer must not call this.
     pub fn late_puts(&self) -> usize {
         self.apply_due();
@@ -281,10 +275,7 @@ impl ObjectsCtl {
         state.changes += 1;
         let kind = match (state.objects.remove(&name), &content) {
             (_, None) => ChangeKind::Deleted,
-            (Some(before), Some(bytes)) if before != *bytes => {
-                state.overwritten.push(name.clone());
-                ChangeKind::Overwritten
-            }
+            (Some(before), Some(bytes)) if before != *bytes => ChangeKind::Overwritten,
             _ => ChangeKind::Put,
         };
         if let Some(bytes) = content {

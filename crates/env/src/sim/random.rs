@@ -22,11 +22,6 @@ impl RandomStreams {
         Self { seed, trace, streams: Mutex::default() }
     }
 
-    /// The seed that all streams derive from.
-    pub fn seed(&self) -> u64 {
-        self.seed
-    }
-
     /// The stream of that name; the same one each time.
     pub fn stream(&self, name: &str) -> Stream {
         let mut streams = self.streams.lock();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use norn_core::metadata::{StoreReach, Tier, TierOwner};
-use norn_core::tier::{Delay, Ledger};
+use norn_core::tier::{Delay, Manifest};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
