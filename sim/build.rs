@@ -16,12 +16,19 @@ const MARK: &str = "sometimes!(\"";
 /// Begins the name of a probe that only a tape of the corpus must reach.
 const RARE_PREFIX: &str = "rare: ";
 /// The directories of the sources, with the names of their crates.
-const SOURCES: [(&str, &str); 8] = [
+const SOURCES: [(&str, &str); 15] = [
     ("crates/env/src", "norn_env"),
     ("crates/protocol/src", "norn_protocol"),
     ("crates/core/src", "norn_core"),
     ("crates/log/src", "norn_log"),
     ("crates/quorum/src", "norn_quorum"),
+    ("crates/config/src", "norn_config"),
+    ("crates/client/src", "norn_client"),
+    ("crates/node/src", "norn_node"),
+    ("crates/partition/src", "norn_partition"),
+    ("crates/coordinators/src", "norn_coordinators"),
+    ("crates/tier/src", "norn_tier"),
+    ("crates/mirror/src", "norn_mirror"),
     ("crates/broker/src", "norn_broker"),
     ("sim/src", "norn_sim"),
     ("sim/clients/src", "norn_clients"),

@@ -126,7 +126,7 @@ jobs:
       - name: random bugs in the day's changes
         run: |
           since=$(git rev-list -1 --first-parent --before='24 hours ago' HEAD)
-          if [ -n "$since" ] && git diff --quiet "$since" -- crates/{core,log,quorum,broker}/src; then exit 0; fi
+          if [ -n "$since" ] && git diff --quiet "$since" -- crates ':!crates/env' ':!crates/protocol' ':!crates/norn'; then exit 0; fi
           make mutants-random ARGS="${since:+--since $since} --draw $GITHUB_RUN_NUMBER --minutes 240"
           cat "target/mutants/random/draw-$GITHUB_RUN_NUMBER.md" >> "$GITHUB_STEP_SUMMARY"
         shell: bash

@@ -16,7 +16,7 @@ from pathlib import Path
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 OUT = ROOT / "target/coverage"
-CRATES = ["broker", "core", "log", "quorum"]
+CRATES = ["broker", "client", "config", "coordinators", "core", "log", "mirror", "node", "partition", "quorum", "tier"]
 SIGNATURE = r"[a-z(): ]*\bfn (\w+)"
 
 

@@ -188,7 +188,7 @@ mod tests {
             at: Duration::from_secs(1),
             node,
             level: Level::DEBUG,
-            target: "norn_broker::partition::state",
+            target: "norn_partition::partition::state",
             message: message.to_owned(),
             fields: fields.iter().map(|(name, value)| (*name, (*value).to_owned())).collect(),
         }

@@ -8,6 +8,7 @@
 // This crate wraps what is banned elsewhere.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, clippy::disallowed_macros)]
 
+pub mod backoff;
 pub mod budget;
 pub mod clock;
 pub mod crypto;

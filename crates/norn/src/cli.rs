@@ -7,7 +7,6 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use clap_complete::Shell;
-use norn_broker::config;
 use norn_core::metadata::TOPIC_CONFIGS;
 use serde_json::json;
 
@@ -269,7 +268,7 @@ enum DebugCommand {
 fn without_secret(mut error: clap::Error) -> clap::Error {
     let names_secret = |argument: std::ffi::OsString| {
         let argument = argument.to_string_lossy();
-        argument.split('=').take(2).any(config::is_secret)
+        argument.split('=').take(2).any(norn_config::is_secret)
     };
     let is_flag =
         error.get(ContextKind::InvalidArg).is_some_and(|argument| argument.to_string().starts_with('-'));
@@ -326,7 +325,7 @@ fn version() -> String {
 
 fn settings(filter: &str, of_topic: bool, format: Format) -> String {
     let mut listed: Vec<_> =
-        if of_topic { TOPIC_CONFIGS.defs.iter().collect() } else { config::settings().collect() };
+        if of_topic { TOPIC_CONFIGS.defs.iter().collect() } else { norn_config::settings().collect() };
     listed.retain(|setting| !setting.hidden && setting.name.contains(filter));
     listed.sort_unstable_by_key(|setting| setting.name);
     let mut columns = Columns::new(&["SETTING", "DEFAULT", "MEANING"]);
@@ -450,9 +449,9 @@ mod tests {
             let mut words = line.split_whitespace();
             let name = words.next().unwrap_or_default();
             let default = words.next().unwrap_or_default();
-            let values = config::Config::default();
+            let values = norn_config::Config::default();
             let shown = values.values().value(name).unwrap_or("as");
-            assert!(config::setting(name).is_some(), "{name}");
+            assert!(norn_config::setting(name).is_some(), "{name}");
             assert!(default == shown || name == "log.dirs", "{name}: {default} is not {shown}");
         }
     }

@@ -4,7 +4,6 @@ use clap::Args;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRequest};
-use norn_broker::config;
 use norn_core::{acl::Operation, metadata::TOPIC_CONFIGS};
 use norn_protocol::StrBytes;
 use serde_json::json;
@@ -122,7 +121,7 @@ impl<'a> Resource<'a> {
     pub fn warn_without_effect(self, set: &[(String, String)]) {
         let definition = |name: &str| match self {
             Resource::Topic(_) => TOPIC_CONFIGS.get(name).ok(),
-            Resource::Broker(_) | Resource::Cluster => config::setting(name),
+            Resource::Broker(_) | Resource::Cluster => norn_config::setting(name),
             Resource::Group(_) => None,
         };
         for warning in set.iter().filter_map(|(name, value)| definition(name)?.warning_for(value)) {

@@ -4,7 +4,6 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use norn_broker::{StoredMetadata, StoredMetadataError};
 use norn_core::controller::Response;
 use norn_core::metadata::{
     Broker, ConfigResource, CredentialId, Endpoint, MirrorRecord, NodeChanges, Partition, PartitionChange,
@@ -12,6 +11,7 @@ use norn_core::metadata::{
 };
 use norn_core::quota::{Entity, Rates};
 use norn_env::disk::Disk;
+use norn_node::controller::{StoredMetadata, StoredMetadataError};
 use norn_protocol::types::{format_uuid, LeaderEpoch, NodeId};
 use serde::Serialize;
 use serde_json::{json, Value};

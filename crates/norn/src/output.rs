@@ -3,7 +3,7 @@
 
 use std::io::{IsTerminal, Write};
 
-pub use norn_broker::client::printable;
+pub use norn_client::printable;
 use norn_env::clock::{self, Duration, Instant};
 
 /// The delay before the first progress report, so that short operations print none.

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use norn_broker::config::Config;
 use norn_broker::{CarriedOut, RecoveryError, Survivor};
+use norn_config::Config;
 use norn_core::recovery::{Outlook, Plan, Refounding, Report, ReportError};
 use norn_protocol::types::NodeId;
 

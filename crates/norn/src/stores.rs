@@ -1,6 +1,6 @@
 //! The decoders for key stores that need ciphers: PKCS12, and encrypted keys in PEM. The broker decodes the other formats itself.
 
-use norn_broker::security::keys::{Cause, Decoders, Entries, Platform};
+use norn_config::security::keys::{Cause, Decoders, Entries, Platform};
 use norn_env::tls::{CertificateDer, PrivateKeyDer};
 use p12_keystore::error::Error;
 use p12_keystore::{Pkcs12Archive, PrivateKeyBag};

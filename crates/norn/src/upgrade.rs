@@ -2,9 +2,9 @@
 
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::{ApiVersionsRequest, UpdateFeaturesRequest};
-use norn_broker::EXEMPT_TAG;
 use norn_core::acl::Operation;
 use norn_core::admin::NORN_VERSION;
+use norn_node::levels::EXEMPT_TAG;
 
 use crate::client::{str_bytes, Client, ClientError, Grant};
 

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use norn_broker::DerivedObservation;
 use norn_core::producer::ProducerTable;
 use norn_core::replica::EpochEnd;
 use norn_core::Millis;
+use norn_node::observation::DerivedObservation;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset};
 

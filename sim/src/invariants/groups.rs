@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_broker::GroupObservation;
+use norn_node::observation::GroupObservation;
 use norn_protocol::types::Offset;
 
 use super::{ensure, Checked, Process};

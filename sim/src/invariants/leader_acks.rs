@@ -13,9 +13,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::ReplicaObservation;
 use norn_core::metadata::{Image, Partition};
 use norn_core::replica::{EpochEnd, ReplicaState};
+use norn_node::observation::ReplicaObservation;
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 pub(super) use self::causes::QuorumMoment;

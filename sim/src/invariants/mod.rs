@@ -26,11 +26,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::{DeclaredLoss, NOTED_LAG_MIN};
 use norn_core::metadata::{Image, ImageDelta};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
+use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
@@ -187,7 +187,7 @@ impl Cluster {
         self.reloads.observe(host, value, is_damaged)?;
         self.durable.observe(host, value)?;
         self.shares.observe(value)?;
-        if let Some(drained) = value.downcast_ref::<norn_broker::LeaderDrained>() {
+        if let Some(drained) = value.downcast_ref::<norn_node::observation::LeaderDrained>() {
             self.leader_acks.entry(drained.log.partition_id()).or_default().note_drain();
         }
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {

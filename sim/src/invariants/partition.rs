@@ -23,9 +23,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::ReplicaObservation;
 use norn_core::metadata::{FlushMode, Image, Partition, PartitionEpoch};
 use norn_core::replica::{EpochEnd, ReplicaState};
+use norn_node::observation::ReplicaObservation;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::{ensure, Checked, Process};

@@ -11,11 +11,11 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
-use norn_broker::{CoordinatorObservation, DerivedObservation, Observation};
 use norn_core::reload::{compacted, Logged, Reload};
 use norn_core::{group, share_state, txn};
 use norn_env::clock;
 use norn_env::sim::Stream;
+use norn_node::observation::{CoordinatorObservation, DerivedObservation, Observation};
 use norn_protocol::batch::{Record, Records, DECOMPRESSED_MAX};
 use norn_protocol::types::TopicId;
 

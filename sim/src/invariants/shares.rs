@@ -4,9 +4,9 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
-use norn_broker::ShareStep;
 use norn_core::share::{AckType, Acks, Offsets};
 use norn_core::share_state::Progress;
+use norn_node::observation::ShareStep;
 
 use super::Checked;
 use crate::report::Finding;

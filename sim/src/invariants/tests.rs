@@ -1,9 +1,9 @@
 //! Each check with a short history that keeps its invariant, and the step that breaks it.
 
-use norn_broker::ReplicaObservation;
 use norn_core::metadata::{FlushMode, Partition, PartitionEpoch};
 use norn_core::replica::{EpochEnd, ReplicaState};
 use norn_log::epoch_cache::EpochCache;
+use norn_node::observation::ReplicaObservation;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_quorum::{Members, Observation as OfQuorum, Status};
@@ -238,7 +238,7 @@ fn a_snapshot_is_not_sent_for_ever() {
 
 #[test]
 fn a_replica_has_the_epochs_and_producers_of_the_batches_that_its_log_continues() {
-    use norn_broker::DerivedObservation::{Appends, State};
+    use norn_node::observation::DerivedObservation::{Appends, State};
     use norn_protocol::types::{ProducerEpoch, ProducerId};
     let end = |epoch, end| EpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
     let marker = |id| norn_protocol::batch::EndMarker {

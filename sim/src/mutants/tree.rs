@@ -50,7 +50,21 @@ const MACRO_MANIFEST: &str =
     "[package]\nname = \"norn-mutant\"\nversion = \"0.1.0\"\nedition = \"2021\"\npublish = false\n";
 
 /// The crates that patches may change.
-const CRATES: [&str; 6] = ["env", "protocol", "core", "log", "quorum", "broker"];
+const CRATES: [&str; 13] = [
+    "env",
+    "protocol",
+    "core",
+    "log",
+    "quorum",
+    "config",
+    "client",
+    "node",
+    "partition",
+    "coordinators",
+    "tier",
+    "mirror",
+    "broker",
+];
 
 /// The files and directories that a build needs.
 const SOURCES: [&str; 6] = ["Cargo.toml", "Cargo.lock", "clippy.toml", "crates", "sim", "tests"];
@@ -59,7 +73,15 @@ const SOURCES: [&str; 6] = ["Cargo.toml", "Cargo.lock", "clippy.toml", "crates",
 const GENERATED: [&str; 3] = ["java/target", "node_modules", "__pycache__"];
 
 /// A lean build runs only a few seeds, which does not pay for optimising the largest crates.
-const UNOPTIMISED_IF_LEAN: [&str; 2] = ["norn-broker", "norn-sim"];
+const UNOPTIMISED_IF_LEAN: [&str; 7] = [
+    "norn-node",
+    "norn-partition",
+    "norn-coordinators",
+    "norn-tier",
+    "norn-mirror",
+    "norn-broker",
+    "norn-sim",
+];
 
 /// A copy of the source tree in `dir`, beside its build directory.
 pub struct Tree {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use norn_broker::config::{self, Config, ConfigError, Layer, Source, Warning};
+use norn_config::{Config, ConfigError, Layer, Source, Warning};
 
 type Settings = BTreeMap<String, String>;
 
@@ -89,7 +89,7 @@ fn wrong_value(config: &Config, all: &Settings) -> Option<String> {
 /// Of the stated names of one setting, topics must inherit the first.
 fn wrong_synonym(config: &Config, all: &Settings) -> Option<String> {
     let inherited = config.values().effective();
-    config::settings().filter(|setting| !setting.synonyms.is_empty()).find_map(|setting| {
+    norn_config::settings().filter(|setting| !setting.synonyms.is_empty()).find_map(|setting| {
         let names =
             || std::iter::once(setting.name).chain(setting.synonyms.iter().map(|synonym| synonym.name));
         let first = names().find(|name| all.contains_key(*name))?;
@@ -127,7 +127,7 @@ fn needs_warning(config: &Config, all: &Settings, name: &str) -> Option<bool> {
     if name.starts_with("listener.name.client.") {
         return Some(config.listeners.iter().all(|listener| listener.name != "CLIENT"));
     }
-    let setting = config::setting(name)?;
+    let setting = norn_config::setting(name)?;
     if setting.without_effect.is_some() {
         return Some(value(name) != setting.default);
     }

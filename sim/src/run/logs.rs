@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use madsim::time::TimeHandle;
+use norn_broker::expand_log_filter;
 use norn_env::sim::node;
 use norn_env::sync::Mutex;
 use norn_log::LogId;
@@ -129,7 +130,7 @@ pub fn install(filter: Option<&str>, records: bool) {
     let keep = Keep.and_then(Search).with_filter(checked);
     let printed = filter.map(|filter| {
         // madsim's span would name the node a second time. A later directive of the user replaces this one.
-        let with_default = |filter| EnvFilter::try_new(format!("madsim=off,{filter}"));
+        let with_default = |filter| EnvFilter::try_new(expand_log_filter(&format!("madsim=off,{filter}")));
         let filter = with_default(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
         tracing_subscriber::fmt::layer().with_timer(Virtual).with_ansi(false).with_filter(filter)
     });
@@ -139,9 +140,10 @@ pub fn install(filter: Option<&str>, records: bool) {
 
 /// A layer that keeps the lines of brokers and clients.
 fn recorder<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
-    let brokers =
-        ["norn_broker", "norn_core", "norn_log", "norn_quorum"].map(|target| (target, Level::DEBUG));
-    let targets = Targets::new().with_targets(brokers).with_target("norn_sim", Level::TRACE);
+    let filter = expand_log_filter(
+        "norn_broker=debug,norn_core=debug,norn_log=debug,norn_quorum=debug,norn_sim=trace",
+    );
+    let targets: Targets = filter.parse().expect("the filter is valid");
     Record.with_filter(targets)
 }
 

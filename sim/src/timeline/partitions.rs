@@ -61,7 +61,7 @@ mod tests {
             at: Duration::from_millis(3),
             node: 1,
             level: Level::DEBUG,
-            target: "norn_broker::partition::state",
+            target: "norn_partition::partition::state",
             message: message.to_owned(),
             fields: vec![("log", "t0-1".to_owned()), ("high_watermark", "17".to_owned())],
         };

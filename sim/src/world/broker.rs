@@ -374,7 +374,7 @@ impl BrokerHost {
     }
 
     /// The configuration of a process that starts now.
-    pub fn config(&self) -> norn_broker::config::Config {
+    pub fn config(&self) -> norn_config::Config {
         process::config(&self.secured_settings()).expect("the broker has already started with these settings")
     }
 

@@ -7,10 +7,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use madsim::runtime::Handle;
-use norn_broker::{StoredBatch, StoredMetadata};
 use norn_core::metadata::{Image, Topic};
 use norn_env::clock;
 use norn_env::disk::Disk;
+use norn_node::controller::{StoredBatch, StoredMetadata};
 use norn_protocol::topic::TopicName;
 use norn_protocol::types::NodeId;
 

@@ -4,9 +4,9 @@ use std::any::Any;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use norn_broker::Observation;
 use norn_core::metadata::{Departure, Image};
 use norn_env::sync::Mutex;
+use norn_node::observation::Observation;
 use norn_protocol::types::NodeId;
 use norn_quorum::Members;
 

@@ -15,12 +15,13 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Monitor, Observation};
+use norn_broker::Monitor;
 use norn_core::health::Subject;
 use norn_core::metadata::{Departure, Image, Topic};
 use norn_env::clock;
 use norn_env::sim::{node, world, NetCtl};
 use norn_env::sync::Mutex;
+use norn_node::observation::Observation;
 use norn_protocol::types::PartitionIndex;
 
 use super::idle::Busy;

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::{Observation, ShareObservation};
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
 use norn_clients::workload::{liveness, Plan};
 use norn_env::sim::node;
+use norn_node::observation::{Observation, ShareObservation};
 
 use super::{BrokerHost, Newest};
 

@@ -5,11 +5,11 @@ use std::path::Path;
 
 use norn::settings::providers::{resolve, Surroundings};
 use norn::stores::PLATFORM;
-use norn_broker::config::{Layer, Source};
-use norn_broker::security::keys::{
+use norn_config::security::keys::{
     revocation_lists, Certificate, Content, Identity, KeyStore, PrincipalRules, TrustStore,
 };
-use norn_broker::security::oauth::{Endpoint, Expected, KeySet};
+use norn_config::security::oauth::{Endpoint, Expected, KeySet};
+use norn_config::{Layer, Source};
 
 const PASSWORD: &str = "Hunter2x";
 /// The bytes before the secret in a private key (RFC 8410, section 10.3).

@@ -3,14 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use norn_broker::{
-    config::{
-        jaas,
-        sasl::{Mechanism, SaslRules},
-    },
-    security::sasl::{Check, Checked, Login, Step},
+use norn_config::{
+    jaas,
+    sasl::{Mechanism, SaslRules},
 };
 use norn_core::metadata::{CredentialId, ScramCredential};
+use norn_node::security::sasl::{Check, Checked, Login, Step};
 
 /// Separates the frames of an input. It is in no text.
 const NEXT_FRAME: u8 = 0xfe;

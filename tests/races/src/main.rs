@@ -8,7 +8,7 @@ extern crate primitives as norn_env;
 extern crate primitives as std;
 extern crate primitives as tokio;
 
-#[path = "../../../crates/broker/src/partition/shard/ready.rs"]
+#[path = "../../../crates/partition/src/partition/shard/ready.rs"]
 mod ready;
 
 mod partition;

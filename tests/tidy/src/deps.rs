@@ -6,10 +6,10 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
 
 use crate::{source, Violation};
 
-/// The crates of the workspace that each crate may depend on, also in tests.
+/// For each crate below the broker's, the crates of the workspace that it may depend on, also in tests.
+///
+/// The crates above these need no row: Cargo rejects a cycle, and ARCHITECTURE.md says what each knows nothing of.
 const MAY_KNOW: &[(&str, &[&str])] = &[
-    ("norn", &["norn-broker", "norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"]),
-    ("norn-broker", &["norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"]),
     ("norn-quorum", &["norn-log", "norn-env"]),
     ("norn-log", &["norn-protocol", "norn-env"]),
     ("norn-core", &["norn-protocol"]),
@@ -17,18 +17,10 @@ const MAY_KNOW: &[(&str, &[&str])] = &[
     ("norn-env", &[]),
     // Clients that shared code with the broker would share its bugs, and no checker would detect them.
     ("norn-clients", &["norn-env"]),
-    (
-        "norn-sim",
-        &["norn-clients", "norn-broker", "norn-quorum", "norn-log", "norn-core", "norn-protocol", "norn-env"],
-    ),
-    ("norn-properties", &["norn", "norn-broker", "norn-core", "norn-log", "norn-protocol"]),
-    ("norn-tidy", &[]),
-    ("norn-golden", &["norn-core"]),
-    (TEST_SIZE, &[]),
 ];
 
-/// The crate that any crate may use as a dev-dependency, but not as a normal dependency.
-const TEST_SIZE: &str = "norn-test-size";
+/// The crates that any crate may use as dev-dependencies, but not as normal dependencies.
+const TEST_HELPERS: [&str; 2] = ["norn-test-size", "norn-golden"];
 
 /// For each crate, the crates that it must not depend on, even indirectly.
 const MUST_LACK: &[(&str, &[&str])] = &[
@@ -36,6 +28,10 @@ const MUST_LACK: &[(&str, &[&str])] = &[
     ("norn-core", &["tokio", "madsim", "madsim-tokio", "norn-env", "norn-log", "rand"]),
     ("norn-quorum", &["norn-core"]),
     ("norn-log", &["norn-core", "norn-quorum"]),
+    // These are side by side, so that an edit of one does not rebuild the other.
+    ("norn-client", &["norn-node"]),
+    ("norn-tier", &["norn-mirror"]),
+    ("norn-mirror", &["norn-tier"]),
 ];
 
 /// For each wrapped third-party crate, the only crates that may depend on it directly.
@@ -85,14 +81,14 @@ fn beneath(metadata: &Metadata, id: &PackageId) -> BTreeSet<String> {
 pub fn check(packages: &[Package]) -> Vec<Violation> {
     let mut found = vec![];
     for package in packages {
-        let Some((_, allowed)) = MAY_KNOW.iter().find(|(name, _)| *name == package.name) else {
-            let what = "a new crate: list its allowed dependencies in tests/tidy/src/deps.rs";
-            found.push(Violation::new(&package.name, what));
-            continue;
-        };
-        for other in package.named.iter().filter(|other| MAY_KNOW.iter().any(|(name, _)| name == other)) {
-            let is_test_helper = other == TEST_SIZE && !package.beneath.contains(TEST_SIZE);
-            if !allowed.contains(&other.as_str()) && !is_test_helper {
+        let allowed = MAY_KNOW.iter().find(|(name, _)| *name == package.name).map(|(_, allowed)| allowed);
+        for other in package.named.iter().filter(|other| other.starts_with("norn")) {
+            let is_allowed = if TEST_HELPERS.contains(&other.as_str()) {
+                !package.beneath.contains(other)
+            } else {
+                allowed.is_none_or(|allowed| allowed.contains(&other.as_str()))
+            };
+            if !is_allowed {
                 found.push(Violation::new(&package.name, format!("must not depend on {other}")));
             }
         }
@@ -152,12 +148,7 @@ mod tests {
 
     #[test]
     fn only_tests_may_depend_on_the_test_size() {
-        assert_eq!(check(&[package("norn-log", &[TEST_SIZE], &[])]), []);
-        assert_eq!(check(&[package("norn-log", &[TEST_SIZE], &[TEST_SIZE])]).len(), 1);
-    }
-
-    #[test]
-    fn a_new_crate_needs_a_rule() {
-        assert_eq!(check(&[package("norn-extra", &[], &[])]).len(), 1);
+        assert_eq!(check(&[package("norn-log", &["norn-test-size"], &[])]), []);
+        assert_eq!(check(&[package("norn-log", &["norn-test-size"], &["norn-test-size"])]).len(), 1);
     }
 }

@@ -13,7 +13,6 @@ pub mod deps;
 pub mod documents;
 pub mod error_codes;
 pub mod idioms;
-pub mod layers;
 pub mod lengths;
 pub mod links;
 pub mod probes;

@@ -146,7 +146,7 @@ const RULES: &[Rule] = &[
         instead: "a hash function with a specified result: that of std may change with Rust's version",
         // These use a hash only to recognise an equal value.
         allowed: &[
-            "crates/broker/src/security/audit.rs",
+            "crates/node/src/security/audit.rs",
             "crates/core/src/producer/order/gaps.rs",
             "sim/src/invariants/quorum.rs",
             "sim/src/world/stored.rs",
@@ -167,7 +167,7 @@ const RULES: &[Rule] = &[
         instead: "a stable sort or a BTreeSet: the order of equal keys may change with Rust's version",
         allowed: &[
             // The keys are unique.
-            "crates/broker/src/config/describe.rs",
+            "crates/config/src/describe.rs",
             "crates/core/src/assignor/",
             "crates/env/src/objects/directory.rs",
             "crates/env/src/sim/deadlines.rs",
@@ -190,12 +190,19 @@ const RULES: &[Rule] = &[
         words: &["debug_assertions", "debug_assert!", "debug_assert_eq!", "debug_assert_ne!"],
         counts: In::Code,
         instead: "assert!: only some of the simulator's profiles have debug assertions in this crate",
-        // sim/profiles.toml enables debug assertions for these four crates in every profile.
+        // sim/profiles.toml enables debug assertions for these crates in every profile.
         allowed: &[
             "crates/broker/",
+            "crates/client/",
+            "crates/config/",
+            "crates/coordinators/",
             "crates/core/",
             "crates/log/",
+            "crates/mirror/",
+            "crates/node/",
+            "crates/partition/",
             "crates/quorum/",
+            "crates/tier/",
             PARENT,
             BINARY,
             "tests/",

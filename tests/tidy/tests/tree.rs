@@ -5,8 +5,7 @@
 use std::{collections::BTreeMap, fs, sync::OnceLock};
 
 use norn_tidy::{
-    builds, deps, documents, error_codes, idioms, layers, lengths, links, probes, source, terms, words,
-    Violation,
+    builds, deps, documents, error_codes, idioms, lengths, links, probes, source, terms, words, Violation,
 };
 
 #[track_caller]
@@ -49,12 +48,6 @@ fn the_tree_is_found() {
 #[test]
 fn dependencies_point_one_way() {
     nothing(deps::check(&deps::packages().expect("cargo metadata")));
-}
-
-#[test]
-fn the_modules_of_the_broker_import_only_downwards() {
-    nothing(layers::check(tree()));
-    nothing(layers::check_table(&text_of("ARCHITECTURE.md")));
 }
 
 #[test]

@@ -1,18 +1,20 @@
 //! AddOffsetsToTxn (key 25): adds a group's partition of `__consumer_offsets` to a transaction of the first protocol version.
 
 use kafka_protocol::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
+use norn_coordinators::{groups::OFFSETS_TOPIC, transactions::TxnCoordinators};
 use norn_core::{
     group::partition_for,
     txn::{Producer, Request},
 };
 use norn_env::clock::Duration;
+use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
     common::coordinators::txn::{ask_coordinator, code_of, producer},
     Call, TopicCreator,
 };
-use crate::{controller::Controller, groups::OFFSETS_TOPIC, server::Reply, transactions::TxnCoordinators};
+use crate::server::Reply;
 
 const FENCED_SINCE: i16 = 2;
 /// How long the creation of the offsets topic may take. Then the client gets COORDINATOR_NOT_AVAILABLE, and retries.

@@ -16,6 +16,7 @@ use kafka_protocol::messages::{
     },
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
 };
+use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::{
     acl::{Operation, Resource},
     metadata::{is_internal, Image},
@@ -35,7 +36,7 @@ use super::{
     },
     Call, Yielder,
 };
-use crate::{server::Reply, transactions::TxnCoordinators};
+use crate::server::Reply;
 
 const FENCED_SINCE: i16 = 2;
 const BATCHED_SINCE: i16 = 4;

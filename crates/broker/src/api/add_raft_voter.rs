@@ -9,6 +9,7 @@ use std::sync::Arc;
 use kafka_protocol::messages::{AddRaftVoterRequest, AddRaftVoterResponse};
 use norn_core::controller::Failure;
 use norn_env::clock::Instant;
+use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -16,7 +17,6 @@ use super::{
     Call,
 };
 use crate::{
-    controller::Controller,
     nodes::{self, Meter},
     server::Reply,
 };

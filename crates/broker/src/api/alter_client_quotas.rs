@@ -10,6 +10,10 @@ use norn_core::{
     quota::{QuotaChange, QuotaError},
 };
 use norn_env::clock::Instant;
+use norn_node::{
+    controller::{Controller, RequestError},
+    security::audit::Audit,
+};
 
 use super::{
     common::{
@@ -18,11 +22,7 @@ use super::{
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{
-    controller::{Controller, RequestError},
-    security::audit::Audit,
-    server::Reply,
-};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -6,7 +6,9 @@ use kafka_protocol::messages::{
     AlterConfigsRequest, AlterConfigsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_config::Config;
 use norn_core::controller::Wanted;
+use norn_node::{controller::Controller, security::authorizer::Authorizer};
 
 use super::{
     common::{
@@ -15,7 +17,7 @@ use super::{
     },
     error_code, Call,
 };
-use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -11,13 +11,15 @@ use norn_core::{
     metadata::Image,
     nodes::listed,
 };
+use norn_node::controller::Controller;
 use norn_protocol::types::{NodeId, PartitionIndex};
+use norn_tier::confirm_reach;
 
 use super::{
     common::{admin::item_results::ItemResults, limits::listing::Messages, request::strings::str_bytes},
     Call, Change, Yielder,
 };
-use crate::{controller::Controller, server::Reply, tier::confirm_reach};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -7,10 +7,11 @@ use kafka_protocol::messages::{
     alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult},
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
 };
+use norn_partition::{data_dirs::DataDirs, partition::PartitionTable};
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{Call, Replicas, Yielder};
-use crate::{data_dirs::DataDirs, partition::PartitionTable, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

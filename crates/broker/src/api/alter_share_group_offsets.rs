@@ -11,6 +11,7 @@ use kafka_protocol::messages::{
     },
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
 };
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     group::{
@@ -19,6 +20,7 @@ use norn_core::{
     },
     metadata::Image,
 };
+use norn_node::controller::Controller;
 use norn_protocol::{
     types::{Offset, PartitionIndex, TopicId},
     ErrorCode,
@@ -31,11 +33,7 @@ use super::{
     },
     Call, Responder, TopicCreator, Yielder,
 };
-use crate::{
-    controller::Controller,
-    coordinator::Coordinators,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 type Offsets = BTreeMap<PartitionKey, Option<Offset>>;
 

@@ -12,16 +12,16 @@ use norn_core::{
     controller::{CredentialError, Failure, Request, UserChange, UserRequest},
     metadata::{ScramCredential, ScramMechanism},
 };
+use norn_node::{
+    controller::Controller,
+    security::{audit::Audit, sasl::scram},
+};
 
 use super::{
     common::{admin::item_results::ItemResults, request::strings::str_bytes},
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{
-    controller::Controller,
-    security::{audit::Audit, sasl::scram},
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// The maximum number of users per controller request. Even with the longest names and salts, the request fits into one
 /// inter-node message.

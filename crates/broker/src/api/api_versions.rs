@@ -6,11 +6,13 @@ use kafka_protocol::messages::{
     ApiKey, ApiVersionsRequest, ApiVersionsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_config::Config;
 use norn_core::admin::{features, Feature};
+use norn_node::controller::Controller;
 use norn_protocol::{versions, ErrorCode};
 
 use super::{Call, Responder, HANDLED};
-use crate::{config::Config, controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -7,12 +7,14 @@ use kafka_protocol::messages::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
     assignor::Assignment,
     group::{Coordinator, DescribedConsumer, DescribedConsumerGroup, Refusal},
     metadata::Image,
 };
+use norn_node::{budgets::Budgets, controller::Controller};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -23,7 +25,7 @@ use super::{
     },
     Access, Call, Yielder,
 };
-use crate::{budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 /// From this version on, a member's description says which protocol it speaks.
 const MEMBER_TYPE_SINCE: i16 = 1;

@@ -7,6 +7,8 @@ use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_config::{Config, GroupProtocols};
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     assignor::{Assignment, Assignor, Pattern},
@@ -25,11 +27,7 @@ use super::{
     },
     Call, Responder, Yielder,
 };
-use crate::{
-    config::{Config, GroupProtocols},
-    coordinator::Coordinators,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 /// The epoch with which a member joins.
 const JOINING: i32 = 0;

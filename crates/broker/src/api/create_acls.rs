@@ -8,6 +8,7 @@ use norn_core::{
     acl::{Acl, InvalidAcl, Operation, PatternType, Permission, ResourceType},
     controller::{ControllerError, Failure, Request, ITEMS_MAX},
 };
+use norn_node::security::authorizer::Authorizer;
 
 use super::{
     common::{
@@ -16,7 +17,7 @@ use super::{
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{security::authorizer::Authorizer, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: CreateAclsRequest, authorizer: &Authorizer) -> Reply {
     let count = request.creations.len();

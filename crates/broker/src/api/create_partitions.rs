@@ -9,7 +9,9 @@ use norn_core::{
     acl::{Operation, Resource},
     controller::{Failure, PartitionsToCreate, Request},
 };
+use norn_node::{controller::Controller, security::quotas::mutate};
 use norn_protocol::{types::NodeId, ErrorCode};
+use norn_tier::confirm_reach;
 
 use super::{
     common::{
@@ -23,7 +25,7 @@ use super::{
     },
     Call, Change, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, security::quotas::mutate, server::Reply, tier::confirm_reach};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -11,6 +11,7 @@ use norn_core::{
     controller::{self, CreatedTopic, Failure},
     metadata::{ConfigLayers, ConfigMap, Image, TOPIC_CONFIGS},
 };
+use norn_node::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig};
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
@@ -29,9 +30,7 @@ use super::{
     },
     Call, Change, TopicCreator, Yielder,
 };
-use crate::{
-    budgets::Budgets, controller::Controller, effective_config::EffectiveConfig, server::Reply, tier,
-};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,
@@ -46,13 +45,15 @@ pub(super) async fn handle(
     let denied = call.access.denied(&request.topics, need).await;
     let image = controller.image();
     let needs_store = |topic: &CreatableTopic| {
-        let is_tiered =
-            topic.configs.iter().any(|config| tier::enables_tiering(&config.name, config.value.as_deref()));
+        let is_tiered = topic
+            .configs
+            .iter()
+            .any(|config| norn_tier::enables_tiering(&config.name, config.value.as_deref()));
         is_tiered && !denied.contains(&topic.name) && image.topic_by_name(&topic.name).is_none()
     };
     let mut store_failure = None;
     if request.topics.iter().any(needs_store) {
-        store_failure = tier::probe_store(controller, deadline).await.err();
+        store_failure = norn_tier::probe_store(controller, deadline).await.err();
     }
 
     let lacks_store = |topic: &CreatableTopic| match &store_failure {

@@ -12,6 +12,7 @@ use norn_core::{
     controller::{ControllerError, Failure, Request, ITEMS_MAX},
 };
 use norn_env::clock::{self, Instant};
+use norn_node::{controller::RequestError, security::authorizer::Authorizer};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -24,7 +25,7 @@ use super::{
     },
     Call, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{controller::RequestError, security::authorizer::Authorizer, server::Reply};
+use crate::server::Reply;
 
 /// The ACLs that one filter selects, or the filter's error.
 type Selected = Result<Vec<Arc<Acl>>, Failure>;

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{
     delete_groups_response::DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
 };
+use norn_coordinators::coordinator::{await_response, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Event, Response},
@@ -13,10 +14,7 @@ use super::{
     common::{admin::change::word, coordinators::group::COORDINATOR_TIMEOUT, request::strings::shared_str},
     error_code, Call, Change, Yielder,
 };
-use crate::{
-    coordinator::{await_response, Coordinators},
-    server::Reply,
-};
+use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: DeleteGroupsRequest, coordinators: &Coordinators) -> Reply {
     let responder = call.responder();

@@ -6,6 +6,7 @@ use kafka_protocol::messages::{
     delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult,
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
 };
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     group::{
@@ -13,6 +14,7 @@ use norn_core::{
         Refusal, Slot,
     },
 };
+use norn_node::controller::Controller;
 use norn_protocol::{
     types::{PartitionIndex, TopicId},
     ErrorCode,
@@ -25,11 +27,7 @@ use super::{
     },
     Call, Responder, Yielder,
 };
-use crate::{
-    controller::Controller,
-    coordinator::Coordinators,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 pub(super) async fn handle(
     call: Call,

@@ -8,13 +8,16 @@ use std::{
 use kafka_protocol::messages::{
     delete_topics_response::DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
 };
+use norn_config::Config;
 use norn_core::{
     acl::{Operation, Resource},
     controller::{Failure, Request},
     metadata::{Image, Topic},
 };
 use norn_env::clock;
+use norn_node::{controller::Controller, security::quotas::mutate};
 use norn_protocol::{types::TopicId, ErrorCode};
+use norn_tier::flush_tiers;
 
 use super::{
     common::{
@@ -24,9 +27,7 @@ use super::{
     },
     Call, Change, Yielder,
 };
-use crate::{
-    config::Config, controller::Controller, security::quotas::mutate, server::Reply, tier::flush_tiers,
-};
+use crate::server::Reply;
 
 /// From this version on, clients know the error TOPIC_DELETION_DISABLED.
 const DELETION_DISABLED_SINCE: i16 = 3;

@@ -8,13 +8,14 @@ use kafka_protocol::messages::{
 };
 use norn_core::acl::{Acls, Filter};
 use norn_env::task;
+use norn_node::security::authorizer::Authorizer;
 use norn_protocol::ErrorCode;
 
 use super::{
     common::{admin::acl_fields::FilterFields, request::strings::str_bytes},
     Call,
 };
-use crate::{security::authorizer::Authorizer, server::Reply};
+use crate::server::Reply;
 
 /// The number of ACLs that are handled in one step, which takes well below a millisecond.
 const ACLS_AT_ONCE: usize = 1000;

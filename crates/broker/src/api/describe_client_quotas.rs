@@ -9,9 +9,10 @@ use norn_core::{
     quota::{Entity, Rates},
 };
 use norn_env::task;
+use norn_node::controller::Controller;
 
 use super::{common::request::strings::str_bytes, Call};
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 /// The number of entities that are handled in one step, which takes well below a millisecond.
 const ENTITIES_AT_ONCE: usize = 256;

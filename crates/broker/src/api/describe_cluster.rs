@@ -11,13 +11,14 @@ use norn_core::{
     acl::{Operation, Resource},
     health::Visibility,
 };
+use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
     common::{authorization::access::failure, request::strings::str_bytes},
     Call,
 };
-use crate::{controller::Controller, health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
+use crate::{health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;

@@ -9,11 +9,13 @@ use kafka_protocol::messages::{
     },
     DescribeConfigsRequest, DescribeConfigsResponse,
 };
+use norn_config::{describe, Config, Described, Overrides};
 use norn_core::{
     acl::Operation,
     metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, SetAt, GROUP_CONFIGS, TOPIC_CONFIGS},
     throttle::{FOLLOWER_RATE, LEADER_RATE},
 };
+use norn_node::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -28,13 +30,7 @@ use super::{
     },
     Call, Loggers,
 };
-use crate::{
-    budgets::Budgets,
-    config::{describe, Config, Described, Overrides},
-    controller::Controller,
-    effective_config::EffectiveConfig,
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// A type of resources (Kafka's `ConfigResource.Type`).
 const CLIENT_METRICS: i8 = 16;

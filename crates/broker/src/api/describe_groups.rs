@@ -6,10 +6,12 @@ use kafka_protocol::messages::{
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
     DescribeGroupsRequest, DescribeGroupsResponse,
 };
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Resource, OPERATIONS_NOT_ASKED},
     group::{Coordinator, DescribedGroup as Described},
 };
+use norn_node::budgets::Budgets;
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -20,7 +22,7 @@ use super::{
     },
     Call,
 };
-use crate::{budgets::Budgets, coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 /// From this version on, a group that does not exist is an error. Before, its state is "Dead" without an error.
 const NOT_FOUND_SINCE: i16 = 6;

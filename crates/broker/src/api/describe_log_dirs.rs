@@ -12,14 +12,14 @@ use kafka_protocol::messages::{
 };
 use norn_core::replica::offset_lag;
 use norn_env::{clock::Duration, disk::Space};
+use norn_partition::{
+    data_dirs::{DataDir, DataDirs},
+    partition::{Partition, PartitionTable},
+};
 use norn_protocol::{types::TopicId, ErrorCode};
 
 use super::{common::request::strings::str_bytes, Call, Replicas, Yielder};
-use crate::{
-    data_dirs::{DataDir, DataDirs},
-    partition::{Partition, PartitionTable},
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// How long the disks may take to measure the space on their volumes. Then the response contains [`UNKNOWN_BYTES`].
 const SPACE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -10,6 +10,8 @@ use kafka_protocol::messages::{
 };
 use norn_core::acl::{Operation, Resource};
 use norn_env::clock::{self, Instant};
+use norn_node::budgets::Reservation;
+use norn_partition::partition::Partition;
 use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
 
 use super::{
@@ -20,7 +22,7 @@ use super::{
     },
     Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{budgets::Reservation, partition::Partition, server::Reply};
+use crate::server::Reply;
 
 /// The maximum number of producers in one response. It equals the limit on elements in a request.
 const PRODUCERS_MAX: usize = ELEMENTS_MAX;

@@ -10,13 +10,16 @@ use kafka_protocol::messages::{
     describe_quorum_response::{Listener, Node, PartitionData, ReplicaState, TopicData},
     BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName,
 };
+use norn_config::Config;
 use norn_env::clock;
+use norn_node::controller::Controller;
+use norn_partition::data_dirs::DataDirs;
 use norn_protocol::ErrorCode;
 use norn_quorum::Member;
 use uuid::Uuid;
 
 use super::{common::request::strings::str_bytes, Call};
-use crate::{config::Config, controller::Controller, data_dirs::DataDirs, server::Reply};
+use crate::server::Reply;
 
 /// Kafka's name for the metadata log, and its only partition.
 const METADATA_TOPIC: &str = "__cluster_metadata";

@@ -12,6 +12,7 @@ use kafka_protocol::messages::{
     },
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
 };
+use norn_coordinators::{coordinator::Coordinators, share::state::ShareStates};
 use norn_core::{
     acl::{Operation, Resource},
     group::{
@@ -22,6 +23,8 @@ use norn_core::{
     share_state::{Outcome, Request, ShareKey, Snapshot, StateError},
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_node::{budgets::Budgets, controller::Controller};
+use norn_partition::partition::readable_offsets;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
@@ -35,10 +38,7 @@ use super::{
     },
     Access, Call, Yielder,
 };
-use crate::{
-    budgets::Budgets, controller::Controller, coordinator::Coordinators, partition::readable_offsets,
-    server::Reply, share::state::ShareStates,
-};
+use crate::server::Reply;
 
 /// How long the share coordinators may take for one group. A partition without an answer then has an error.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);

@@ -14,13 +14,14 @@ use norn_core::{
     admin::Pager,
     metadata::{Partition, Topic},
 };
+use norn_node::controller::Controller;
 use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
 
 use super::{
     common::{partitions::listener_view::ListenerView, request::strings::str_bytes},
     Call, Yielder,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -6,11 +6,16 @@ use kafka_protocol::messages::{
     describe_transactions_response::{TopicData, TransactionState},
     DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId, TopicName,
 };
+use norn_coordinators::{
+    coordinator::await_response,
+    transactions::{TxnCoordinators, TxnMachine},
+};
 use norn_core::{
     acl::{Operation, Resource},
     txn::Transaction,
 };
 use norn_env::clock::Instant;
+use norn_node::budgets::Budgets;
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -21,12 +26,7 @@ use super::{
     },
     Access, Call,
 };
-use crate::{
-    budgets::Budgets,
-    coordinator::await_response,
-    server::Reply,
-    transactions::{TxnCoordinators, TxnMachine},
-};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -5,9 +5,10 @@ use kafka_protocol::messages::{
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
 };
 use norn_core::{admin::described_users, metadata::ScramMechanism};
+use norn_node::controller::Controller;
 
 use super::{common::request::strings::str_bytes, Call, Yielder};
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

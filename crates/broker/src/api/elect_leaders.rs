@@ -9,6 +9,8 @@ use norn_core::{
     controller::{ControllerError, Election, Failure, Request, ITEMS_MAX},
     metadata::Image,
 };
+use norn_node::controller::Controller;
+use norn_partition::handover;
 use norn_protocol::{
     types::{PartitionId, PartitionIndex, TopicId},
     ErrorCode,
@@ -22,7 +24,7 @@ use super::{
     },
     Call, Change, Yielder,
 };
-use crate::{controller::Controller, handover, server::Reply};
+use crate::server::Reply;
 
 /// The partitions of one topic. The id is missing if there is no such topic.
 type Requested = (TopicName, Option<TopicId>, Vec<i32>);

@@ -1,13 +1,14 @@
 //! EndTxn (key 26): commits or aborts a transaction. The response is sent once the outcome is durable, before the markers.
 
 use kafka_protocol::messages::{EndTxnRequest, EndTxnResponse, ProducerId};
+use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::txn::{Producer, Request};
 
 use super::{
     common::coordinators::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
 };
-use crate::{server::Reply, transactions::TxnCoordinators};
+use crate::server::Reply;
 
 const FENCED_SINCE: i16 = 2;
 /// From this version on, the producer epoch is bumped after each transaction, and the response contains the new epoch (KIP-890).

@@ -6,6 +6,7 @@ use kafka_protocol::messages::{
     find_coordinator_response::Coordinator, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_coordinators::groups::OFFSETS_TOPIC;
 use norn_core::{
     acl::{Operation, Resource},
     controller::Failure,
@@ -14,13 +15,14 @@ use norn_core::{
     txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::Duration;
+use norn_node::{controller::Controller, status::Board};
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
     common::authorization::access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
 };
-use crate::{controller::Controller, groups::OFFSETS_TOPIC, server::Reply, status::Board};
+use crate::server::Reply;
 
 const KEY_GROUP: i8 = 0;
 const KEY_TRANSACTION: i8 = 1;

@@ -1,6 +1,7 @@
 //! Heartbeat (key 12).
 
 use kafka_protocol::messages::{HeartbeatRequest, HeartbeatResponse};
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{self as core, Event, Response};
 use norn_protocol::ErrorCode;
 
@@ -8,7 +9,7 @@ use super::{
     common::{coordinators::group, request::strings},
     error_code, Call,
 };
-use crate::{coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, request: HeartbeatRequest, coordinators: &Coordinators) -> Reply {
     let responder = call.responder();

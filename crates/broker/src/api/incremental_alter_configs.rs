@@ -5,7 +5,9 @@ use kafka_protocol::messages::{
     incremental_alter_configs_response::AlterConfigsResourceResponse, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResponse,
 };
+use norn_config::Config;
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure, Wanted};
+use norn_node::{controller::Controller, security::authorizer::Authorizer};
 
 use super::{
     common::{
@@ -14,7 +16,7 @@ use super::{
     },
     error_code, Call, Loggers,
 };
-use crate::{config::Config, controller::Controller, security::authorizer::Authorizer, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -2,6 +2,7 @@
 //! transactional one gets the next epoch of its transactional id, which fences earlier producers and aborts their transaction.
 
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProducerId};
+use norn_coordinators::transactions::{ProducerIds, TxnCoordinators};
 use norn_core::{
     acl::{Operation, Resource},
     txn::{Producer, Request},
@@ -16,10 +17,7 @@ use super::{
     },
     Call,
 };
-use crate::{
-    server::Reply,
-    transactions::{ProducerIds, TxnCoordinators},
-};
+use crate::server::Reply;
 
 /// How long the allocation of a new block may take. Then the client gets an error, and retries.
 const BLOCK_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,6 +3,8 @@
 use kafka_protocol::messages::{
     join_group_response::JoinGroupResponseMember, JoinGroupRequest, JoinGroupResponse,
 };
+use norn_config::Config;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{Event, JoinRequest, JoinResponse, Protocol, Response};
 use norn_env::{clock::Duration, rand};
 use norn_protocol::ErrorCode;
@@ -12,11 +14,7 @@ use super::{
     common::{coordinators::group, request::strings},
     error_code, Call, Responder,
 };
-use crate::{
-    config::Config,
-    coordinator::Coordinators,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 pub(super) async fn handle(
     call: Call,

@@ -1,6 +1,7 @@
 //! LeaveGroup (key 13): for one member up to version 2, for several from version 3 on (KIP-345).
 
 use kafka_protocol::messages::{leave_group_response::MemberResponse, LeaveGroupRequest, LeaveGroupResponse};
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
@@ -8,7 +9,7 @@ use super::{
     common::{admin::change::word, coordinators::group, request::strings},
     error_code, Call, Change,
 };
-use crate::{coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 /// The reason that Kafka's admin client gives by default (KIP-800).
 const REMOVED_BY_ADMIN: &str = "member was removed by an admin";

@@ -5,9 +5,10 @@ use kafka_protocol::messages::{
     list_config_resources_response::ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use norn_core::admin::{config_resource_types, ConfigResourceType};
+use norn_node::controller::Controller;
 
 use super::{common::request::strings::str_bytes, Call, Yielder};
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use kafka_protocol::messages::{
     list_groups_response::ListedGroup, GroupId, ListGroupsRequest, ListGroupsResponse,
 };
+use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, ListedGroup as Listed, StateFilter},
 };
 use norn_env::clock::Instant;
+use norn_node::budgets::{Budgets, Reservation};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -19,11 +21,7 @@ use super::{
     },
     Call, Yielder,
 };
-use crate::{
-    budgets::{Budgets, Reservation},
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// The maximum number of groups that a coordinator lists per query.
 const PAGE_GROUPS_MAX: usize = 1024;

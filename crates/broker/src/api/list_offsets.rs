@@ -18,6 +18,8 @@ use norn_env::{
     task,
 };
 use norn_log::{Decoding, ReadError, TimestampedOffset};
+use norn_node::budgets::Budgets;
+use norn_partition::partition::{Partition, ReadySet, View};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
@@ -30,11 +32,7 @@ use super::{
     },
     Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT,
 };
-use crate::{
-    budgets::Budgets,
-    partition::{Partition, ReadySet, View},
-    server::Reply,
-};
+use crate::server::Reply;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;

@@ -8,10 +8,11 @@ use kafka_protocol::messages::{
     BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, TopicName,
 };
 use norn_core::metadata::Partition;
+use norn_node::controller::Controller;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::{common::request::strings::str_bytes, Call, Yielder};
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

@@ -10,11 +10,14 @@ use kafka_protocol::messages::{
     metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic},
     BrokerId, MetadataRequest, MetadataResponse, TopicName,
 };
+use norn_config::Config;
 use norn_core::{
     acl::{Operation, Resource},
     metadata::{FeatureLevel, Image, Partition, Topic},
 };
 use norn_env::clock::Duration;
+use norn_mirror::control::Mirrors;
+use norn_node::controller::Controller;
 use norn_protocol::{topic, types::TopicId, ErrorCode};
 
 use super::{
@@ -26,12 +29,7 @@ use super::{
     },
     error_code, Call, Replicas, TopicCreator, Yielder,
 };
-use crate::{
-    config::Config,
-    controller::Controller,
-    mirror::control::Mirrors,
-    server::{Reply, Response},
-};
+use crate::server::{Reply, Response};
 
 /// How long the creation of missing topics may take. Then the client gets LEADER_NOT_AVAILABLE, and retries.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -95,6 +95,12 @@ use norn_env::{
     budget::Budget,
     clock::{self, Duration},
 };
+use norn_node::{
+    budgets::{Budgets, Charge},
+    levels::AWAITING_UPGRADE,
+    security::quotas::Account,
+};
+use norn_partition::partition::PartitionTable;
 use norn_protocol::{
     produce::first_partition,
     request::{RequestError, RequestHead},
@@ -118,13 +124,7 @@ pub(crate) use common::{
     },
 };
 
-use crate::{
-    budgets::{Budgets, Charge},
-    levels::AWAITING_UPGRADE,
-    partition::PartitionTable,
-    security::quotas::Account,
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// The timeout for requests that specify none. Kafka's clients wait 30 s by default, and then close the connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);

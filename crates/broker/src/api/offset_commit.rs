@@ -8,6 +8,7 @@ use kafka_protocol::messages::{
     offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
     OffsetCommitRequest, OffsetCommitResponse, TopicName,
 };
+use norn_coordinators::coordinator::{await_response, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
@@ -15,6 +16,7 @@ use norn_core::{
     mirror::epochs::Lineage,
 };
 use norn_env::clock::Instant;
+use norn_node::controller::Controller;
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
@@ -30,11 +32,7 @@ use super::{
     },
     Call, Change, Responder, Yielder,
 };
-use crate::{
-    controller::Controller,
-    coordinator::{await_response, Coordinators},
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 /// From this version on, the error for a group that does not exist is GROUP_ID_NOT_FOUND.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;

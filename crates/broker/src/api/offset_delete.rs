@@ -6,11 +6,13 @@ use kafka_protocol::messages::{
     offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
     OffsetDeleteRequest, OffsetDeleteResponse,
 };
+use norn_coordinators::coordinator::{await_response, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{DeleteOffsetsRequest, Event, Response},
     metadata::Image,
 };
+use norn_node::controller::Controller;
 use norn_protocol::{types::PartitionIndex, ErrorCode};
 
 use super::{
@@ -22,11 +24,7 @@ use super::{
     },
     Call, Change, Responder, Yielder,
 };
-use crate::{
-    controller::Controller,
-    coordinator::{await_response, Coordinators},
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 pub(super) async fn handle(
     call: Call,

@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
     },
     OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
+use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic},
@@ -22,6 +23,10 @@ use norn_core::{
     mirror::epochs::Lineage,
 };
 use norn_env::clock::{self, Instant};
+use norn_node::{
+    budgets::{Budgets, Reservation},
+    controller::Controller,
+};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
@@ -36,12 +41,7 @@ use super::{
     },
     error_code, Access, Call, Responder, Yielder,
 };
-use crate::{
-    budgets::{Budgets, Reservation},
-    controller::Controller,
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 const TOPIC_IDS_SINCE: i16 = 10;
 

@@ -10,6 +10,7 @@ use norn_core::{
     replica::check_epoch,
 };
 use norn_env::clock::{self, Duration, Instant};
+use norn_partition::partition::{Partition, View};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
@@ -22,10 +23,7 @@ use super::{
     },
     Call, Replicas, Yielder,
 };
-use crate::{
-    partition::{Partition, View},
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// How long a request waits for the manifests of tiered partitions. The wait also delays its other partitions. After a timeout,
 /// the client retries.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use norn_config::{Config, InternalReplicas};
 use norn_core::{
     acl::{self, Operation, Principal, Resource},
     controller::Failure,
@@ -20,7 +21,6 @@ use super::{
     private_mirror, private_tier, Access, Change, Client, Context,
 };
 use crate::{
-    config::{Config, InternalReplicas},
     nodes,
     server::{Reply, Response},
 };

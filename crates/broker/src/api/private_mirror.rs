@@ -8,12 +8,12 @@ use norn_core::{
     mirror::api::{Command, MirrorResponse},
 };
 use norn_env::clock::{self, Duration};
+use norn_mirror::control::{Executed, Mirrors};
 
 use super::{
     common::admin::change::{end_next, word},
     Change, Client,
 };
-use crate::mirror::control::{Executed, Mirrors};
 
 /// How long a command may take. This is longer than the brokers' timeout for an unreachable source.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);

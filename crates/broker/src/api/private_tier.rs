@@ -6,13 +6,13 @@ use norn_core::{
     acl::Operation,
     tier::api::{Answer, Command, Restore},
 };
+use norn_tier::TierAdmin;
 use serde_json::Value;
 
 use super::{
     common::admin::change::{end_next, word},
     Change, Client,
 };
-use crate::tier::TierAdmin;
 
 /// The operation on the cluster that the command needs.
 pub(super) fn operation(command: &Command) -> Operation {

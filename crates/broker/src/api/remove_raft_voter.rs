@@ -3,6 +3,7 @@
 use kafka_protocol::messages::{RemoveRaftVoterRequest, RemoveRaftVoterResponse};
 use norn_core::controller::Failure;
 use norn_env::clock::Instant;
+use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 use norn_quorum::Change;
 
@@ -10,7 +11,7 @@ use super::{
     common::{admin::voter_key::VoterKey, request::strings::str_bytes},
     Call, REQUEST_TIMEOUT,
 };
-use crate::{controller::Controller, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

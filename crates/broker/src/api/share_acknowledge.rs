@@ -12,6 +12,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
+use norn_coordinators::share::Shares;
 use norn_core::controller::Failure;
 use norn_protocol::{
     types::{PartitionIndex, TopicId},
@@ -28,7 +29,7 @@ use super::{
     },
     error_code, Call, Replicas, Yielder,
 };
-use crate::{server::Reply, share::Shares};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

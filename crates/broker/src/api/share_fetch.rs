@@ -6,11 +6,14 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{share_fetch_request::FetchPartition, ShareFetchRequest};
+use norn_config::Config;
+use norn_coordinators::share::{Shares, Want};
 use norn_core::controller::Failure;
 use norn_env::{
     clock::{self, Duration, Instant},
     disk::File,
 };
+use norn_node::security::quotas::Account;
 use norn_protocol::{
     fetch::share::{AcquiredRecords, ShareFetchResponse, SharedPartition},
     fetch::Part,
@@ -32,12 +35,7 @@ use super::{
     },
     Call, Replicas, Responder, Yielder,
 };
-use crate::{
-    config::Config,
-    security::quotas::Account,
-    server::{Reply, Response},
-    share::{Shares, Want},
-};
+use crate::server::{Reply, Response};
 
 /// The maximum delay before a new session is rejected. The delay slows down share consumers, which retry immediately.
 const REJECTION_PAUSE: Duration = Duration::from_millis(500);

@@ -7,6 +7,7 @@ use kafka_protocol::messages::{
     ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
 };
 use kafka_protocol::protocol::StrBytes;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
     group::{
@@ -15,6 +16,7 @@ use norn_core::{
     },
     metadata::Image,
 };
+use norn_node::{budgets::Budgets, controller::Controller};
 use norn_protocol::ErrorCode;
 
 use super::{
@@ -25,7 +27,7 @@ use super::{
     },
     Access, Call, Yielder,
 };
-use crate::{budgets::Budgets, controller::Controller, coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

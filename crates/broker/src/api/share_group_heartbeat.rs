@@ -7,6 +7,7 @@ use kafka_protocol::messages::{
     share_group_heartbeat_response::{Assignment as Assigned, TopicPartitions},
     ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
 };
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     assignor::Assignment,
@@ -27,10 +28,7 @@ use super::{
     },
     Call, Responder, TopicCreator, Yielder,
 };
-use crate::{
-    coordinator::Coordinators,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 pub(super) async fn handle(
     call: Call,

@@ -1,6 +1,8 @@
 //! SyncGroup (key 14).
 
 use kafka_protocol::messages::{SyncGroupRequest, SyncGroupResponse};
+use norn_config::Config;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{Event, Response, SyncRequest, SyncResponse};
 use norn_protocol::ErrorCode;
 
@@ -8,7 +10,7 @@ use super::{
     common::{coordinators::group, request::strings},
     error_code, Call,
 };
-use crate::{config::Config, coordinator::Coordinators, server::Reply};
+use crate::server::Reply;
 
 /// From this version on, requests name the group's protocol (KIP-559, Kafka's `areMandatoryProtocolTypeAndNamePresent`).
 const PROTOCOL_SINCE: i16 = 5;

@@ -9,6 +9,10 @@ use kafka_protocol::messages::{
     txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic},
     OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
+use norn_coordinators::{
+    coordinator::{CoordinatorHandle, Coordinators},
+    groups::OFFSETS_TOPIC,
+};
 use norn_core::{
     acl::{Operation, Resource},
     group::{partition_for, CommitRequest, Event, Transaction},
@@ -17,6 +21,8 @@ use norn_core::{
     txn::Verification,
 };
 use norn_env::clock::{self, Duration};
+use norn_node::controller::Controller;
+use norn_partition::partition;
 use norn_protocol::{
     types::{ProducerEpoch, ProducerId},
     ErrorCode,
@@ -26,13 +32,7 @@ use super::{
     common::{authorization::access::Need, coordinators::group, request::strings},
     offset_commit, Call, Replicas, Responder, Yielder,
 };
-use crate::{
-    controller::Controller,
-    coordinator::{CoordinatorHandle, Coordinators},
-    groups::OFFSETS_TOPIC,
-    partition,
-    server::{self, Reply},
-};
+use crate::server::{self, Reply};
 
 /// From these versions on, clients know COORDINATOR_LOAD_IN_PROGRESS (KAFKA-7296) and TRANSACTION_ABORTABLE.
 const LOAD_IN_PROGRESS_SINCE: i16 = 2;

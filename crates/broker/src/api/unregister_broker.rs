@@ -2,10 +2,11 @@
 //! removes the broker from the metadata quorum.
 
 use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse};
+use norn_node::controller::Controller;
 use norn_protocol::types::NodeId;
 
 use super::{common::request::strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
-use crate::{controller::Controller, nodes, server::Reply};
+use crate::{nodes, server::Reply};
 
 pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {
     let responder = call.responder();

@@ -9,12 +9,14 @@ use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey, update_features_response::UpdatableFeatureResult,
     UpdateFeaturesRequest, UpdateFeaturesResponse,
 };
+use norn_config::Config;
 use norn_core::{
     admin::{check_updates, features, FeatureUpdate, NORN_VERSION},
     controller::{Failure, Upgrade},
     metadata::FeatureLevel,
 };
 use norn_env::clock::Instant;
+use norn_node::{controller::Controller, levels::EXEMPT_TAG};
 use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::info;
 
@@ -22,7 +24,7 @@ use super::{
     common::{admin::change::end_next, request::strings::str_bytes},
     Call, Change, Client,
 };
-use crate::{config::Config, controller::Controller, server::Reply, EXEMPT_TAG};
+use crate::server::Reply;
 
 /// From this version on, the response has one result for all features.
 const WITHOUT_RESULTS_SINCE: i16 = 2;

@@ -10,6 +10,7 @@ use kafka_protocol::messages::{
     },
     WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
+use norn_coordinators::{coordinator::Coordinators, transactions::end_locally};
 use norn_core::{
     acl::{Operation, Resource},
     producer::{Cause, Ending},
@@ -33,7 +34,7 @@ use super::{
     },
     error_code, Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{coordinator::Coordinators, server::Reply, transactions::end_locally};
+use crate::server::Reply;
 
 pub(super) async fn handle(
     call: Call,

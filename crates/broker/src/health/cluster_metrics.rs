@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use norn_core::metadata::{Balance, Image, PartitionTotals};
+use norn_node::controller::Controller;
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use prometheus_client::{
@@ -11,8 +12,6 @@ use prometheus_client::{
     metrics::{gauge::ConstGauge, MetricType},
 };
 use tokio::sync::watch;
-
-use crate::controller::Controller;
 
 /// The metrics of the cluster. Only the controller counts brokers and partitions, as in Kafka: dashboards add up the values of
 /// all nodes.

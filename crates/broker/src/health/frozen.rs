@@ -5,9 +5,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::metadata::{Image, ImageDelta, Topic, TopicConfig};
 use norn_env::task;
+use norn_node::effective_config::EffectiveConfig;
 use norn_protocol::types::{NodeId, TopicId};
-
-use crate::effective_config::EffectiveConfig;
 
 #[derive(Default)]
 pub(super) struct FrozenTopics {

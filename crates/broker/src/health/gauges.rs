@@ -3,10 +3,9 @@
 use std::{collections::BTreeSet, fmt};
 
 use norn_core::health::{Subject, Trouble};
+use norn_node::metrics::encode_gauges;
 use norn_protocol::types::NodeId;
 use prometheus_client::encoding::DescriptorEncoder;
-
-use crate::metrics::encode_gauges;
 
 /// The gauges that sum the counts of one subject's issues, with their names and help texts.
 const SUMS: [(Subject, &str, &str); 11] = [

@@ -2,11 +2,8 @@
 //! change during it.
 
 use norn_core::{health::Facts, replica::Service};
-
-use crate::{
-    partition::PartitionTable,
-    status::{Reachability, Report},
-};
+use norn_node::status::{Reachability, Report};
+use norn_partition::partition::PartitionTable;
 
 pub(super) fn check_report(
     report: &Report,

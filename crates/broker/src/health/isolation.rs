@@ -25,9 +25,8 @@ use norn_core::{
     replica::{Handover, Service},
 };
 use norn_env::{clock::Instant, task};
+use norn_partition::partition::PartitionTable;
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
-
-use crate::partition::PartitionTable;
 
 /// Makes all leaders wait for their possible successors before they acknowledge `acks=1`, until this time.
 pub(super) fn hold_acks(table: &PartitionTable, until: Instant) {

@@ -6,16 +6,16 @@ use norn_core::{
     health::{Obstacle, Trouble},
     metadata::Image,
 };
+use norn_node::{
+    metrics::{ClusterSnapshot, Metrics},
+    security::tls::{NodeTls, ReloadingTls},
+    status::Board,
+};
 use norn_protocol::types::NodeId;
 use norn_quorum::{Members, Status};
 use tokio::sync::watch;
 
 use super::{Load, NodeSnapshot, Problems, Questions};
-use crate::{
-    metrics::{ClusterSnapshot, Metrics},
-    security::tls::{NodeTls, ReloadingTls},
-    status::Board,
-};
 
 /// Reads the metrics and the health of a running broker.
 #[derive(Clone)]

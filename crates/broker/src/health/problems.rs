@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use norn_config::Config;
 use norn_core::{
     health::{Subject, Trouble},
     metadata::{FeatureLevel, Image},
@@ -10,21 +11,17 @@ use norn_core::{
 };
 use norn_env::descriptors;
 use norn_log::dir::Health;
+use norn_node::{
+    controller::Controller, effective_config::OverruledRetention, levels::AWAITING_UPGRADE, metrics::Metrics,
+    security::tls::NodeTls, status::Board,
+};
+use norn_partition::{
+    data_dirs::{OpenDirs, UnavailableDirs},
+    objects::Objects,
+};
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
-
-use crate::{
-    config::Config,
-    controller::Controller,
-    data_dirs::{OpenDirs, UnavailableDirs},
-    effective_config::OverruledRetention,
-    levels::AWAITING_UPGRADE,
-    metrics::Metrics,
-    security::tls::NodeTls,
-    status::Board,
-    tier::objects::Objects,
-};
 
 /// Reads what the components publish, and keeps none of them alive.
 pub(crate) struct Problems {

@@ -7,10 +7,9 @@ use norn_env::{
     select,
     task::Shutdown,
 };
+use norn_node::levels::AWAITING_UPGRADE;
 use tokio::sync::watch;
 use tracing::{info, warn};
-
-use crate::levels::AWAITING_UPGRADE;
 
 /// The time between two log messages about a slow step.
 const LOG_INTERVAL: Duration = Duration::from_secs(5);

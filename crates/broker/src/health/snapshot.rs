@@ -3,11 +3,11 @@
 use std::fmt;
 
 use norn_core::health::Trouble;
+use norn_node::metrics::ClusterSnapshot;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
 use super::{gauges, LoadSnapshot};
-use crate::metrics::ClusterSnapshot;
 
 /// A node's health issues, its view of the cluster, and its load. `metrics.series.max` bounds the size of the load.
 #[derive(Debug, Default)]

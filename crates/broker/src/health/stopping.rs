@@ -5,10 +5,9 @@ use norn_env::{
     clock::{self, Duration},
     task,
 };
+use norn_node::{controller::Controller, effective_config::EffectiveConfig};
 use norn_protocol::types::NodeId;
 use tokio::sync::{mpsc, oneshot};
-
-use crate::{controller::Controller, effective_config::EffectiveConfig};
 
 /// The maximum number of queued `/stoppablez` requests. One check answers all queued requests.
 const QUESTIONS_MAX: usize = 64;

@@ -18,6 +18,12 @@ use norn_env::{
     select,
     task::{self, Handle},
 };
+use norn_node::{
+    controller::Controller,
+    effective_config::EffectiveConfig,
+    status::{Board, Reachability, Report},
+};
+use norn_partition::partition::PartitionTable;
 use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -27,12 +33,6 @@ use super::{
     isolation::{self, Isolation},
     problems::awaited_broker,
     stopping, Questions,
-};
-use crate::{
-    controller::Controller,
-    effective_config::EffectiveConfig,
-    partition::PartitionTable,
-    status::{Board, Reachability, Report},
 };
 
 const TICK: Duration = Duration::from_millis(500);

@@ -16,21 +16,21 @@ use norn_env::{
     task::{Handle, Shutdown, Tasks},
 };
 use norn_log::dir::Health;
+use norn_node::{
+    component::Component, error::BrokerError, metrics::Metrics, rpc::Service, security::tls::NodeTls,
+    status::Board,
+};
+use norn_partition::{
+    data_dirs::OpenDirs,
+    partition::{CloseReport, PartitionTable},
+};
 use tokio::sync::watch;
 use tracing::{error, info};
 
 use super::{identity, membership::Membership, recovery::quorum_ended};
 use crate::{
-    component::Component,
-    data_dirs::OpenDirs,
-    error::BrokerError,
     health::{Load, Monitor, Problems, Questions},
-    metrics::Metrics,
     nodes,
-    partition::{CloseReport, PartitionTable},
-    rpc::Service,
-    security::tls::NodeTls,
-    status::Board,
 };
 
 /// How long the metadata quorum's task may take to end after the tasks that depend on it.

@@ -14,10 +14,9 @@ use norn_env::{
     duty::Duty,
     select, task,
 };
+use norn_node::controller::{Controller, RequestError};
 use tokio::sync::watch;
 use tracing::warn;
-
-use crate::controller::{Controller, RequestError};
 
 /// How long one request to unfence the broker may take.
 const UNFENCE_TIMEOUT: Duration = Duration::from_secs(5);

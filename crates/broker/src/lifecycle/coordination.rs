@@ -3,23 +3,22 @@
 use std::sync::Arc;
 
 use futures::future::join3;
+use norn_config::Config;
+use norn_coordinators::{
+    coordinator::CoordinatorManager,
+    groups::GroupContext,
+    share::state::{ShareContext, ShareCoordinators, ShareMachine},
+    transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
+};
 use norn_core::{
     group::{self, share::ShareConfig, CleanupLimits, ConsumerConfig, GroupConfig},
     txn::TxnConfig,
 };
 use norn_env::{clock::Duration, task::Shutdown};
+use norn_node::{component::Component, rpc::ShareCall};
 use norn_protocol::types::ProducerEpoch;
 
 use super::partitions::Partitions;
-use crate::{
-    component::Component,
-    config::Config,
-    coordinator::CoordinatorManager,
-    groups::GroupContext,
-    rpc::ShareCall,
-    share::state::{ShareContext, ShareCoordinators, ShareMachine},
-    transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
-};
 
 /// The coordinator handles that request handlers use.
 pub(super) struct Coordination {

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use norn_config::Config;
 use norn_core::{
     metadata::Image,
     startup::identity::{decide, ClusterIds, Evidence, Refusal},
@@ -13,11 +14,10 @@ use norn_env::{
     task::{self, Shutdown},
 };
 use norn_log::{dir::LogDir, reserve};
+use norn_node::error::BrokerError;
 use norn_protocol::types::NodeId;
 use norn_quorum::Members;
 use tracing::{error, warn};
-
-use crate::{config::Config, error::BrokerError};
 
 /// The file in a data directory's root that holds the message of a stored refusal.
 const REFUSAL_FILE: &str = ".norn-refused";

@@ -1,9 +1,9 @@
 //! Checks the state that startup and shutdown must leave behind.
 
+use norn_config::Config;
 use norn_log::dir::{Health, LogDir};
 
 use super::membership::Membership;
-use crate::config::Config;
 
 /// Checks a node that has registered. Only a simulation calls this, since other programs may set the fields of `config` directly.
 pub(super) fn check_joined(config: &Config, dirs: &[LogDir], membership: &Membership) {

@@ -2,15 +2,15 @@
 
 use std::{mem, net::SocketAddr, sync::Arc};
 
+use norn_config::Config;
 use norn_env::{
     net::Port,
     task::{self, Handle},
 };
+use norn_node::error::BrokerError;
 
 use crate::{
     api::Context,
-    config::Config,
-    error::BrokerError,
     server::{self, Acceptor},
 };
 

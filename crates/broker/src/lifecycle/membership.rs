@@ -1,6 +1,7 @@
 //! Joins the cluster: starts the metadata quorum and the controller on this node, registers this incarnation of the broker,
 //! and keeps its session.
 
+use norn_config::Config;
 use norn_core::{
     controller::{Failure, NodeError, Registration},
     metadata::{Endpoint, FeatureLevel, RetentionDefaults},
@@ -12,6 +13,17 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_log::dir::{LastRun, LogDir};
+use norn_node::{
+    budgets::MemoryPlan,
+    controller::{Controller, RequestError},
+    error::BrokerError,
+    levels,
+    peers::PeerTasks,
+    ports,
+    rpc::Service,
+    security::tls::PeerTransport,
+};
+use norn_partition::data_dirs::{self, LogsOnDisk, OpenDirs};
 use norn_protocol::{types::NodeId, ErrorCode};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
@@ -22,19 +34,7 @@ use super::{
     controller_session, identity, peer_protocol,
     recovery::{quorum_ended, recover, StartedController},
 };
-use crate::{
-    budgets::MemoryPlan,
-    config::Config,
-    controller::{Controller, RequestError},
-    data_dirs::{self, LogsOnDisk, OpenDirs},
-    error::BrokerError,
-    health::{Progress, StartStep},
-    levels,
-    peers::PeerTasks,
-    ports,
-    rpc::Service,
-    security::tls::PeerTransport,
-};
+use crate::health::{Progress, StartStep};
 
 /// The membership of a registered broker.
 pub(crate) struct Membership {
@@ -84,7 +84,7 @@ async fn register(
     identity::check_dirs(config, &open.dirs).await?;
     let is_new = identity::cluster_id(&open.dirs).is_none();
     let incarnation = Uuid::from_bytes(rand::uuid_bytes());
-    norn_env::observe!(crate::IncarnationChosen { incarnation });
+    norn_env::observe!(norn_node::observation::IncarnationChosen { incarnation });
     let logs = std::mem::take(&mut open.logs);
     let (started, logs) =
         recover(config, incarnation, peer_port, transport, &mut open.dirs, logs, progress).await?;

@@ -3,20 +3,18 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use norn_config::Config;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::controller::ControllerConfig;
 use norn_env::task::{self, Handle};
+use norn_mirror::{
+    control::{supervise, MirrorGauges, Mirrors},
+    source::Sources,
+};
+use norn_node::rpc::MirrorCall;
 
 use super::{partitions::Partitions, recovery::controller_config};
-use crate::{
-    api::TopicCreator,
-    config::Config,
-    coordinator::Coordinators,
-    mirror::{
-        control::{supervise, MirrorGauges, Mirrors},
-        source::Sources,
-    },
-    rpc::MirrorCall,
-};
+use crate::api::TopicCreator;
 
 pub(super) fn assemble(
     config: &Config,

@@ -3,27 +3,31 @@
 
 use std::sync::Arc;
 
+use norn_config::Config;
 use norn_env::task::{self, ShutdownTrigger};
 use norn_log::LogId;
-use tokio::sync::watch;
-
-use crate::{
-    api::API_NAMES,
+use norn_node::{
     budgets::MemoryPlan,
-    cleaner::{self, CleanerSetup},
     component::Component,
-    config::Config,
     controller::Controller,
-    data_dirs::{DirStalls, LogsOnDisk, OpenDirs},
     effective_config::EffectiveConfig,
-    health::{Progress, StartStep},
     metrics::Metrics,
+    status::{Board, StateMetrics},
+};
+use norn_partition::{
+    cleaner::{self, CleanerSetup},
+    data_dirs::{DirStalls, LogsOnDisk, OpenDirs},
     partition::{
         CleanerInbox, CloseReport, ManagerSetup, PartitionManager, PartitionService, PartitionTable,
     },
     replication::Links,
-    status::{Board, StateMetrics},
-    tier::{self, TierContext},
+};
+use norn_tier::TierContext;
+use tokio::sync::watch;
+
+use crate::{
+    api::API_NAMES,
+    health::{Progress, StartStep},
 };
 
 /// The state that the partition manager shares with request handlers.
@@ -127,7 +131,7 @@ impl PreparedManager {
         };
         let tiers = partitions.tier_context.clone();
         let tier_task =
-            config.is_broker().then(|| task::spawn("tiered storage", tier::supervise(tiers.clone())));
+            config.is_broker().then(|| task::spawn("tiered storage", norn_tier::supervise(tiers.clone())));
         let run = async move {
             // The cleaners need no shutdown signal: a compaction pass ends when its partition stops.
             let _cleaners = cleaner::start(setup, cleaners);

@@ -1,10 +1,12 @@
 //! Handles settings that give the peer listener a secure protocol, but configure no keys or other security. A new node refuses to
 //! start. A node that has run before continues in plaintext with a warning, so that an upgrade does not stop the cluster.
 
+use norn_config::Config;
 use norn_log::dir::LogDir;
+use norn_node::error::BrokerError;
 use tracing::warn;
 
-use crate::{config::Config, error::BrokerError, health::peer_protocol_warning};
+use crate::health::peer_protocol_warning;
 
 /// Checks for an unsupported peer protocol. A new node fails, and a node that has run before logs the warning.
 pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError> {

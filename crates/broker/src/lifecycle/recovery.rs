@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
+use norn_config::{effective_edits, Config, BROKER_CONFIGS};
 use norn_core::{
     controller::{ControllerConfig, Request, Response},
     metadata::{FeatureLevel, Image},
@@ -15,6 +16,18 @@ use norn_env::{
     task::{Handle, Stopped},
 };
 use norn_log::dir::{FoundLogs, LogDir};
+use norn_node::{
+    controller::{
+        self, ControllerSetup, MetadataMachine, PublishedMetadata, Remote, RequestError, RequestSender,
+    },
+    error::BrokerError,
+    levels,
+    peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
+    ports,
+    rpc::{Calls, Service},
+    security::tls::PeerTransport,
+};
+use norn_partition::data_dirs::{find_logs, had_metadata, LogsOnDisk};
 use norn_protocol::types::{format_uuid, NodeId};
 use norn_quorum::{
     founding::{Identity, LogAtStart},
@@ -25,20 +38,7 @@ use tokio::sync::{mpsc, watch};
 use uuid::Uuid;
 
 use super::identity::{self, cluster_id, stated_cluster_id};
-use crate::{
-    config::{effective_edits, Config, BROKER_CONFIGS},
-    controller::{
-        self, ControllerSetup, MetadataMachine, PublishedMetadata, Remote, RequestError, RequestSender,
-    },
-    data_dirs::{find_logs, had_metadata, LogsOnDisk},
-    error::BrokerError,
-    health::{Progress, StartStep},
-    levels,
-    peers::{self, JoinedPeers, PeerReport, PeerSetup, PeerTasks, REPORTS_MAX},
-    ports,
-    rpc::{Calls, Service},
-    security::tls::PeerTransport,
-};
+use crate::health::{Progress, StartStep};
 
 /// The ratio of the snapshot interval to the number of entries kept before a snapshot. The kept entries serve followers that lag
 /// slightly.

@@ -1,13 +1,11 @@
 //! Aborts startup if a local log lacks committed records, and the controller would elect that replica as leader.
 
 use norn_log::dir::LogDir;
+use norn_node::error::BrokerError;
+use norn_partition::data_dirs;
 
 use super::partitions::Partitions;
-use crate::{
-    data_dirs,
-    error::BrokerError,
-    health::{Progress, StartStep},
-};
+use crate::health::{Progress, StartStep};
 
 /// Compares the open logs with the other replicas.
 ///

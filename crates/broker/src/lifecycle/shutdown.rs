@@ -17,11 +17,12 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_log::dir::{Health, LogDir};
+use norn_node::{controller::Controller, error::BrokerError};
+use norn_partition::{handover, partition::CloseReport};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tracing::{info, warn};
 
 use super::{broker::Broker, membership::Membership};
-use crate::{controller::Controller, error::BrokerError, handover, partition::CloseReport};
 
 /// How long the controller may take to move leadership. Then the shutdown continues anyway.
 const MOVE_LEADERSHIP_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,10 +13,38 @@
 use std::sync::Arc;
 
 use futures::{future::BoxFuture, FutureExt};
+use norn_config::Config;
+use norn_coordinators::{share::Shares, transactions::HangingTransactions};
 use norn_env::{
     budget::Budget,
     clock,
     task::{self, Handle, Shutdown},
+};
+use norn_node::{
+    budgets::{Budgets, MemoryPlan},
+    component::Component,
+    controller::Controller,
+    error::BrokerError,
+    peers::PeerContext,
+    ports,
+    rpc::{
+        AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
+        TxnCall, UsageRequest,
+    },
+    security::{
+        audit::Audit,
+        authorizer::Authorizer,
+        quotas::Quotas,
+        sasl::{ensure_first_user, Logins},
+        tls::{NodeTls, TlsMetrics},
+    },
+};
+use norn_partition::{
+    data_dirs::{self, DataDirs, OpenDirs},
+    handover,
+    partition::{wait_until_all_open, wait_until_led},
+    remote::RemoteCache,
+    replication::{run_senders, Connections, Encryption, Identity, Links, Receiver, TailMemory},
 };
 use tokio::sync::watch;
 use tracing::{error, info};
@@ -33,33 +61,8 @@ use super::{
 };
 use crate::{
     api::{Context, Loggers, Replicas, Sessions, TopicCreator},
-    budgets::{Budgets, MemoryPlan},
-    component::Component,
-    config::Config,
-    controller::Controller,
-    data_dirs::{self, DataDirs, OpenDirs},
-    error::BrokerError,
-    handover,
     health::{self, ClusterMetrics, Load, Problems, Progress, StartStep, Watched},
     nodes::{self, Meter},
-    partition::{wait_until_all_open, wait_until_led},
-    peers::PeerContext,
-    ports,
-    replication::{run_senders, Connections, Encryption, Identity, Links, Receiver, TailMemory},
-    rpc::{
-        AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
-        TxnCall, UsageRequest,
-    },
-    security::{
-        audit::Audit,
-        authorizer::Authorizer,
-        quotas::Quotas,
-        sasl::{ensure_first_user, Logins},
-        tls::{NodeTls, TlsMetrics},
-    },
-    share::Shares,
-    tier::remote::RemoteCache,
-    transactions::HangingTransactions,
 };
 
 /// Starts a broker, which then serves clients. [`Broker::run`] runs it until the signal `shutdown`. `progress` receives the
@@ -199,7 +202,7 @@ async fn start_in_order(
 
 /// Lets the controller unfence a broker that listens, and waits until it leads its partitions.
 async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progress, began: clock::Instant) {
-    norn_env::observe!(crate::Observation::Listening(ctx.controller.broker_epoch()));
+    norn_env::observe!(norn_node::observation::Observation::Listening(ctx.controller.broker_epoch()));
     membership.can_serve.send_replace(true);
     progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
     // Readiness is published before connections are accepted, so a client that is served also finds the broker ready.
@@ -289,7 +292,7 @@ fn start_oversight(
     let copying = ctx.mirrors.copying.clone();
     let metrics = ctx.metrics.clone();
     let copiers =
-        crate::mirror::copy::start(config, controller.clone(), tables.clone(), sources, copying, metrics);
+        norn_mirror::copy::start(config, controller.clone(), tables.clone(), sources, copying, metrics);
     tasks.push(copiers);
     tasks.push(mirrors::start(&ctx.mirrors));
     if config.is_broker() {

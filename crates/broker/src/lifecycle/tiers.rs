@@ -3,14 +3,12 @@
 use std::sync::Arc;
 
 use futures::FutureExt;
+use norn_config::Config;
+use norn_coordinators::coordinator::Coordinators;
+use norn_tier::{TierAdmin, TierGroups};
 
 use super::partitions::Partitions;
-use crate::{
-    api::TopicCreator,
-    config::Config,
-    coordinator::Coordinators,
-    tier::{TierAdmin, TierGroups},
-};
+use crate::api::TopicCreator;
 
 pub(super) fn assemble(
     config: &Config,

@@ -12,13 +12,12 @@ use norn_core::{
     metadata::FeatureLevel,
 };
 use norn_env::{select, task};
+use norn_node::{controller::Controller, error::BrokerError};
 use tracing::{info, warn};
 
 use super::{listeners::Listeners, membership::Membership, recovery::quorum_ended};
 use crate::{
     api::Context,
-    controller::Controller,
-    error::BrokerError,
     health::{Progress, StartStep},
 };
 

@@ -2,10 +2,9 @@
 
 use norn_core::recovery::PlanError;
 use norn_log::{dir::DirError, LogError};
+use norn_node::{controller::StoredMetadataError, error::BrokerError};
 use norn_protocol::types::NodeId;
 use norn_quorum::QuorumError;
-
-use crate::{controller::StoredMetadataError, error::BrokerError};
 
 /// Why a recovery has failed. The messages are for operators. The recovery can be repeated after each of them.
 #[derive(Debug, thiserror::Error)]

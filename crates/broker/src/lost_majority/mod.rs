@@ -11,12 +11,15 @@ mod error;
 mod report;
 
 use futures::{future::BoxFuture, FutureExt};
+use norn_config::Config;
 use norn_core::{
     metadata::Endpoint,
     recovery::{Plan, Report},
 };
 use norn_env::rand;
 use norn_log::{LogId, RenameReason};
+use norn_node::{peers, security::tls::PeerTransport};
+use norn_partition::data_dirs::{self, OpenDirs};
 use norn_quorum::{
     founding::{Hello, HelloLog, Identity},
     recovery::{self, Lineage},
@@ -26,12 +29,6 @@ use uuid::Uuid;
 
 pub use error::RecoveryError;
 
-use crate::{
-    config::Config,
-    data_dirs::{self, OpenDirs},
-    peers,
-    security::tls::PeerTransport,
-};
 use report::Inventory;
 
 /// The size of one chunk of the new snapshot.

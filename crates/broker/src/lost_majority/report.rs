@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
+use norn_config::Config;
 use norn_core::{
     metadata::Image,
     recovery::{FoundLog, LogEnd, MetadataCopy, Report},
@@ -12,6 +13,8 @@ use norn_log::{
     dir::{self, DirError, LogDir, METADATA_DIR},
     LogConfig, LogError, LogId, Visit,
 };
+use norn_node::controller::{StoredMetadata, StoredMetadataError};
+use norn_partition::data_dirs::{self, OpenDirs};
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 use norn_quorum::{
     recovery::{self, Lineage},
@@ -20,11 +23,6 @@ use norn_quorum::{
 use tokio::sync::watch;
 
 use super::error::RecoveryError;
-use crate::{
-    config::Config,
-    controller::{StoredMetadata, StoredMetadataError},
-    data_dirs::{self, OpenDirs},
-};
 
 /// The maximum number of logs that are open at a time.
 const OPEN_LOGS_MAX: usize = 32;

@@ -11,9 +11,9 @@ use norn_env::{
     clock::{self, Duration},
     task,
 };
+use norn_node::{controller::Controller, status::Board};
 
 use super::{roster, Meter};
-use crate::{controller::Controller, status::Board};
 
 /// The time between two checks. Each costs a report from every broker, and a plan.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

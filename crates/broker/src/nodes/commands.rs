@@ -8,15 +8,13 @@ use norn_env::{
     clock::{self, Instant},
     task,
 };
+use norn_node::controller::{Controller, RequestError};
 use norn_protocol::{types::NodeId, ErrorCode};
 use norn_quorum::Change;
+use norn_tier::confirm_reach;
 use tracing::info;
 
 use super::{roster, Meter};
-use crate::{
-    controller::{Controller, RequestError},
-    tier::confirm_reach,
-};
 
 /// Returns once the command is recorded, with the state of the cluster after it. The addresses are those of `listener`.
 pub(crate) async fn execute(

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use norn_config::InternalReplicas;
 use norn_core::{
     controller::{
         ConfigEdit, ConfigOp, ConfigTarget, Failure, PartitionMove, Request, ResourceEdits, Response, Wanted,
@@ -18,9 +19,8 @@ use norn_env::{
     sync::Mutex,
     task::{self, Handle},
 };
+use norn_node::controller::Controller;
 use tracing::{info, warn};
-
-use crate::{config::InternalReplicas, controller::Controller};
 
 /// How long after its creation a topic gains replicas. A later broker may be meant to replace another one, and a higher
 /// replication factor would block the old broker's removal.

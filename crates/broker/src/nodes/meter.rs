@@ -3,21 +3,19 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
+use norn_config::Config;
 use norn_core::nodes::InternalFactors;
 use norn_core::nodes::{Space, Usage, UsageReport};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
-use tokio::sync::watch;
-
-use crate::{
-    config::Config,
+use norn_node::{
     controller::Controller,
-    data_dirs::DataDirs,
-    partition::PartitionTable,
     rpc::{Answer, Handler, UsageRequest, UsageResponse},
 };
+use norn_partition::{data_dirs::DataDirs, partition::PartitionTable};
+use tokio::sync::watch;
 
 /// How long the disks may take to measure their space.
 const SPACE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,6 +11,7 @@ mod meter;
 mod supervisor;
 
 use norn_core::nodes::Roster;
+use norn_node::controller::Controller;
 use norn_protocol::types::NodeId;
 
 pub(crate) use blocked::report_blocked_removals;
@@ -18,8 +19,6 @@ pub(crate) use commands::{execute, promote, unregister};
 pub(crate) use growth::Growth;
 pub(crate) use meter::Meter;
 pub(crate) use supervisor::supervise;
-
-use crate::controller::Controller;
 
 /// The members of the quorum, as this node has applied them.
 fn roster(controller: &Controller) -> Roster {

@@ -17,13 +17,14 @@ use norn_env::{
     duty::Duty,
     select, task,
 };
+use norn_node::controller::Controller;
+use norn_partition::handover;
 use norn_protocol::types::NodeId;
 use norn_quorum::Change;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{roster, Meter};
-use crate::{controller::Controller, handover};
 
 /// The longest pause between two checks. Time, free space and members change without a new image.
 const TICK: Duration = Duration::from_millis(200);

@@ -10,18 +10,17 @@ use norn_env::{
     select,
     task::{self, Shutdown, Tasks},
 };
-use norn_quorum::Status;
-use tracing::{debug, info, warn};
-
-use super::connection;
-use crate::{
-    api::Context,
-    config,
+use norn_node::{
     error::BrokerError,
     ports::{cannot_listen, OpenConnections},
     security::pending::LoginSlot,
     status::Rejected,
 };
+use norn_quorum::Status;
+use tracing::{debug, info, warn};
+
+use super::connection;
+use crate::api::Context;
 
 /// Pause after a failed accept. It usually means that no file descriptor is free, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -40,7 +39,10 @@ pub(crate) struct Acceptor {
 }
 
 /// Opens the ports of the listeners. Connections wait until the acceptors run.
-pub(crate) fn listen(listeners: &[config::Listener], ports: Vec<Port>) -> Result<Vec<Acceptor>, BrokerError> {
+pub(crate) fn listen(
+    listeners: &[norn_config::Listener],
+    ports: Vec<Port>,
+) -> Result<Vec<Acceptor>, BrokerError> {
     let mut acceptors = vec![];
     for (listener, port) in listeners.iter().zip(ports) {
         let acceptor =

@@ -1,5 +1,5 @@
 //! Limits how many requests and responses a connection may have in flight, and how much of the broker's memory
-//! ([`Budgets`](crate::budgets::Budgets)) they may use.
+//! ([`Budgets`](norn_node::budgets::Budgets)) they may use.
 //!
 //! - A small request is admitted once it has arrived completely.
 //! - A large request is admitted as soon as its size is known, and only then is the rest of it read. Otherwise a few
@@ -7,7 +7,7 @@
 //!   first partition. While it arrives, only its peer determines when the memory is released. If other requests wait for
 //!   that memory, a slow peer is therefore disconnected ([`LargeRequest::deadline`]).
 //! - Before it is decoded, each request is charged what it keeps until its response is encoded
-//!   ([`DecodedRequests`](crate::budgets::DecodedRequests)).
+//!   ([`DecodedRequests`](norn_node::budgets::DecodedRequests)).
 //! - A response is admitted once it is encoded. Its permits are released when its bytes are in the socket.
 
 use std::time::Duration;

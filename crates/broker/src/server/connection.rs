@@ -11,7 +11,7 @@
 //! - its peer has abandoned a Produce that a quota delayed,
 //! - it is idle for `connections.max.idle.ms`,
 //! - its peer sends a large request too slowly while others wait for the memory,
-//! - it keeps the memory of requests or responses from others for too long ([`Holdings`](crate::budgets::Holdings)), or
+//! - it keeps the memory of requests or responses from others for too long ([`Holdings`](norn_node::budgets::Holdings)), or
 //! - the broker shuts down.
 //!
 //! Pending responses are still sent, within [`DRAIN_TIMEOUT`], unless they have outlived the [`Credential`].
@@ -27,6 +27,13 @@ use norn_env::{
     select,
     task::{self, Shutdown},
 };
+use norn_node::{
+    budgets::charged,
+    security::{
+        pending::{Evicted, LoginSlot},
+        sasl::{Authenticator, Disconnect, Verdict},
+    },
+};
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
 
@@ -38,14 +45,7 @@ use super::{
     replies::{send_replies, QueuedReply, Reply, Response, SendEnd},
     requests::Requests,
 };
-use crate::{
-    api::{self, Client, Context, Dispatched, FrameMemory},
-    budgets::charged,
-    security::{
-        pending::{Evicted, LoginSlot},
-        sasl::{Authenticator, Disconnect, Verdict},
-    },
-};
+use crate::api::{self, Client, Context, Dispatched, FrameMemory};
 
 /// How long pending responses may take to be sent after the last request was read.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

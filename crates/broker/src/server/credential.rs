@@ -17,10 +17,10 @@ use norn_env::{
     select,
     task::{self, ShutdownTrigger},
 };
+use norn_node::security::sasl::Authenticator;
 use tokio::sync::Notify;
 
 use super::replies::Reply;
-use crate::security::sasl::Authenticator;
 
 /// The state of one connection's credential.
 pub(super) struct Credential {

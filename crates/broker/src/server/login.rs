@@ -14,18 +14,16 @@ use norn_env::{
     net::{ReadHalf, Stream, WriteHalf},
     tls::starts_handshake,
 };
+use norn_node::security::{
+    pending::{Evicted, LoginSlot},
+    sasl::{Authenticator, Verdict},
+    tls::{Accepted, OpenConnection},
+};
 use norn_protocol::frame::{FrameError, FrameReader};
 use tracing::debug;
 
 use super::replies::{send_one, Reply, Response, SendEnd};
-use crate::{
-    api::{self, Client, Context, FrameMemory},
-    security::{
-        pending::{Evicted, LoginSlot},
-        sasl::{Authenticator, Verdict},
-        tls::{Accepted, OpenConnection},
-    },
-};
+use crate::api::{self, Client, Context, FrameMemory};
 
 /// The longest wait for the peer to read a response. The deadline of the login is usually earlier.
 const SEND_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use norn_env::budget::Permit;
+use norn_node::metrics::RequestTimer;
 
 use super::replies::{QueuedReply, Reply, Response};
-use crate::metrics::RequestTimer;
 
 /// How long to wait for the TCP reset.
 pub(super) const ROUND_TRIP: Duration = Duration::from_millis(200);

@@ -11,16 +11,16 @@ use norn_env::{
     net::{WriteHalf, TLS_BUFFER_BYTES},
     select, task,
 };
+use norn_node::{
+    budgets::{Budgets, Charge, Holdings},
+    metrics::RequestTimer,
+};
 use norn_protocol::fetch::Part;
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 pub(crate) use super::response::Response;
 use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuffer, writer::Writer};
-use crate::{
-    budgets::{Budgets, Charge, Holdings},
-    metrics::RequestTimer,
-};
 
 /// A handler's reply to one request, which is already queued for the tasks that execute it.
 pub(crate) enum Reply {
@@ -316,9 +316,9 @@ fn resolve_now(mut queued: QueuedReply, holdings: &Holdings) -> Resolved {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use norn_node::metrics::Metrics;
 
     use super::*;
-    use crate::metrics::Metrics;
 
     /// A reply that is complete, but whose response of `len` bytes is not made yet.
     fn pending(len: usize) -> QueuedReply {

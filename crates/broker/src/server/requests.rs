@@ -9,6 +9,10 @@ use norn_env::{
     rand, select,
     task::{self, Shutdown},
 };
+use norn_node::security::{
+    pending::{Evicted, LoginSlot},
+    quotas::is_acknowledged_produce,
+};
 use norn_protocol::frame::{FrameError, FrameReader};
 use tokio::sync::watch;
 
@@ -16,13 +20,7 @@ use super::{
     admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
     connection::{ReadEnd, NEVER},
 };
-use crate::{
-    api::{self, Client, Context},
-    security::{
-        pending::{Evicted, LoginSlot},
-        quotas::is_acknowledged_produce,
-    },
-};
+use crate::api::{self, Client, Context};
 
 /// Slow peers that hold memory which others wait for are disconnected at random times within this period, since closing the first
 /// one may free enough.

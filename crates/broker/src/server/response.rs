@@ -2,12 +2,9 @@
 
 use bytes::Bytes;
 use norn_env::disk::File;
+use norn_node::budgets::{Holdings, LongResponses, Reservation};
+use norn_partition::remote::Shortage;
 use norn_protocol::fetch::Part;
-
-use crate::{
-    budgets::{Holdings, LongResponses, Reservation},
-    tier::remote::Shortage,
-};
 
 /// An encoded response with its size prefix, or the reason why there is none. The records of a Fetch remain file
 /// ranges until they are sent.

@@ -5,13 +5,11 @@ use std::{future::Future, io, time::Duration};
 
 use bytes::Bytes;
 use norn_env::{budget::Budget, clock, disk::File, net::WriteHalf, select, task};
+use norn_node::budgets::{charged, Holdings};
+use norn_partition::remote::Shortage;
 use norn_protocol::fetch::Part;
 
 use super::{replies::SendEnd, write_buffer::WriteBuffer};
-use crate::{
-    budgets::{charged, Holdings},
-    tier::remote::Shortage,
-};
 
 /// Bytes of a file range that are sent at once. The idle timeout applies to each such step, not to the whole response.
 const SEND_STEP: u64 = 1 << 20;

@@ -6,8 +6,10 @@ use futures::future::{join, join_all};
 use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey, ListGroupsRequest, UpdateFeaturesRequest,
 };
-use norn_broker::{config::Config, BrokerError, StartStep};
+use norn_broker::StartStep;
+use norn_config::Config;
 use norn_env::{clock, net::Port, task};
+use norn_node::error::BrokerError;
 use tokio::sync::watch;
 
 use crate::{

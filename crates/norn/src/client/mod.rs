@@ -9,7 +9,7 @@ mod settings;
 
 pub use commits::{committed, Committer};
 pub use leaders::Leaders;
-pub use norn_broker::client::{
+pub use norn_client::{
     addresses, assignment, by_topic, host_port, scram, str_bytes, ByTopic, ClientError, ClientSettingsError,
     Grant, Partition,
 };
@@ -17,7 +17,7 @@ pub use retry::{retrying, through_failover, until_ready, while_silent, Retry, PA
 pub use settings::ClientSettings;
 
 /// The connections of a command to a cluster.
-pub type Client = norn_broker::client::Client<ClientSettings>;
+pub type Client = norn_client::Client<ClientSettings>;
 
 /// The connection of a command to one broker.
-pub type Connection = norn_broker::client::Connection<ClientSettings>;
+pub type Connection = norn_client::Connection<ClientSettings>;

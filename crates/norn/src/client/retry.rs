@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use norn_broker::client::until;
+use norn_client::until;
 use norn_env::clock::{self, Duration, Instant};
 
 use super::ClientError;

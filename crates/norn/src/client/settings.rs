@@ -4,7 +4,7 @@ use std::borrow::Borrow;
 use std::ops::Deref;
 use std::path::Path;
 
-use norn_broker::client::{ClientSettingsError, Connector};
+use norn_client::{ClientSettingsError, Connector};
 use norn_env::files;
 use norn_env::tls::ClientTls;
 

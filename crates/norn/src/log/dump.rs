@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use clap::Args;
-use norn_broker::security::keys::date;
+use norn_config::security::keys::date;
 use norn_log::dir::stored::Found;
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker, RecordError, Records, CLIENT_BUFFER_MAX};

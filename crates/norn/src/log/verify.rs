@@ -4,10 +4,10 @@ use std::ops::ControlFlow;
 use std::path::PathBuf;
 
 use clap::Args;
-use norn_broker::{StoredMetadata, StoredMetadataError};
 use norn_env::disk::Disk;
 use norn_log::dir::stored::{Found, StoredDir};
 use norn_log::dir::DirError;
+use norn_node::controller::{StoredMetadata, StoredMetadataError};
 use norn_protocol::Offset;
 use serde_json::json;
 

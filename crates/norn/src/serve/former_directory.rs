@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use norn_broker::config::{Config, Source};
+use norn_config::{Config, Source};
 
 /// Fails if `metadata.log.dir` is this node's data directory and is unused, while the default directory has the node's data.
 pub(super) fn check(config: &Config) -> Result<(), String> {

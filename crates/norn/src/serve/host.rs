@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use norn_broker::config::{Config, Endpoint};
+use norn_config::{Config, Endpoint};
 
 /// The advertised name if this machine has none.
 const DEFAULT_NAME: &str = "localhost";
@@ -45,7 +45,7 @@ async fn resolve_one(endpoint: &Endpoint) -> Result<Endpoint, ResolveError> {
 
 #[cfg(test)]
 mod tests {
-    use norn_broker::config::{Layer, Source};
+    use norn_config::{Layer, Source};
 
     use super::*;
 

@@ -14,14 +14,14 @@ use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router};
-use norn_broker::config::HttpAccess;
-use norn_broker::security::pending::PendingLogins;
-use norn_broker::security::tls::ReloadingTls;
 use norn_broker::{NodeSnapshot, StartStep};
+use norn_config::HttpAccess;
 use norn_core::health::Obstacle;
 use norn_env::descriptors::Share;
 use norn_env::net::Listener;
 use norn_env::{task, wait_report};
+use norn_node::security::pending::PendingLogins;
+use norn_node::security::tls::ReloadingTls;
 use tokio::sync::watch;
 
 use super::http_listener::{self, Client};
@@ -336,7 +336,7 @@ mod tests {
         let address = http.address();
         let (progress, step) = watch::channel(StartStep::OpenDirectories);
         let (change, stage) = watch::channel(Stage::Starting(step));
-        let (config, _) = norn_broker::config::Config::from_layers(vec![]).unwrap();
+        let (config, _) = norn_config::Config::from_layers(vec![]).unwrap();
         let protection = Protection { keys: None, access: HttpAccess::of(&config) };
         let task = tokio::spawn(http.run(stage, PendingLogins::of(&config), protection));
         assert_eq!(ask(address, "/healthz").await, (200, "ok\n".to_owned()));

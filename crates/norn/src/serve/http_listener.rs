@@ -15,8 +15,6 @@ use axum::response::Response;
 use axum::Router;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
-use norn_broker::security::pending::{LoginSlot, PendingLogins};
-use norn_broker::security::tls::ReloadingTls;
 use norn_env::budget::Permit;
 use norn_env::clock;
 use norn_env::log_limit::LogLimit;
@@ -24,6 +22,8 @@ use norn_env::net::{Io, Listener, Stream};
 use norn_env::select;
 use norn_env::sync::Mutex;
 use norn_env::task::{self, Tasks};
+use norn_node::security::pending::{LoginSlot, PendingLogins};
+use norn_node::security::tls::ReloadingTls;
 use tokio::sync::Notify;
 use tower_service::Service;
 

@@ -4,7 +4,7 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use norn_broker::Loggers;
+use norn_broker::{expand_log_filter, Loggers};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload, EnvFilter};
 
@@ -52,7 +52,7 @@ pub fn start(format: LogFormat) -> Result<Loggers, LogError> {
     }
     Ok(Loggers::new(levels(&value), move |levels| {
         // Of two directives for one target, the later one counts. A reload fails only once the subscriber is gone.
-        let _ = handle.reload(EnvFilter::new(format!("{value},{levels}")));
+        let _ = handle.reload(EnvFilter::new(expand_log_filter(&format!("{value},{levels}"))));
     }))
 }
 
@@ -77,7 +77,7 @@ fn log_lost_lines(lines: u64) {
 
 fn filter(value: &str) -> Result<EnvFilter, LogError> {
     let invalid = |reason: String| LogError::Filter { value: value.to_owned(), reason };
-    EnvFilter::builder().parse(value).map_err(|error| invalid(error.to_string()))
+    EnvFilter::builder().parse(expand_log_filter(value)).map_err(|error| invalid(error.to_string()))
 }
 
 #[cfg(test)]

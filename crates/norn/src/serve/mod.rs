@@ -24,10 +24,8 @@ use std::time::Duration;
 
 pub use logging::LogFormat;
 use node::NodeError;
-use norn_broker::config::{
-    review_escapes, review_overridden, review_variables, with_image_variables, Config, Layer,
-};
 use norn_broker::Loggers;
+use norn_config::{review_escapes, review_overridden, review_variables, with_image_variables, Config, Layer};
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 

@@ -4,11 +4,12 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use norn_broker::config::{Config, HttpAccess, TlsSettings};
-use norn_broker::security::pending::PendingLogins;
-use norn_broker::security::tls::{KeysError, ReloadingTls};
-use norn_broker::{Broker, BrokerError, Loggers, StartStep};
+use norn_broker::{Broker, Loggers, StartStep};
+use norn_config::{Config, HttpAccess, TlsSettings};
 use norn_env::task::{self, Shutdown};
+use norn_node::error::BrokerError;
+use norn_node::security::pending::PendingLogins;
+use norn_node::security::tls::{KeysError, ReloadingTls};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};

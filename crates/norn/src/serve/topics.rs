@@ -4,8 +4,8 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use norn_broker::client::until;
-use norn_broker::config::{Config, SecurityProtocol, Source};
+use norn_client::until;
+use norn_config::{Config, SecurityProtocol, Source};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::ErrorCode;
 

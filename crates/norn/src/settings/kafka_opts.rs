@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use norn_broker::config::{sasl::JAAS_FILE, Layer, Source};
+use norn_config::{sasl::JAAS_FILE, Layer, Source};
 
 const VARIABLE: &str = "KAFKA_OPTS";
 const OPTION: &str = "-Djava.security.auth.login.config=";

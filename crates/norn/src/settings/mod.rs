@@ -10,9 +10,9 @@ mod toml_file;
 use std::ffi::OsString;
 use std::path::Path;
 
-use norn_broker::config::file::{self, Entry, SyntaxError};
-pub use norn_broker::config::file::{providers, SettingsError};
-use norn_broker::config::{property_of_env, shown_name, Layer, Source};
+use norn_config::file::{self, Entry, SyntaxError};
+pub use norn_config::file::{providers, SettingsError};
+use norn_config::{property_of_env, shown_name, Layer, Source};
 use norn_env::text;
 use providers::Surroundings;
 

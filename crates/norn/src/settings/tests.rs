@@ -1,7 +1,7 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-use norn_broker::config::{Config, Layer, Source};
+use norn_config::{Config, Layer, Source};
 use proptest::prelude::*;
 
 use super::*;
@@ -148,8 +148,8 @@ fn the_variables_of_any_kubernetes_service_are_no_settings() {
     for var in ["NORN_HTTP_PORT", "NORN_HTPP_PORT", "NORN_HTTP_PORT_NUMBER_TCP", "NORN_ADVERTISED_HOST"] {
         assert_eq!(count(var.to_owned(), "9644"), 1, "{var}");
     }
-    for setting in norn_broker::config::settings() {
-        assert_eq!(count(norn_broker::config::env_of_property(setting.name), "1"), 1, "{}", setting.name);
+    for setting in norn_config::settings() {
+        assert_eq!(count(norn_config::env_of_property(setting.name), "1"), 1, "{}", setting.name);
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parses TOML. A setting may be a dotted key, a quoted key, or in a table: `log.retention.ms = 5`, `"log.retention.ms" =
 //! 5`, and `ms = 5` in `[log.retention]` are equal. An array is a list.
 
-use norn_broker::config::is_secret;
+use norn_config::is_secret;
 use toml::de::{DeTable, DeValue};
 use toml::Spanned;
 

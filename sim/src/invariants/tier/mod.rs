@@ -19,7 +19,6 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_core::metadata::{Image, ImageDelta, Tier, Topic};
 use norn_core::producer::{ProducerTable, StoredProducers, Trust};
 use norn_core::replica::EpochEnd;
@@ -28,6 +27,7 @@ use norn_env::sim::objects::{Change, ChangeKind};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
 use norn_log::LogId;
+use norn_node::observation::{DerivedObservation, Observation, ReplicaObservation};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 
 use self::objects::{end_of, Expected, Verified};

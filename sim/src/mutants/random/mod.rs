@@ -49,14 +49,26 @@ use crate::sweep::child::Job;
 use crate::sweep::jobs;
 
 /// The crates that get bugs.
-const CRATES: [&str; 4] = ["core", "log", "quorum", "broker"];
+const CRATES: [&str; 11] = [
+    "core",
+    "log",
+    "quorum",
+    "config",
+    "client",
+    "node",
+    "partition",
+    "coordinators",
+    "tier",
+    "mirror",
+    "broker",
+];
 /// The directory of the copy, its builds and the results.
 const DIR: &str = "target/mutants/random";
 const HARMLESS: &str = "sim/mutants/harmless.txt";
 /// The number of seeds without `--budget`.
 const SEEDS: u64 = 500;
 /// The limit on attempts to compile. Each crate may need a few, since rustc reports errors in phases.
-const ATTEMPTS_MAX: usize = 16;
+const ATTEMPTS_MAX: usize = 4 * CRATES.len();
 /// The limit on a run's memory. A bug may allocate in an endless loop, and would fill the machine before its time limit.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 

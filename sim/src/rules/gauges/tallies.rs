@@ -5,9 +5,9 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::{LoginOutcome, Observation, ShareObservation};
 use norn_env::sim::{node, probes};
 use norn_env::sync::Mutex;
+use norn_node::observation::{LoginOutcome, Observation, ShareObservation};
 
 use self::Source::{Deliveries, Logins, Metric, Probe};
 use super::metrics;

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 
-use norn_broker::{Observation, ReplicaProgress, ShownReplica};
 use norn_core::metadata::{Image, Partition, Topic};
 use norn_env::clock::{self, Instant};
 use norn_env::duty::ShownDuty;
 use norn_env::sim::{node, pending, probes, ClockCtl};
 use norn_env::sync::Mutex;
+use norn_node::observation::Observation;
+use norn_partition::partition::{ReplicaProgress, ShownReplica};
 use norn_protocol::types::{NodeId, PartitionId};
 use norn_quorum::Members;
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
-use norn_broker::AuditedChange;
 use norn_clients::client::Answer;
 use norn_core::metadata::{mentions_secret, TOPIC_CONFIGS};
+use norn_node::observation::AuditedChange;
 
 /// The log truncates long names, so only this number of bytes is compared.
 const WORD_BYTES_MAX: usize = 100;

@@ -30,13 +30,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
-use norn_broker::{AuditedChange, Observation, PublishedPositions};
 use norn_clients::client::{Answer, AnswerObserver};
 use norn_core::metadata::{Image, Partition};
 use norn_env::clock;
 use norn_env::sim::{node, provided, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
+use norn_node::observation::{AuditedChange, Observation, PublishedPositions};
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 
 use self::audit::AuditLog;

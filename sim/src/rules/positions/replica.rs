@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use norn_broker::PublishedPositions;
 use norn_log::epoch_cache::EpochCache;
+use norn_node::observation::PublishedPositions;
 use norn_protocol::ErrorCode;
 
 /// The special timestamps of ListOffsets that name a bound of the partition.

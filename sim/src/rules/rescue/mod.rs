@@ -39,12 +39,12 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{IncarnationChosen, Observation, ReplicaObservation};
 use norn_env::clock;
 use norn_env::rescue::{Awaited, Kind, Rescue, Work};
 use norn_env::sim::{node, probes, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
+use norn_node::observation::{IncarnationChosen, Observation, ReplicaObservation};
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 

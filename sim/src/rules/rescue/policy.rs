@@ -57,32 +57,32 @@ const SITES: &[(&str, Clause)] = &[
     ("broker/src/server/writer.rs", Clause::Exempt),
     ("broker/src/server/connection.rs", Clause::Exempt),
     ("broker/src/server/requests.rs", Clause::MayLast),
-    ("broker/src/budgets/", Clause::MayLast),
+    ("node/src/budgets/", Clause::MayLast),
     // The provider of tokens has outages of its own.
-    ("broker/src/security/oauth/", Clause::Exempt),
+    ("config/src/security/oauth/", Clause::Exempt),
     // The repair of corrupt records that no replica has is retried for as long as they exist.
-    ("broker/src/partition/repair/mod.rs", Clause::Exempt),
+    ("partition/src/partition/repair/mod.rs", Clause::Exempt),
     // A JoinGroup waits for the other members.
-    ("broker/src/coordinator/handle.rs", Clause::MayLast),
+    ("coordinators/src/coordinator/handle.rs", Clause::MayLast),
     // An idle connection waits for the next ping, and a mirror's Fetch for records.
-    ("broker/src/peers/connection.rs", Clause::MayLast),
-    ("broker/src/client/", Clause::MayLast),
+    ("node/src/peers/connection.rs", Clause::MayLast),
+    ("client/src/", Clause::MayLast),
     // These waits span any number of steps, each of which has its own deadline.
-    ("broker/src/mirror/control/", Clause::MayLast),
+    ("mirror/src/control/", Clause::MayLast),
     ("broker/src/nodes/commands.rs", Clause::MayLast),
-    ("broker/src/tier/admin/", Clause::MayLast),
-    ("broker/src/rpc/calls.rs", Clause::MayLast),
+    ("tier/src/admin/", Clause::MayLast),
+    ("node/src/rpc/calls.rs", Clause::MayLast),
     // The owner of a store is confirmed by periodic listings.
-    ("broker/src/tier/owner/", Clause::MayLast),
+    ("tier/src/owner/", Clause::MayLast),
     // A new leader waits for the lease of its predecessor.
     ("broker/src/api/common/share/", Clause::Takes(300)),
     // A change of the quorum is refused only after its members have had the time to confirm.
-    ("broker/src/peers/context.rs", Clause::MayLast),
+    ("node/src/peers/context.rs", Clause::MayLast),
     ("/norn.Quorum/ChangeMembers", Clause::MayLast),
     // The world's latency leaves the object store out, and a read takes several requests.
     ("/objects/", Clause::Takes(500)),
     ("/objects/", Clause::Only(Needs::Store)),
-    ("broker/src/tier/remote/", Clause::Takes(1_000)),
+    ("partition/src/remote/", Clause::Takes(1_000)),
     // These loops learn of a race only by a failure, and their first pauses are long.
     ("change the ISR", Clause::Takes(500)),
     ("broker/src/nodes/supervisor.rs", Clause::Takes(1_000)),
@@ -92,11 +92,11 @@ const SITES: &[(&str, Clause)] = &[
     ("use the remote storage", Clause::ReadsRecords(Reader::Tier)),
     ("copy a partition", Clause::ReadsRecords(Reader::Mirror)),
     // A backoff begins with the end of the first attempt.
-    ("broker/src/backoff.rs", Clause::CausedWithin(4_000)),
+    ("env/src/backoff.rs", Clause::CausedWithin(4_000)),
     // A follower's randomised timeout is up to twice the timeout that it reports.
     ("keep the quorum's leader", Clause::CausedWithin(2_000)),
     ("quorum/src/", Clause::Only(Needs::Metadata)),
-    ("broker/src/controller/request.rs", Clause::Only(Needs::Metadata)),
+    ("node/src/controller/request.rs", Clause::Only(Needs::Metadata)),
     // A call needs the called node and the metadata. The handlers of these calls also wait for further nodes, a store or a source.
     ("/norn.Broker/ShareState", Clause::Only(Needs::ReportedAndTopic(SHARE_STATE_TOPIC))),
     ("/norn.Broker/AwaitLeaders", Clause::Only(Needs::Cluster)),
@@ -109,7 +109,7 @@ const SITES: &[(&str, Clause)] = &[
     ("/norn.Broker/Mirror", Clause::Only(Needs::Anything)),
     // Storage waits only for its own node.
     ("log/src/", Clause::Only(Needs::Node)),
-    ("broker/src/data_dirs/", Clause::Only(Needs::Node)),
+    ("partition/src/data_dirs/", Clause::Only(Needs::Node)),
 ];
 
 /// The limits against which one stall is checked.
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_wait_that_may_last_must_still_not_expire() {
-        let file = "crates/broker/src/coordinator/handle.rs";
+        let file = "crates/coordinators/src/coordinator/handle.rs";
         assert!(!fires(file, Kind::Completed, SECOND, QUIET));
         assert!(fires(file, Kind::Expired, SECOND, QUIET));
     }

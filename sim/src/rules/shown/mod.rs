@@ -17,13 +17,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Monitor, Observation};
+use norn_broker::Monitor;
 use norn_core::health::Subject;
 use norn_core::metadata::Image;
 use norn_env::clock;
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
+use norn_node::observation::Observation;
 use norn_protocol::types::NodeId;
 
 use self::signs::HealthIssue;

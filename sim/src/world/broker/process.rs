@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use norn_broker::config::{Config, Layer, Source};
-use norn_broker::{BrokerError, StartStep};
+use norn_broker::StartStep;
+use norn_config::{Config, Layer, Source};
 use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task;
 use norn_log::wal::WalError;
+use norn_node::error::BrokerError;
 use norn_quorum::QuorumError;
 use tokio::sync::watch;
 

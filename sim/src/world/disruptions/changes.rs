@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::Subject;
 use norn_clients::workload::IDLE_TOPIC;
 use norn_core::metadata::{Departure, Image, ImageDelta, Partition, PartitionEpoch, Topic};
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
+use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex};
 
 use super::{State, INTERVAL};

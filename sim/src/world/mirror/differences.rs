@@ -5,10 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_broker::{Observation, ReplicaObservation};
 use norn_core::acl::Mode;
 use norn_core::mirror::api::ListedDifference;
 use norn_core::mirror::difference::Difference;
+use norn_node::observation::{Observation, ReplicaObservation};
 
 use super::scenarios::TAKEN_TOPIC;
 use super::{Checked, Cluster, Shared, DIFFERENCES, MOVED_GROUP, NAME};

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 
-use norn_broker::{DerivedObservation, Observation, ReplicaObservation};
 use norn_clients::check::Seen;
 use norn_clients::client::{decode_batches, Decoded};
 use norn_core::group::partition_for;
 use norn_core::metadata::{Image, Topic};
 use norn_log::LogId;
+use norn_node::observation::{DerivedObservation, Observation, ReplicaObservation};
 use norn_protocol::batch::{Batch, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 

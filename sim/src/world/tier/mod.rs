@@ -43,9 +43,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use norn_broker::{
-    CoordinatorQueried, DerivedObservation, Monitor, Observation, ProducersAwaited, ReplicaObservation,
-};
+use norn_broker::Monitor;
 use norn_clients::check::{Event, History, LocalStart, StoreFacts, TopicPartition};
 use norn_core::group::Coordinator;
 use norn_core::health::Subject;
@@ -55,6 +53,9 @@ use norn_env::clock;
 use norn_env::sim::objects::{Change, ObjectFaults, RequestedChange};
 use norn_env::sim::{node, ObjectsCtl};
 use norn_env::sync::Mutex;
+use norn_node::observation::{
+    CoordinatorQueried, DerivedObservation, Observation, ProducersAwaited, ReplicaObservation,
+};
 use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use norn_broker::{Observation, ReplicaObservation};
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
 use norn_core::metadata::{Tier, TIERED_SETTING};
@@ -16,6 +15,7 @@ use norn_core::tier::restoring::unfinished_name;
 use norn_core::tier::{newest_manifest, verify_object, Manifest, Prefix};
 use norn_env::clock;
 use norn_env::sim::ObjectsCtl;
+use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::PartitionIndex;
 use serde_json::{json, Value};
 

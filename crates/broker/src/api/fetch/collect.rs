@@ -15,6 +15,7 @@ use norn_env::{
     clock::{self, Duration},
     disk::File,
 };
+use norn_partition::{partition::Partition, remote::is_remote};
 use norn_protocol::{
     fetch::{FetchedPartition, Part},
     types::{Offset, PartitionIndex},
@@ -31,13 +32,9 @@ use super::{
     tiered::Loads,
     ActiveSession, Limits, READS_TIMEOUT,
 };
-use crate::{
-    api::{
-        common::partitions::{lookup::missing_here, new_leader::new_leader},
-        Replicas, Yielder,
-    },
-    partition::Partition,
-    tier::remote::is_remote,
+use crate::api::{
+    common::partitions::{lookup::missing_here, new_leader::new_leader},
+    Replicas, Yielder,
 };
 
 /// The minimum timeout for each partition's read, even if earlier reads have used up the request's time.

@@ -15,6 +15,7 @@ use norn_env::{
     disk::File,
 };
 use norn_log::{FilePosition, FileRange, LogView, ReadError};
+use norn_node::budgets::{charged, Budgets};
 use norn_protocol::{
     batch::{empty_batch, verify_crc, Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN},
     fetch::Part,
@@ -22,7 +23,6 @@ use norn_protocol::{
 };
 
 use super::read::Space;
-use crate::budgets::{charged, Budgets};
 
 /// The size limits of one read. While the memory budget for copies is exhausted, reads use the minimum.
 pub(super) const READ_BYTES_MIN: u64 = 64 << 10;

@@ -3,6 +3,7 @@
 
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
+use norn_partition::partition::{Partition, View};
 use norn_protocol::{
     batch::BatchIter,
     fetch::Part,
@@ -11,7 +12,6 @@ use norn_protocol::{
 };
 
 use super::subscription::PartitionRequest;
-use crate::partition::{Partition, View};
 
 /// The offset up to which the request may read.
 pub(super) fn readable_end(

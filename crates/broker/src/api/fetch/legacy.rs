@@ -17,6 +17,8 @@ use norn_env::{
     rand,
 };
 use norn_log::ReadError;
+use norn_node::budgets::{charged, Budgets};
+use norn_partition::partition::Partition;
 use norn_protocol::{
     batch::{
         message_set::{down_convert, down_convert_memory, DownConverted, Format, Stop},
@@ -33,11 +35,7 @@ use super::{
     subscription::PartitionRequest,
     ActiveSession, Limits, READS_TIMEOUT,
 };
-use crate::{
-    api::{Replicas, Yielder},
-    budgets::{charged, Budgets},
-    partition::Partition,
-};
+use crate::api::{Replicas, Yielder};
 
 /// From this version on, a request limits the whole response, and gets a first message of any length (KIP-74).
 const TOTAL_LIMIT_SINCE: i16 = 3;

@@ -7,12 +7,12 @@ use norn_env::{
     clock::Duration,
     rescue::{Kind, Work},
 };
+use norn_partition::partition::{awaits_partition, View};
 
 use super::{
     collect::{reported_state, Collector},
     subscription::{ReportedState, Subscriptions},
 };
-use crate::partition::{awaits_partition, View};
 
 /// Bounds the cost for a session with thousands of idle partitions.
 const INSPECTED_MAX: usize = 64;

@@ -23,6 +23,7 @@ use kafka_protocol::messages::{
     fetch_request::{FetchPartition, FetchTopic},
     FetchRequest,
 };
+use norn_config::Config;
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -31,6 +32,8 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown},
 };
+use norn_node::budgets::Budgets;
+use norn_partition::partition::{PartitionTable, ReadySet};
 use norn_protocol::{
     batch::message_set::Format,
     fetch::{FetchResponse, FetchedTopic, NodeEndpoint},
@@ -51,12 +54,7 @@ use super::{
     common::partitions::{new_leader::client_endpoint, sessions::Lease},
     Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
 };
-use crate::{
-    budgets::Budgets,
-    config::Config,
-    partition::{PartitionTable, ReadySet},
-    server::{Reply, Response},
-};
+use crate::server::{Reply, Response};
 
 /// KIP-227: the epoch of a request that opens a session, and of one without a session.
 const INITIAL_EPOCH: i32 = 0;

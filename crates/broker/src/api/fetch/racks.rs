@@ -10,6 +10,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::{messages::FetchRequest, protocol::StrBytes};
+use norn_config::Config;
 use norn_core::{
     metadata::Image,
     replica::{check_epoch, Bounds},
@@ -18,7 +19,7 @@ use norn_env::disk::File;
 use norn_protocol::{fetch::FetchedPartition, types::NodeId, ErrorCode};
 
 use super::{read::without_records, subscription::Subscription};
-use crate::{api::Replicas, config::Config};
+use crate::api::Replicas;
 
 /// From this version on, a client knows that a follower may answer.
 const FOLLOWERS_SINCE: i16 = 11;

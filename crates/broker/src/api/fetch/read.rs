@@ -4,6 +4,10 @@
 use norn_core::replica::{check_epoch, Bounds, FetchAt};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
+use norn_partition::{
+    partition::{Partition, View},
+    remote::{is_remote, RemoteLog},
+};
 use norn_protocol::{
     fetch::{FetchedPartition, Part},
     types::{Offset, PartitionIndex},
@@ -16,11 +20,7 @@ use super::{
     subscription::{PartitionKey, PartitionRequest},
     tiered::{Loads, TierReader, Tiered},
 };
-use crate::{
-    api::{common::partitions::new_leader::new_leader, Replicas},
-    partition::{Partition, View},
-    tier::remote::{is_remote, RemoteLog},
-};
+use crate::api::{common::partitions::new_leader::new_leader, Replicas};
 
 /// The space that is left in a response for one partition.
 #[derive(Clone, Copy)]

@@ -11,15 +11,13 @@ use std::{
     sync::Arc,
 };
 
+use norn_partition::partition::{Partition, PartitionTable, ReadySet};
 use norn_protocol::{
     types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
 };
 
-use crate::{
-    api::common::authorization::access::Rules,
-    partition::{Partition, PartitionTable, ReadySet},
-};
+use crate::api::common::authorization::access::Rules;
 
 /// Debug builds check up to this number of slots for each response.
 const CHECKED_SLOTS_MAX: usize = 32;

@@ -7,6 +7,10 @@ use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use norn_env::disk::File;
 use norn_log::Decoding;
+use norn_partition::{
+    partition::ReadySet,
+    remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
+};
 use norn_protocol::{
     batch::{empty_batch, Batch, BatchHeader, BatchIter},
     fetch::Part,
@@ -15,10 +19,6 @@ use norn_protocol::{
 };
 
 use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};
-use crate::{
-    partition::ReadySet,
-    tier::remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
-};
 
 /// The limits on the chunks, and approximately on the bytes, that one partition adds to a response.
 const CHUNKS_MAX: usize = 64;

@@ -9,6 +9,10 @@ use kafka_protocol::messages::{
     list_transactions_response::TransactionState, ListTransactionsRequest, ListTransactionsResponse,
     ProducerId, TransactionalId,
 };
+use norn_coordinators::{
+    coordinator::{await_response, CoordinatorHandle},
+    transactions::{TxnCoordinators, TxnMachine},
+};
 use norn_core::{
     acl::{Operation, Resource},
     txn::{State, Transaction},
@@ -18,6 +22,7 @@ use norn_env::{
     budget::Budget,
     clock::{self, Instant},
 };
+use norn_node::budgets::{Budgets, Reservation};
 use norn_protocol::ErrorCode;
 
 use self::pattern::Pattern;
@@ -28,12 +33,7 @@ use super::{
     },
     Access, Call, Yielder,
 };
-use crate::{
-    budgets::{Budgets, Reservation},
-    coordinator::{await_response, CoordinatorHandle},
-    server::Reply,
-    transactions::{TxnCoordinators, TxnMachine},
-};
+use crate::server::Reply;
 
 /// The maximum number of ids that a coordinator lists per query.
 const PAGE_IDS_MAX: usize = 1024;

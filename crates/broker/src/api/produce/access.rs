@@ -1,9 +1,10 @@
 //! The permissions that Produce needs. They are checked before a batch is looked at, and before its partition is looked up.
 
 use norn_core::acl::{Operation, Resource};
+use norn_node::controller::Controller;
 use norn_protocol::{produce::TopicRef, ErrorCode};
 
-use crate::{api::Access, controller::Controller};
+use crate::api::Access;
 
 pub(super) async fn check_transaction(
     access: &Access,

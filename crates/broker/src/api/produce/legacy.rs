@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use norn_core::{producer::ProduceError, Millis};
 use norn_env::clock;
+use norn_node::budgets::{charged, Budgets};
+use norn_partition::partition::Partition;
 use norn_protocol::{
     batch::{
         message_set::{up_convert, up_convert_memory, UpConvertError},
@@ -12,10 +14,6 @@ use norn_protocol::{
 };
 
 use super::rejection::Rejection;
-use crate::{
-    budgets::{charged, Budgets},
-    partition::Partition,
-};
 
 /// A message set may be this many times larger than `max.message.bytes`, because conversion shrinks it. An empty message has 34
 /// bytes, and its record at least 7.

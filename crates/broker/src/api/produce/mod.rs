@@ -18,6 +18,7 @@ use kafka_protocol::messages::{
     produce_response::{PartitionProduceResponse, TopicProduceResponse},
     ProduceResponse, TopicName,
 };
+use norn_config::Config;
 use norn_core::{
     producer::{Predecessor, ProduceError},
     record_rules::Invalid,
@@ -27,6 +28,8 @@ use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
+use norn_node::{budgets::Budgets, metrics::Metrics};
+use norn_partition::partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced};
 use norn_protocol::{
     batch::{
         message_set::is_message_set, produced_batch, Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX,
@@ -43,13 +46,7 @@ use tokio::sync::oneshot;
 use super::{
     common::partitions::lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT,
 };
-use crate::{
-    budgets::Budgets,
-    config::Config,
-    metrics::Metrics,
-    partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced},
-    server::Reply,
-};
+use crate::server::Reply;
 
 /// The partition responds at the request's deadline. If its disk hangs and the request stays in the queue, the
 /// handler responds this much later instead.

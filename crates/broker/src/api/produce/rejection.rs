@@ -5,9 +5,10 @@ use norn_core::{
     producer::ProduceError,
     record_rules::{Invalid, RecordFault},
 };
+use norn_partition::partition::Partition;
 use norn_protocol::{batch::BatchError, ErrorCode};
 
-use crate::{api::common::request::strings::str_bytes, partition::Partition};
+use crate::api::common::request::strings::str_bytes;
 
 /// Why a batch is rejected.
 pub(super) struct Rejection {

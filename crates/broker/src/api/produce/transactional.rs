@@ -2,10 +2,10 @@
 
 use kafka_protocol::messages::ProduceResponse;
 use norn_core::txn::Verification;
+use norn_partition::partition::{Origin, Partition, TxnMembership};
 use norn_protocol::{batch::BatchHeader, types::PartitionIndex, ErrorCode};
 
 use super::rejection::Rejection;
-use crate::partition::{Origin, Partition, TxnMembership};
 
 /// Clients before this version do not know TRANSACTION_ABORTABLE.
 const ABORTABLE_SINCE: i16 = 11;

@@ -4,6 +4,10 @@
 use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
 use futures::future::join;
+use norn_coordinators::{
+    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    share::start_offsets,
+};
 use norn_core::{
     group::{Committed, CommittedKey},
     metadata::Image,
@@ -14,6 +18,8 @@ use norn_env::{
     sync::Mutex,
     task,
 };
+use norn_node::controller::Controller;
+use norn_partition::partition::readable_offsets;
 use norn_protocol::{
     types::{Offset, PartitionId},
     ErrorCode,
@@ -24,12 +30,6 @@ use prometheus_client::{
 };
 
 use super::series::{largest, Family, TopSeries};
-use crate::{
-    controller::Controller,
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
-    partition::readable_offsets,
-    share::start_offsets,
-};
 
 /// The timeout for each of the two steps: querying the coordinators, and then the leaders. Prometheus's default scrape timeout is
 /// 10 s.

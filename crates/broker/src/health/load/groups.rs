@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
+use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
 use norn_core::group::{Coordinator, StateFilter};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
@@ -10,8 +11,6 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{gauge::ConstGauge, MetricType},
 };
-
-use crate::coordinator::{await_response, CoordinatorHandle, Coordinators};
 
 /// How long all coordinators may take.
 const TIMEOUT: Duration = Duration::from_secs(1);

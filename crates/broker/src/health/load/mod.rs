@@ -14,7 +14,11 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use norn_config::Config;
+use norn_coordinators::coordinator::Coordinators;
 use norn_log::dir::LogDir;
+use norn_node::{controller::Controller, metrics::Metrics};
+use norn_partition::partition::PartitionTable;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
@@ -23,10 +27,6 @@ use self::{
     syncs::SyncMetrics, topics::TopicMetrics,
 };
 pub use self::{consumer_lag::GroupLags, series::TopSeries, topics::TopicLoad};
-use crate::{
-    config::Config, controller::Controller, coordinator::Coordinators, metrics::Metrics,
-    partition::PartitionTable,
-};
 
 /// The load on this broker's topics and groups.
 #[derive(Debug, Default)]

@@ -4,12 +4,11 @@ use std::fmt;
 
 use norn_env::disk::{CacheStats, Disk};
 use norn_log::dir::LogDir;
+use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
 };
-
-use crate::budgets::label_value;
 
 pub(super) struct OpenFileMetrics(Vec<(String, Disk)>);
 

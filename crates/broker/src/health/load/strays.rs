@@ -11,12 +11,11 @@ use norn_env::{
     task,
 };
 use norn_log::dir::LogDir;
+use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{gauge::ConstGauge, MetricType},
 };
-
-use crate::budgets::label_value;
 
 /// How long a request for the metrics waits for the disks. A disk that takes longer keeps its previous value.
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);

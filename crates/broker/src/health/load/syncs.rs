@@ -3,13 +3,12 @@
 use std::fmt;
 
 use norn_log::dir::{LogDir, SyncTimes};
+use norn_node::budgets::label_value;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
     metrics::MetricType,
 };
-
-use crate::budgets::label_value;
 
 #[derive(Debug)]
 pub(super) struct SyncMetrics(Vec<(String, SyncTimes)>);

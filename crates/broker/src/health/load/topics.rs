@@ -9,11 +9,11 @@ use std::{cmp::Reverse, collections::BTreeMap, fmt, sync::Arc};
 
 use norn_env::sync::Mutex;
 use norn_env::task;
+use norn_partition::partition::{PartitionTable, Traffic};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use tokio::sync::watch;
 
 use super::series::{largest, Family, TopSeries};
-use crate::partition::{PartitionTable, Traffic};
 
 /// The number of partitions that are read in about a millisecond.
 const PARTITIONS_AT_ONCE: usize = 500;

@@ -20,15 +20,14 @@ use kafka_protocol::{
     },
     protocol::{Request, StrBytes},
 };
-use norn_broker::{
-    config::{Config, Layer, Source},
-    BrokerError, Monitor, StartStep,
-};
+use norn_broker::{Monitor, StartStep};
+use norn_config::{Config, Layer, Source};
 use norn_env::{
     clock,
     net::{ReadHalf, Stream, WriteHalf},
     task::{self, Handle, ShutdownTrigger},
 };
+use norn_node::error::BrokerError;
 use norn_protocol::{
     batch::{build_batch, BatchOptions, Record},
     client::{decode_response, encode_request, topic_name},

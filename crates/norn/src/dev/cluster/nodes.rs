@@ -7,7 +7,7 @@ use std::process::ExitStatus;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
-use norn_broker::client::until;
+use norn_client::until;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use norn_broker::config::Config;
+use norn_config::Config;
 
 use super::data;
 use crate::output::warn;

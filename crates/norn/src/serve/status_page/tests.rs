@@ -1,7 +1,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use norn_broker::{ClusterSnapshot, LoadSnapshot, NodeSnapshot, RegisteredNode, TopSeries, TopicLoad};
+use norn_broker::{LoadSnapshot, NodeSnapshot, TopSeries, TopicLoad};
 use norn_core::health::{Subject, Trouble};
+use norn_node::metrics::{ClusterSnapshot, RegisteredNode};
 use regex_lite::Regex;
 
 use super::*;

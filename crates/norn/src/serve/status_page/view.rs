@@ -4,7 +4,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::http::uri::Authority;
 use minijinja::{context, value::Serde, Environment, Error, Value};
-use norn_broker::{ClusterSnapshot, GroupLags, LoadSnapshot};
+use norn_broker::{GroupLags, LoadSnapshot};
+use norn_node::metrics::ClusterSnapshot;
 use serde::Serialize;
 
 use super::reading::{Figures, Reading};

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_broker::{CoordinatorQueried, DerivedObservation, Observation};
 use norn_core::group::share::DescribedShareGroup;
 use norn_core::group::{self, DescribedConsumerGroup, DescribedGroup, ListedGroup, StateFilter};
 use norn_core::metadata::Image;
@@ -13,6 +12,7 @@ use norn_core::txn::{self, Transaction};
 use norn_env::sim::provided::provide;
 use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
+use norn_node::observation::{CoordinatorQueried, DerivedObservation, Observation};
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, PartitionId};
 use norn_quorum::Members;

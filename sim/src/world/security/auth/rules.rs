@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_broker::Observation;
 use norn_clients::check::{AccessEvent, Acl, Event, History, Operation, Quota, Resource, Rule, Rules};
 use norn_clients::workload::access::FIRST_USER;
 use norn_core::acl::{Mode, PatternType, Permission};
 use norn_core::metadata::Image;
 use norn_env::sim::{node, probes};
 use norn_env::sync::{Mutex, MutexGuard};
+use norn_node::observation::Observation;
 
 use crate::faults::operator::requests::OWN_PREFIX;
 use crate::world::BrokerHost;

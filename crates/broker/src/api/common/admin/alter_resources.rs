@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use norn_config::Config;
 use norn_core::{
     acl::{self, Operation, MODE_SETTING},
     controller::{check_group_change, ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted},
 };
+use norn_node::{controller::Controller, security::authorizer::Authorizer};
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
@@ -14,15 +16,9 @@ use super::{
     item_results::{duplicates, ItemResults},
     loggers::check_broker,
 };
-use crate::{
-    api::{
-        common::authorization::access::{failure, Need},
-        Call, Change, Loggers, Yielder, REQUEST_TIMEOUT,
-    },
-    config::Config,
-    controller::Controller,
-    security::authorizer::Authorizer,
-    tier,
+use crate::api::{
+    common::authorization::access::{failure, Need},
+    Call, Change, Loggers, Yielder, REQUEST_TIMEOUT,
 };
 
 /// Resource types of Kafka's `ConfigResource.Type`.
@@ -185,10 +181,10 @@ impl Resource {
     ) -> Result<(), Failure> {
         let enables = match &self.changes {
             Ok(Wanted::Edited(edits)) => edits.iter().any(|edit| {
-                edit.op == ConfigOp::Set && tier::enables_tiering(&edit.name, edit.value.as_deref())
+                edit.op == ConfigOp::Set && norn_tier::enables_tiering(&edit.name, edit.value.as_deref())
             }),
             Ok(Wanted::Exactly(all)) => {
-                all.iter().any(|(name, value)| tier::enables_tiering(name, value.as_deref()))
+                all.iter().any(|(name, value)| norn_tier::enables_tiering(name, value.as_deref()))
             }
             Err(_) => false,
         };
@@ -200,10 +196,10 @@ impl Resource {
         }
         let result = match probed.take() {
             Some(known) => known,
-            None => tier::probe_store(controller, call.received + REQUEST_TIMEOUT).await,
+            None => norn_tier::probe_store(controller, call.received + REQUEST_TIMEOUT).await,
         };
         probed.insert(result).clone()?;
-        tier::probe_folder(controller, &self.name, call.received + REQUEST_TIMEOUT).await
+        norn_tier::probe_folder(controller, &self.name, call.received + REQUEST_TIMEOUT).await
     }
 
     /// Describes the change to the authorizer mode, if any, for the audit log.

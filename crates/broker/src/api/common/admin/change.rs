@@ -8,13 +8,14 @@ use std::{
     sync::Arc,
 };
 
+use norn_config::setting;
 use norn_core::{
     controller::Failure,
     metadata::{mentions_secret, ConfigType, GROUP_CONFIGS, TOPIC_CONFIGS},
 };
 use norn_protocol::ErrorCode;
 
-use crate::{api::Client, config::setting};
+use crate::api::Client;
 
 /// The maximum length of a change's description, in bytes. It is large enough for all settings of a topic.
 const TEXT_BYTES_MAX: usize = 4096;

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use norn_core::controller::{Failure, Response};
-
-use crate::controller::RequestError;
+use norn_node::controller::RequestError;
 
 /// The results of all items, in the order of the request.
 pub(in crate::api) enum ItemResults<T> {

@@ -7,14 +7,12 @@ use std::collections::BTreeMap;
 
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure};
 use norn_env::sync::Mutex;
+use norn_node::security::audit;
 use norn_protocol::{types::NodeId, ErrorCode};
 use tracing::level_filters::LevelFilter;
 
 use super::change::word;
-use crate::{
-    api::{Call, Change},
-    security::audit,
-};
+use crate::api::{Call, Change};
 
 /// Kafka's name for the logger from which all others inherit.
 const ROOT: &str = "root";

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use norn_config::{Config, InternalReplicas, InternalTopics, Offsets, ShareStateTopic, Transactions};
+use norn_coordinators::groups::OFFSETS_TOPIC;
 use norn_core::{
     controller::{
         ConfigEdit, ConfigOp, ConfigTarget, CreatableTopic, CreatedTopic, Failure, Request, ResourceEdits,
@@ -15,6 +17,12 @@ use norn_env::{
     clock::{self, Duration, Instant},
     rand, select, task,
 };
+use norn_node::{
+    controller::{Controller, RequestError},
+    security::quotas::{mutate, Account},
+    status::{Board, Rejected},
+};
+use norn_partition::partition::PartitionTable;
 use norn_protocol::{types::TopicId, ErrorCode};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -23,13 +31,7 @@ use uuid::Uuid;
 use super::change::word;
 use crate::{
     api::{Change, Client},
-    config::{Config, InternalReplicas, InternalTopics, Offsets, ShareStateTopic, Transactions},
-    controller::{Controller, RequestError},
-    groups::OFFSETS_TOPIC,
     nodes::Growth,
-    partition::PartitionTable,
-    security::quotas::{mutate, Account},
-    status::{Board, Rejected},
 };
 
 /// The name of this module's logger, which operators' filters may contain.

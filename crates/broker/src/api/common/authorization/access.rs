@@ -22,12 +22,10 @@ use norn_core::{
     metadata::Image,
 };
 use norn_env::sync::Mutex;
+use norn_node::security::{audit::Denial, authorizer::Authorizer};
 use norn_protocol::{request::RequestHead, ErrorCode};
 
-use crate::{
-    api::Yielder,
-    security::{audit::Denial, authorizer::Authorizer},
-};
+use crate::api::Yielder;
 
 /// The authorization context of one request, shared by its clones. The default permits everything, as for a super user or without
 /// an authorizer.

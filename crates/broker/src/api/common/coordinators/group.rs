@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
+use norn_coordinators::coordinator::{await_response, Coordinators};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, Event, OffsetsResponse, Response, Slot},
@@ -20,7 +21,6 @@ use crate::{
         common::{authorization::access::Denied, request::strings::shared_str},
         error_code, Access, Call, Yielder, REQUEST_TIMEOUT,
     },
-    coordinator::{await_response, Coordinators},
     server::{self, Reply},
 };
 

@@ -1,6 +1,7 @@
 //! Code shared by the handlers of the share group APIs.
 
 use kafka_protocol::protocol::StrBytes;
+use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{
     share::{Failures, ShareEvent, ShareResponse},
     Event, Refusal, Response, Slot,
@@ -14,7 +15,6 @@ use crate::{
         common::{admin::change::word, authorization::access},
         Call, Change, TopicCreator,
     },
-    coordinator::Coordinators,
     server::{self, Reply},
 };
 

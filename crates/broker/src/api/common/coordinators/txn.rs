@@ -1,6 +1,7 @@
 //! Sends the requests of transactional producers to their coordinator.
 
 use kafka_protocol::messages::{self, TransactionalId};
+use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::txn::{Producer, Request};
 use norn_protocol::{
     types::{ProducerEpoch, ProducerId},
@@ -11,7 +12,6 @@ use super::group::COORDINATOR_TIMEOUT;
 use crate::{
     api::{common::request::strings::shared_str, Call},
     server::{Reply, Response},
-    transactions::TxnCoordinators,
 };
 
 /// Sends one request to the coordinator of its transactional id. `encode` builds the client's response from the producer that

@@ -4,11 +4,11 @@ use std::future::Future;
 
 use kafka_protocol::messages::ApiKey;
 use norn_core::quota::QuotaKind;
+use norn_node::security::quotas::Account;
 use norn_protocol::throttle::with_throttle_time;
 
 use crate::{
     api::Responder,
-    security::quotas::Account,
     server::{Reply, Response},
 };
 

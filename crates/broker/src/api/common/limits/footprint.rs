@@ -1,16 +1,15 @@
 //! Estimates the memory that a request keeps until its response is encoded, and charges it before the request is decoded.
 //!
 //! The estimate covers the decoded request, the handler's copies and the entries of the response. A handler that learns the length
-//! of its response only later uses a [`Reservation`](crate::budgets::Reservation).
+//! of its response only later uses a [`Reservation`](norn_node::budgets::Reservation).
 
 use kafka_protocol::messages::ApiKey;
 use norn_env::{clock, select};
+use norn_node::{budgets::Charge, controller::Controller};
 use norn_protocol::layout::Size;
 
 use crate::{
     api::{Client, Context, FrameMemory},
-    budgets::Charge,
-    controller::Controller,
     server::MEMORY_TIMEOUT,
 };
 

@@ -3,12 +3,12 @@
 use std::future::Future;
 
 use kafka_protocol::protocol::{Encodable, StrBytes};
+use norn_node::budgets::{Budgets, Reservation};
 use norn_protocol::{fetch::Part, response::Entries, ErrorCode};
 use tracing::info;
 
 use crate::{
     api::{common::request::strings::str_bytes, Responder, Yielder},
-    budgets::{Budgets, Reservation},
     server::Response,
 };
 
@@ -140,9 +140,10 @@ impl Messages {
 #[cfg(test)]
 mod tests {
     use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
+    use norn_config::Threads;
+    use norn_node::budgets::MemoryPlan;
 
     use super::*;
-    use crate::{budgets::MemoryPlan, config::Threads};
 
     #[test]
     fn nothing_is_described_after_the_first_entry_without_space() {

@@ -6,16 +6,16 @@ use norn_core::{
     metadata::{self, Image},
     mirror::epochs::Lineage,
 };
+use norn_partition::{
+    partition::{Partition, PartitionTable, View},
+    remote::{is_remote, RemoteCache, RemoteLog},
+};
 use norn_protocol::{
     types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
 };
 
-use crate::{
-    api::Replicas,
-    partition::{Partition, PartitionTable, View},
-    tier::remote::{is_remote, RemoteCache, RemoteLog},
-};
+use crate::api::Replicas;
 
 /// The partitions of this broker, and the image with those of all brokers.
 #[derive(Default)]

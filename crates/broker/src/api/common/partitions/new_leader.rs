@@ -1,12 +1,13 @@
 //! Adds the new leader to Produce and Fetch errors, so that a client does not need a Metadata request (KIP-951).
 
 use norn_core::metadata::Endpoint;
+use norn_node::controller::Controller;
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
     ErrorCode,
 };
 
-use crate::{api::Replicas, controller::Controller};
+use crate::api::Replicas;
 
 /// The leader that this broker knows of, if the error says that the partition is led elsewhere. `name` is missing in
 /// versions with topic ids.

@@ -9,13 +9,10 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown},
 };
+use norn_node::{budgets::Budgets, controller::Controller, metrics::Metrics, status::Board};
+use norn_partition::{partition::PartitionTable, remote::RemoteCache};
 use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
-
-use crate::{
-    budgets::Budgets, controller::Controller, metrics::Metrics, partition::PartitionTable, status::Board,
-    tier::remote::RemoteCache,
-};
 
 /// Everything that a pending Produce or Fetch response needs, so that the response clones one `Arc`.
 pub(crate) struct Replicas {

@@ -11,11 +11,11 @@ use norn_env::{
     budget::Permit,
     clock::{Duration, Instant},
 };
+use norn_node::security::{audit::Audit, quotas::Account};
 use norn_protocol::{request::RequestHead, response};
 
 use crate::{
     api::{Access, Client},
-    security::{audit::Audit, quotas::Account},
     server::{Reply, Response},
 };
 

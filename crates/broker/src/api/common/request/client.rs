@@ -12,8 +12,7 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown, ShutdownTrigger},
 };
-
-use crate::{
+use norn_node::{
     budgets::ConnectionMemory,
     security::{audit::Audit, quotas::Throttle},
 };

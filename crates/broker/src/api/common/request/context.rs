@@ -2,7 +2,24 @@
 
 use std::sync::Arc;
 
+use norn_config::Config;
+use norn_coordinators::{
+    coordinator::Coordinators,
+    share::Shares,
+    transactions::{ProducerIds, TxnCoordinators},
+};
 use norn_env::task::Shutdown;
+use norn_mirror::control::Mirrors;
+use norn_node::{
+    budgets::Budgets,
+    controller::Controller,
+    effective_config::EffectiveConfig,
+    metrics::Metrics,
+    security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
+    status::Board,
+};
+use norn_partition::data_dirs::{DataDirs, DirStalls};
+use norn_tier::TierAdmin;
 use tokio::sync::watch;
 
 use crate::{
@@ -10,21 +27,8 @@ use crate::{
         common::share::session::ShareSessions, fetch::sessions::FetchSessions, Loggers, Replicas,
         TopicCreator,
     },
-    budgets::Budgets,
-    config::Config,
-    controller::Controller,
-    coordinator::Coordinators,
-    data_dirs::{DataDirs, DirStalls},
-    effective_config::EffectiveConfig,
     health::Problems,
-    metrics::Metrics,
-    mirror::control::Mirrors,
     nodes::Meter,
-    security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
-    share::Shares,
-    status::Board,
-    tier::TierAdmin,
-    transactions::{ProducerIds, TxnCoordinators},
 };
 
 /// The components that all connections share. A handler clones the `Arc` of a component that its pending response needs.

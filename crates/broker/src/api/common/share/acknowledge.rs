@@ -1,5 +1,6 @@
 //! Passes the acknowledgements of a request to their share-partitions, and waits until all are stored.
 
+use norn_coordinators::share::{Acknowledged, LinkError};
 use norn_core::{
     metadata::may_renew_locks,
     share::{AckError, Acks},
@@ -16,10 +17,7 @@ use super::{
     request::ShareRequest,
     session::Session,
 };
-use crate::{
-    api::Yielder,
-    share::{Acknowledged, LinkError},
-};
+use crate::api::Yielder;
 
 /// How long storing acknowledgements may take. This covers a failover of the share coordinator. Together with the reads that
 /// follow, it is less than the 30 s for which clients wait.

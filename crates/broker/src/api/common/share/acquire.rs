@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::Either;
+use norn_coordinators::share::{LinkError, Offer, Waker, Want};
 use norn_core::{
     acl::{Operation, Resource},
     share::count,
@@ -12,6 +13,8 @@ use norn_env::{
     select,
     task::{self, Shutdown},
 };
+use norn_node::security::quotas::Account;
+use norn_partition::remote::WAITING_MAX;
 use norn_protocol::{fetch::Part, ErrorCode};
 
 use super::{
@@ -19,12 +22,7 @@ use super::{
     request::ShareRequest,
     session::{Session, Slot},
 };
-use crate::{
-    api::{common::partitions::sessions::Lease, Yielder},
-    security::quotas::Account,
-    share::{LinkError, Offer, Waker, Want},
-    tier::remote::WAITING_MAX,
-};
+use crate::api::{common::partitions::sessions::Lease, Yielder};
 
 /// The time for all reads of a request, in addition to its `max_wait_ms`.
 const READS_TIMEOUT: Duration = Duration::from_secs(10);

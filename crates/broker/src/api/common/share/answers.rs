@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use norn_coordinators::share::Delivery;
 use norn_core::{metadata::Endpoint, share::AckError};
 use norn_protocol::{
     fetch::NodeEndpoint,
@@ -10,10 +11,7 @@ use norn_protocol::{
 };
 
 use super::request::ShareRequest;
-use crate::{
-    api::common::partitions::new_leader::{client_endpoint, new_leader},
-    share::Delivery,
-};
+use crate::api::common::partitions::new_leader::{client_endpoint, new_leader};
 
 /// Why acknowledgements are not confirmed.
 #[derive(Clone, Copy)]

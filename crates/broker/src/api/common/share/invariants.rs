@@ -1,10 +1,10 @@
 //! Checks in debug builds that the limits of a ShareFetch hold across all its partitions.
 
+use norn_coordinators::share::Want;
 use norn_core::share::count;
 use norn_protocol::fetch::Part;
 
 use super::answers::TopicAnswers;
-use crate::share::Want;
 
 /// Checks the records of a response against the limits of its request.
 pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicAnswers]) {

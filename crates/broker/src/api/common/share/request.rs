@@ -3,22 +3,20 @@
 use std::sync::Arc;
 
 use kafka_protocol::{messages::GroupId, protocol::StrBytes};
+use norn_coordinators::share::Shares;
 use norn_core::{
     acl::{Operation, Resource},
     controller::Failure,
     metadata::GroupSettings,
 };
+use norn_partition::partition::Partition;
 use norn_protocol::{
     types::{LeaderEpoch, PartitionId},
     ErrorCode,
 };
 
 use super::{session::ShareSessions, sessions::SessionId};
-use crate::{
-    api::{common::partitions::lookup::PartitionLookup, Access, Call, Client, Replicas},
-    partition::Partition,
-    share::Shares,
-};
+use crate::api::{common::partitions::lookup::PartitionLookup, Access, Call, Client, Replicas};
 
 /// The longest member id. Clients choose a UUID.
 const MEMBER_ID_LEN_MAX: usize = 255;

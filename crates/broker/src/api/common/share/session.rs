@@ -9,19 +9,17 @@ use std::{
     sync::Arc,
 };
 
+use norn_coordinators::share::{Link, Waker};
 use norn_core::{controller::Failure, metadata::GroupSettings};
 use norn_env::{
     budget::Permit,
     clock::{Duration, Instant},
 };
+use norn_partition::partition::ReadySet;
 use norn_protocol::{types::PartitionId, ErrorCode};
 
 use super::sessions::SessionId;
-use crate::{
-    api::common::partitions::sessions::{Kind, Sessions},
-    partition::ReadySet,
-    share::{Link, Waker},
-};
+use crate::api::common::partitions::sessions::{Kind, Sessions};
 
 /// The maximum number of partitions in one session.
 const PARTITIONS_MAX: usize = 100_000;

@@ -1,9 +1,0 @@
-//! The group coordinator: runs `norn_core::group` on a [`coordinator`](crate::coordinator)'s task.
-
-mod context;
-mod machine;
-mod markers;
-mod share;
-
-pub(crate) use context::GroupContext;
-pub(crate) use machine::OFFSETS_TOPIC;

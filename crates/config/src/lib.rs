@@ -1,0 +1,71 @@
+//! The broker's settings. `table` defines Kafka's settings and Norn's own. Files, environment variables and flags provide values
+//! in layers, which are combined into the typed [`Config`]. This module does no I/O: the callers read the files and the
+//! environment.
+//!
+//! An unknown name is an error. A setting of Kafka 4 that Norn does not support (`unsupported`) is a warning. It is an error if
+//! ignoring it would make the broker less safe than requested.
+
+mod acl;
+mod cluster;
+mod consistency;
+mod describe;
+mod dynamic;
+mod error;
+pub mod file;
+mod findings;
+mod group_protocols;
+mod http;
+mod identity;
+mod internal_topics;
+pub mod jaas;
+mod joined;
+mod listener;
+mod mirror;
+mod oauth;
+mod peer_port;
+mod posture;
+mod principals;
+mod quorum;
+pub mod sasl;
+mod scoped;
+mod secret;
+pub mod security;
+mod source;
+mod table;
+mod threads;
+mod tier;
+mod tls;
+mod typed;
+mod unsupported;
+mod values;
+mod variables;
+mod volume;
+
+pub use self::http::HttpAccess;
+pub use acl::AclSettings;
+pub use describe::{describe, Described, Overrides};
+pub use dynamic::effective_edits;
+pub use error::{ConfigError, Warning};
+pub use group_protocols::{GroupProtocols, ShareStateTopic};
+pub use internal_topics::{InternalReplicas, InternalTopics};
+pub use joined::check_not_joined;
+pub use listener::{Endpoint, Listener, SecurityProtocol};
+pub use peer_port::{expects_peers, peer_tls, PeerRules};
+pub use posture::asks_for_security;
+pub use quorum::Quorum;
+pub use secret::{is_secret, shown_name, Secret};
+pub use source::{env_of_property, property_of_env, Layer, Source};
+pub use table::{setting, settings, BROKER_CONFIGS};
+pub use threads::{Threads, LANES_MAX};
+pub use tier::TierSettings;
+pub use tls::TlsSettings;
+pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};
+pub use values::{Stated, Values};
+pub use variables::{review_escapes, review_overridden, review_variables, with_image_variables};
+
+#[cfg(test)]
+mod quorum_tests;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod tls_tests;

@@ -1,0 +1,196 @@
+//! One exchange with a broker of the source: a check of some partitions' positions, or a fetch from them. It runs as a task of its own,
+//! so that brokers do not wait for each other, and several cores convert their records.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use kafka_protocol::messages::{
+    fetch_request::{FetchPartition, FetchTopic},
+    fetch_response::PartitionData,
+    FetchRequest, FetchResponse,
+};
+use norn_client::{ClientError, Connection, Connector, Grant};
+use norn_core::{
+    acl::Operation,
+    metadata::Mirror,
+    mirror::{convert, ConvertError, Converted, Fetched, Position, SourceLog},
+};
+use norn_env::{
+    budget::{Budget, Permit},
+    clock, task,
+};
+use norn_protocol::{
+    client::topic_name,
+    types::{LeaderEpoch, Offset, PartitionId, ProducerId},
+};
+
+use super::{
+    check::check,
+    leaders::{self, Original},
+    pace::FetchSize,
+};
+use crate::source::require_cluster;
+
+const READ_COMMITTED: i8 = 1;
+/// The cap on the throttle time that the source reports. The source's broker enforces its quota anyway.
+const THROTTLE_MS_MAX: i32 = 30_000;
+/// A larger response is converted in a way that does not block other tasks.
+const LONG_BYTES: usize = 256 << 10;
+
+/// One partition of an exchange.
+#[derive(Clone)]
+pub(super) struct RequestedPartition {
+    pub id: PartitionId,
+    pub original: Original,
+    pub leader_epoch: LeaderEpoch,
+    pub at: Position,
+}
+
+/// A broker's answer for one partition.
+pub(super) enum Answer {
+    Log {
+        log: SourceLog,
+        has_epochs: bool,
+    },
+    Records {
+        start: Offset,
+        last_stable: Offset,
+        high_watermark: Offset,
+        converted: Result<Converted, ConvertError>,
+    },
+    /// The response has no data for the partition, for example because of a quota.
+    Nothing,
+    Failed(ClientError),
+}
+
+pub(super) struct Exchange {
+    pub mirror: Arc<Mirror>,
+    pub address: String,
+    pub connector: Arc<Connector>,
+    pub connection: Option<Connection>,
+    pub budget: Budget,
+    /// The limits of the fetch, or `None` if the exchange is a check.
+    pub fetch: Option<FetchSize>,
+}
+
+pub(super) struct Exchanged {
+    pub connection: Connection,
+    /// The answers, in the order of the requested partitions.
+    pub answers: Vec<Answer>,
+    /// The memory permit for the size of a fetch's response.
+    pub permit: Permit,
+}
+
+impl Exchange {
+    pub async fn run(self, asked: &[RequestedPartition]) -> Result<Exchanged, ClientError> {
+        let Exchange { mirror, address, connector, connection, budget, fetch } = self;
+        let mut connection = match connection {
+            Some(connection) => connection,
+            None => Box::pin(open(&address, &connector, &mirror)).await?,
+        };
+        let Some(size) = fetch else {
+            let answers = Box::pin(check(&mut connection, asked)).await?;
+            return Ok(Exchanged { connection, answers, permit: budget.acquire_beyond(0) });
+        };
+        let (response, permit) = connection.fetch(&fetch_request(asked, size), &budget).await?;
+        ClientError::check(|| format!("{address} rejected a fetch"), response.error_code, None)?;
+        connection.throttle(response.throttle_time_ms.min(THROTTLE_MS_MAX));
+
+        let answers = convert_all(asked, response, permit.amount() as usize);
+        if let Some(delay) = norn_env::fail_point!("mirror append is late") {
+            clock::idle_for(delay).await;
+        }
+        Ok(Exchanged { connection, answers, permit })
+    }
+}
+
+/// Connects to a broker and checks its cluster id, because another cluster may have taken over the address since the metadata
+/// named it.
+async fn open(address: &str, connector: &Arc<Connector>, mirror: &Mirror) -> Result<Connection, ClientError> {
+    let mut connection = Connection::open(address, connector).await?;
+    let request = leaders::request([]);
+    require_cluster(&connection.call(&request).await?, &mirror.source_cluster)?;
+    Ok(connection)
+}
+
+pub(super) fn accept(asked: &RequestedPartition, code: i16) -> Result<(), ClientError> {
+    Grant::topic(Operation::Read, &asked.original.topic).check(
+        || "its leader at the source".to_owned(),
+        code,
+        None,
+    )
+}
+
+/// Builds a Fetch request. A broker fills its response in request order, so the request keeps the order of `asked`.
+fn fetch_request(asked: &[RequestedPartition], size: FetchSize) -> FetchRequest {
+    let partition = |asked: &RequestedPartition| {
+        FetchPartition::default()
+            .with_partition(asked.original.index)
+            .with_current_leader_epoch(asked.leader_epoch.0)
+            .with_fetch_offset(asked.at.end.0)
+            .with_partition_max_bytes(size.partition_bytes as i32)
+    };
+    let topics = asked.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
+        FetchTopic::default()
+            .with_topic(topic_name(&same[0].original.topic))
+            .with_topic_id(same[0].original.topic_id.0)
+            .with_partitions(same.iter().map(partition).collect())
+    });
+    FetchRequest::default()
+        .with_isolation_level(READ_COMMITTED)
+        .with_min_bytes(1)
+        .with_max_bytes(size.bytes as i32)
+        .with_max_wait_ms(size.wait.as_millis() as i32)
+        .with_topics(topics.collect())
+}
+
+fn convert_all(asked: &[RequestedPartition], response: FetchResponse, bytes: usize) -> Vec<Answer> {
+    let names: BTreeMap<_, _> =
+        asked.iter().map(|asked| (asked.original.topic_id.0, &*asked.original.topic)).collect();
+    let mut sent: BTreeMap<(&str, i32), &PartitionData> = BTreeMap::new();
+    for topic in &response.responses {
+        let by_id = if topic.topic_id.is_nil() { None } else { names.get(&topic.topic_id).copied() };
+        let name = by_id.unwrap_or(topic.topic.as_str());
+        sent.extend(topic.partitions.iter().map(|data| ((name, data.partition_index), data)));
+    }
+
+    // Gaps and a split batch can make the result larger than the response. The partitions that exceed the response's size are
+    // fetched again.
+    let mut space = bytes;
+    let answers = asked.iter().map(|asked| {
+        if space == 0 {
+            return Answer::Nothing;
+        }
+        let data = sent.get(&(&*asked.original.topic, asked.original.index));
+        let answer = data.map_or(Answer::Nothing, |data| convert_one(asked, data));
+        if let Answer::Records { converted: Ok(converted), .. } = &answer {
+            space = space.saturating_sub(converted.runs.iter().map(|run| run.bytes.len()).sum());
+        }
+        answer
+    });
+    task::compute(bytes > LONG_BYTES, || answers.collect())
+}
+
+fn convert_one(asked: &RequestedPartition, data: &PartitionData) -> Answer {
+    if let Err(error) = accept(asked, data.error_code) {
+        return Answer::Failed(error);
+    }
+
+    // A service without transactions may name no last stable offset.
+    let stable = if data.last_stable_offset < 0 { data.high_watermark } else { data.last_stable_offset };
+    let [start, last_stable, high_watermark] =
+        [data.log_start_offset, stable, data.high_watermark].map(|offset| Offset(offset.max(0)));
+    let aborted = data.aborted_transactions.iter().flatten();
+    let fetched = Fetched {
+        records: data.records.clone().unwrap_or_default(),
+        aborted: aborted
+            .map(|transaction| (ProducerId(transaction.producer_id.0), Offset(transaction.first_offset)))
+            .collect(),
+        last_stable,
+        leader_epoch: asked.leader_epoch,
+    };
+    let may_decompress = asked.at.epoch == LeaderEpoch::NONE && !fetched.records.is_empty();
+    let converted = task::compute(may_decompress, || convert(asked.at, &fetched));
+    // A start offset above the offset being read is contradictory, and must not cause records to be deleted.
+    let start = if start <= asked.at.end { start } else { Offset::ZERO };
+    Answer::Records { start, last_stable, high_watermark, converted }
+}

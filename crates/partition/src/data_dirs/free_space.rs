@@ -1,0 +1,162 @@
+//! The free space of a data directory's volume.
+//!
+//! Producers are rejected while it is below `log.dir.min.free.bytes`, before the disk is full. The rest remains for metadata,
+//! committed offsets, and retention, which writes before it frees space. Leaders hand their partitions to replicas with more space.
+
+use std::sync::{
+    atomic::{AtomicU64, Ordering::Relaxed},
+    Arc,
+};
+
+use norn_config::Config;
+use norn_core::replica::Headroom;
+use norn_env::{
+    clock::{self, Duration},
+    disk::Disk,
+    duty::Duty,
+};
+use norn_log::{dir::LogDir, reserve};
+use norn_node::metrics::Metrics;
+use tokio::sync::Notify;
+use tracing::{info, warn};
+
+/// Pause between two measurements. Appends reduce the last measured value in the meantime.
+const MEASURE_PAUSE: Duration = Duration::from_secs(1);
+
+/// Scales the default settings to the smallest volume of the data directories. Ignores disk errors, which opening the directory
+/// will report.
+pub async fn fit_defaults(config: &mut Config) {
+    let disks: Vec<Disk> = config.storage.log_dirs.iter().filter_map(|path| Disk::open(path).ok()).collect();
+    for disk in disks {
+        let size = disk.space().await.map_or(0, |space| space.total);
+        if size > 0 {
+            config.fit_to_volume(size);
+        }
+    }
+}
+
+/// The free space of a disk. Shared by the partitions of one data directory. Clones are cheap.
+#[derive(Clone, Debug)]
+pub struct FreeSpace(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    /// The last measured value, minus the appended bytes since.
+    bytes: AtomicU64,
+    /// The last measured value.
+    measured: AtomicU64,
+    /// `log.dir.min.free.bytes`.
+    min: u64,
+}
+
+impl FreeSpace {
+    /// Assumes enough space until the first measurement.
+    pub fn new(min: u64) -> Self {
+        FreeSpace(Arc::new(Shared {
+            bytes: AtomicU64::new(u64::MAX),
+            measured: AtomicU64::new(u64::MAX),
+            min,
+        }))
+    }
+
+    /// Whether clients may produce.
+    pub fn admits_clients(&self) -> bool {
+        self.0.bytes.load(Relaxed) >= self.0.min
+    }
+
+    /// Whether clients could still produce after another `bytes` are written.
+    pub fn has_spare(&self, bytes: u64) -> bool {
+        self.0.bytes.load(Relaxed) >= self.0.min.saturating_add(bytes)
+    }
+
+    /// Whether there is space for the appends of coordinators, and for records from leaders on other brokers. Their limit is
+    /// lower than that of producers, since coordinators write little and consumers depend on them.
+    pub fn admits_brokers(&self) -> bool {
+        self.0.bytes.load(Relaxed) >= self.0.min / 2
+    }
+
+    /// Returns which writes the last measurement allows. Appends since then do not count, so that leadership moves at most once
+    /// per measurement.
+    pub fn headroom(&self) -> Headroom {
+        let measured = self.0.measured.load(Relaxed);
+        if measured >= self.0.min {
+            Headroom::Enough
+        } else if measured >= self.0.min / 2 {
+            Headroom::Low
+        } else {
+            Headroom::Exhausted
+        }
+    }
+
+    /// Subtracts the size of appended records.
+    pub fn appended(&self, bytes: u64) {
+        // Relaxed, because readers need only an approximate value.
+        let _ = self.0.bytes.fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+    }
+
+    /// Measures the free space until the task is dropped. Also keeps a reserve file of `reserve_bytes`, and frees it when the
+    /// disk is almost full. Notifies `changed` of each new headroom.
+    pub async fn watch(self, dir: LogDir, reserve_bytes: u64, metrics: Arc<Metrics>, changed: Arc<Notify>) {
+        let disk = dir.disk();
+        let min = self.0.min;
+        let root = disk.root().display();
+        let mut is_low = false;
+        let duty = Duty::new("free space checks");
+        loop {
+            duty.due_in(MEASURE_PAUSE);
+            dir.take_offline_if_deleted().await;
+            // After an error the last value remains valid. The directory's logs will report the broken disk.
+            if let Ok(free) = disk.free_space().await {
+                let former = self.headroom();
+                self.0.bytes.store(free, Relaxed);
+                self.0.measured.store(free, Relaxed);
+                if self.headroom() != former {
+                    changed.notify_one();
+                }
+
+                let was_low = std::mem::replace(&mut is_low, free < min);
+                if is_low && !was_low {
+                    norn_env::sometimes!("producers rejected for want of disk space");
+                    metrics.low_on_space(1);
+                    warn!(
+                        "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: \
+                         producers are rejected until there is more, unless a replica with space can take \
+                         over leadership. Remove other files, lower the retention of its topics, or lower \
+                         that setting"
+                    );
+                } else if was_low && !is_low {
+                    metrics.low_on_space(-1);
+                    norn_env::sometimes!("disk has free space again");
+                    info!("{root} has {free} bytes of free space again: producers are no longer rejected");
+                }
+                if is_low && free < reserve_bytes / 4 {
+                    let _ = reserve::free(disk).await;
+                }
+                // The reserve is checked after each measurement, since the metadata log may have used it.
+                if reserve_bytes > 0 && free >= min.saturating_add(reserve_bytes) {
+                    let _ = reserve::keep(disk, reserve_bytes).await;
+                }
+            }
+            clock::idle_for(MEASURE_PAUSE).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn producers_are_rejected_before_coordinators_and_both_before_the_disk_is_full() {
+        let space = FreeSpace::new(100);
+        assert!(space.admits_clients() && space.admits_brokers());
+        space.0.bytes.store(150, Relaxed);
+        space.appended(51);
+        assert!(!space.admits_clients() && space.admits_brokers());
+        space.appended(1_000);
+        assert!(!space.admits_brokers());
+        let unbounded = FreeSpace::new(0);
+        unbounded.appended(u64::MAX);
+        assert!(unbounded.admits_clients() && unbounded.admits_brokers());
+    }
+}
