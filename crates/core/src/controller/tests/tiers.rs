@@ -184,7 +184,9 @@ fn only_a_tier_that_was_not_recovered_takes_a_later_local_start_for_a_deletion()
 fn tier_after_move(first: Tier, target: &[i32], isrs: &[&[i32]]) -> Tier {
     let mut cluster = tiered();
     let features = FeatureLevel::LOWEST_SERVED.and_below();
-    cluster.start(Request::RegisterBroker(Registration { features, ..registration(2, 2, &[]) }));
+    let epoch = cluster.start(Request::RegisterBroker(Registration { features, ..registration(2, 2, &[]) }));
+    let found = ReachRequest::Found { store: Uuid::from_u128(5), brokers: vec![(NodeId(2), epoch)] };
+    cluster.ask(Request::Tier(TierRequest::Reach(found)));
     cluster.move_to(Some(target));
     commit(&mut cluster, 0, 0, TierChange::Manifest { base: None, written: first }).unwrap();
 
