@@ -244,10 +244,12 @@ impl Outcome {
     }
 
     fn report(self) -> RestoredGroups {
-        let mut report = RestoredGroups::default();
-        report.groups = self.set.len();
-        report.offsets = self.offsets;
-        report.warnings = self.warnings.into_iter().take(NAMED_MAX).collect();
+        let mut report = RestoredGroups {
+            groups: self.set.len(),
+            offsets: self.offsets,
+            warnings: self.warnings.into_iter().take(NAMED_MAX).collect(),
+            ..RestoredGroups::default()
+        };
         let ahead: Groups = self.ahead.intersection(&self.set).cloned().collect();
         if !ahead.is_empty() {
             let text = "these groups had consumed beyond the uploaded records, so output that they wrote to \
