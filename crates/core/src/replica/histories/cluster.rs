@@ -237,6 +237,11 @@ impl Cluster {
         }
     }
 
+    /// Whether the node's newest registration has begun a controlled shutdown.
+    pub fn is_shutting_down(&self, node: NodeId) -> bool {
+        self.state.image().broker(node).is_some_and(|broker| broker.shutting_down)
+    }
+
     pub fn is_fenced(&self, node: NodeId) -> bool {
         !self.state.image().is_alive(node)
     }

@@ -97,8 +97,14 @@ impl World {
             return None;
         }
         let absent = self.dice.index(self.nodes.len());
+        // The controller waits for the last member of the ISR after its shutdown, since only that member has all `acks=1` records.
+        let id = self.nodes[absent].id;
+        if self.cluster.is_shutting_down(id) && self.cluster.partition().isr.contains(&id) {
+            return None;
+        }
+
         let mut complete = self.cluster.partition().isr.iter().chain(&self.cluster.eligible);
-        complete.any(|node| *node != self.nodes[absent].id).then_some(absent)
+        complete.any(|node| *node != id).then_some(absent)
     }
 
     /// Everything that is under way ends.
