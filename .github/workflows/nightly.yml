@@ -70,8 +70,8 @@ jobs:
       matrix:
         include:
           - { name: checks, build: build-sim SIM_PROFILE=checks, directory: checks }
-          - { name: dev, build: build-seed, directory: debug }
-          - { name: dev-stable, build: build-seed, directory: debug, rust: stable }
+          - { name: dev, build: build-sim SIM_PROFILE=dev, directory: debug }
+          - { name: dev-stable, build: build-sim SIM_PROFILE=dev, directory: debug, rust: stable }
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
