@@ -70,7 +70,7 @@ part_build() (
 part_unit() { broker_build make unit ARGS=--no-fail-fast; }
 part_build-sim() { simulated_tests --no-run; }
 # The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
-part_unit-sim() { simulated_tests --no-fail-fast -- --skip founding::histories --skip histories::raft_is_safe; }
+part_unit-sim() { simulated_tests --no-fail-fast -- --skip bootstrap::histories --skip histories::raft_is_safe; }
 # The results stay, so that CI can keep the tapes of the failures.
 part_seeds() {
   rm -rf target/sweep && mkdir target/sweep &&

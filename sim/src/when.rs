@@ -88,7 +88,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     let step = first.virtual_s / f64::from(args.times.max(2) - 1);
     let mut points: Vec<Point> = (0..args.times.max(2)).map(|n| look(f64::from(n) * step)).collect();
     while let Some(at_s) = next(&points) {
-        if interrupt::asked() {
+        if interrupt::requested() {
             break;
         }
         points.push(look(at_s));

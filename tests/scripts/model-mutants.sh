@@ -33,13 +33,13 @@ copy_tree() {
 
 # Prints the tests that look for the bug of a patch, the most likely one first.
 tests_for() {
-    local raft='histories::raft_is_safe histories::members_change' founding=(founding::histories::no_order founding::histories::nor_does)
+    local raft='histories::raft_is_safe histories::members_change' bootstrap=(bootstrap::histories::no_order bootstrap::histories::nor_does)
     if [[ $crate == core ]]; then
         echo replica::histories::committed_records
-    elif grep -qE '^\+\+\+ .*/src/(founding/|members\.rs)' "$1"; then
-        echo "${founding[@]}" $raft
+    elif grep -qE '^\+\+\+ .*/src/(bootstrap/|members\.rs)' "$1"; then
+        echo "${bootstrap[@]}" $raft
     else
-        echo $raft "${founding[@]}"
+        echo $raft "${bootstrap[@]}"
     fi
 }
 

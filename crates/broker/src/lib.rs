@@ -13,7 +13,7 @@ mod server;
 pub use api::Loggers;
 pub use health::{
     GroupLags, LoadSnapshot, Monitor, NodeSnapshot, StartStep, TopSeries, TopicLoad, CONTROLLERS_TAG,
-    TROUBLES_TAG,
+    HEALTH_ISSUES_TAG,
 };
 pub use lifecycle::{clear_refusal, start, start_with_loggers, Broker};
 pub use log_filter::expand_log_filter;

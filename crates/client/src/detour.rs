@@ -97,8 +97,8 @@ impl Detour {
         let timeout = response_timeout();
         loop {
             clock::idle_for(DETOUR_DELAY).await;
-            let asked = deadline::until(clock::now() + timeout, self.ask(&request)).await;
-            match asked {
+            let requested = deadline::until(clock::now() + timeout, self.ask(&request)).await;
+            match requested {
                 Ok((session, _)) => self.session = Some(session),
                 Err(error @ ClientError::Silent { .. }) => return error,
                 Err(error) if error.is_transient() => {}

@@ -59,7 +59,7 @@ pub enum Login {
 pub enum Exchange<'a> {
     /// The broker's last message, which is empty.
     Done,
-    /// The broker's answer to a token. It is empty, or says why the token is rejected.
+    /// The broker's response to a token. It is empty, or says why the token is rejected.
     TokenSent(&'a Tokens, Secret),
     Challenge(Scram, &'a Secret),
     Signature(Proven),
@@ -118,7 +118,7 @@ impl Exchange<'_> {
     }
 
     /// The next message, or `None` if the client is logged in.
-    pub fn answer(&mut self, received: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
+    pub fn respond(&mut self, received: &[u8]) -> Result<Option<Vec<u8>>, LoginError> {
         match self {
             Exchange::TokenSent(..) if !received.is_empty() => {
                 self.note_rejection();

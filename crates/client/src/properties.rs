@@ -81,7 +81,7 @@ impl ClientSettingsError {
 #[derive(Default)]
 pub(super) struct Properties {
     values: BTreeMap<String, String>,
-    asked: Mutex<BTreeSet<String>>,
+    requested: Mutex<BTreeSet<String>>,
 }
 
 impl Properties {
@@ -104,16 +104,16 @@ impl Properties {
                 None => values.insert(java(&ALIASES).unwrap_or_else(|| layer.key.clone()), value.to_owned()),
             };
         }
-        Ok(Properties { values, asked: Mutex::default() })
+        Ok(Properties { values, requested: Mutex::default() })
     }
 
-    fn asked(&self) -> MutexGuard<'_, BTreeSet<String>> {
-        self.asked.lock()
+    fn requested(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.requested.lock()
     }
 
     /// The value, also if it is empty.
     pub fn stated(&self, name: &str) -> Option<&str> {
-        self.asked().insert(name.to_owned());
+        self.requested().insert(name.to_owned());
         self.values.get(name).map(String::as_str)
     }
 
@@ -133,7 +133,7 @@ impl Properties {
         let starts = |name: &str, starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
         let stated = self.values.iter().filter(|(_, value)| !value.is_empty()).map(|(name, _)| name.as_str());
         let of_security = stated.filter(|name| starts(name, &SECURITY) && !starts(name, &TUNING));
-        of_security.filter(|name| !self.asked().contains(*name)).collect()
+        of_security.filter(|name| !self.requested().contains(*name)).collect()
     }
 }
 

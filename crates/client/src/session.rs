@@ -144,7 +144,7 @@ async fn log_in(channel: &mut Channel, login: &Login) -> Result<Option<Instant>,
             exchange.note_rejection();
             return Err(failed(login.rejected(response.error_message.as_deref().unwrap_or_default())));
         }
-        let Some(next) = exchange.answer(&response.auth_bytes).map_err(failed)? else {
+        let Some(next) = exchange.respond(&response.auth_bytes).map_err(failed)? else {
             let lifetime = u64::try_from(response.session_lifetime_ms).ok().filter(|ms| *ms > 0);
             return Ok(lifetime.map(|ms| sent_at + Duration::from_millis(ms).min(SESSION_MAX) / 2));
         };

@@ -149,25 +149,25 @@ impl TokenSource {
         let form = self.credentials.as_ref().map(ClientCredentials::form);
         let store = self.trust_store.as_ref();
         let lists = self.lists.as_deref();
-        let answer = match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, self.platform).await
-        {
-            Ok(answer) => answer,
-            Err(mut source) => {
-                if let (FetchError::Explained { reason, .. }, Some(credentials)) =
-                    (&mut source, &self.credentials)
-                {
-                    credentials.hide_in(reason);
+        let response =
+            match self.endpoint.send_unless_revoked(form.as_ref(), store, lists, self.platform).await {
+                Ok(response) => response,
+                Err(mut source) => {
+                    if let (FetchError::Explained { reason, .. }, Some(credentials)) =
+                        (&mut source, &self.credentials)
+                    {
+                        credentials.hide_in(reason);
+                    }
+                    return Err(TokenError::Fetch { endpoint, source });
                 }
-                return Err(TokenError::Fetch { endpoint, source });
-            }
-        };
-        let answer = match text::decode(&answer) {
-            Ok(answer) => answer,
+            };
+        let response = match text::decode(&response) {
+            Ok(response) => response,
             Err(error) => return Err(TokenError::Fetch { endpoint, source: FetchError::Io(error.into()) }),
         };
-        let document: Value = serde_json::from_str(&answer).unwrap_or_default();
+        let document: Value = serde_json::from_str(&response).unwrap_or_default();
         let token = match self.endpoint {
-            Endpoint::File(_) => answer.trim(),
+            Endpoint::File(_) => response.trim(),
             Endpoint::Http { .. } => document["access_token"].as_str().unwrap_or_default(),
         };
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {

@@ -56,7 +56,7 @@ pub use quorum::Quorum;
 pub use secret::{is_secret, shown_name, Secret};
 pub use source::{env_of_property, property_of_env, Layer, Source};
 pub use table::{setting, settings, BROKER_CONFIGS};
-pub use threads::{Threads, LANES_MAX};
+pub use threads::{Threads, REPLICATION_CONNECTIONS_MAX};
 pub use tier::TierSettings;
 pub use tls::TlsSettings;
 pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Storage, Topics, Transactions};

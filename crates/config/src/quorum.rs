@@ -138,13 +138,13 @@ pub(super) fn set_defaults(values: &mut Values) {
         values.set_default(CONTROLLER_LISTENERS, "CONTROLLER");
     }
     set_controller_directory(values);
-    let founders = values.list(VOTERS).len();
-    set_replica_defaults(values, founders);
+    let initial_voters = values.list(VOTERS).len();
+    set_replica_defaults(values, initial_voters);
 }
 
 /// Sets the replication defaults for topics from the number of initial voters.
-pub(super) fn set_replica_defaults(values: &mut Values, founders: usize) {
-    let replicas = founders.min(REPLICAS_MAX);
+pub(super) fn set_replica_defaults(values: &mut Values, initial_voters: usize) {
+    let replicas = initial_voters.min(REPLICAS_MAX);
     if replicas > 1 {
         values.set_default("default.replication.factor", &replicas.to_string());
         values.set_default("offsets.topic.replication.factor", &replicas.to_string());

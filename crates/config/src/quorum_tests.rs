@@ -77,7 +77,7 @@ fn with_servers(servers: &str, settings: &str) -> Result<Config, String> {
 }
 
 #[test]
-fn a_node_founds_only_if_the_bootstrap_servers_are_its_own_listener() {
+fn a_node_bootstraps_only_if_the_bootstrap_servers_are_its_own_listener() {
     let cases = [
         ("localhost:9093", ":9093", true),
         ("CONTROLLER://127.0.0.1:9093", "localhost:9093", true),
@@ -88,11 +88,11 @@ fn a_node_founds_only_if_the_bootstrap_servers_are_its_own_listener() {
         ("127.0.0.1:9093", "127.0.0.2:9093", false),
         ("localhost:9093,other:9093", ":9093", false),
     ];
-    for (servers, own, founds) in cases {
+    for (servers, own, bootstraps) in cases {
         let listeners = format!("listeners=PLAINTEXT://h:1,CONTROLLER://{own}");
         let quorum = with_servers(servers, &listeners).unwrap().quorum.unwrap();
         let found = (quorum.voters.contains_key(&1), quorum.bootstrap_servers.is_empty());
-        assert_eq!(found, (founds, founds), "{servers} {own}");
+        assert_eq!(found, (bootstraps, bootstraps), "{servers} {own}");
     }
     for servers in ["host", "1@host:9093", "host:0"] {
         assert!(with_servers(servers, "").unwrap_err().contains("a list of host:port"), "{servers}");
@@ -137,7 +137,7 @@ fn a_broker_opens_its_port_for_nodes_beside_its_listener_for_brokers() {
 #[test]
 fn a_newcomer_takes_the_defaults_of_its_cluster_below_its_own_values() {
     let mut config = with_servers("other:9093", "default.replication.factor=2").unwrap();
-    config.set_founders(5);
+    config.set_initial_voters(5);
     let topics = &config.topics;
     let offsets = &config.offsets;
     let found =

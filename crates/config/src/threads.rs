@@ -4,8 +4,8 @@ use norn_env::{disk::DiskThreads, task};
 
 use super::{typed::Config, values::Values};
 
-/// The maximum number of replication connections ("lanes") from one broker to another. A broker accepts no more.
-pub const LANES_MAX: usize = 16;
+/// The maximum number of replication connections from one broker to another. A broker accepts no more.
+pub const REPLICATION_CONNECTIONS_MAX: usize = 16;
 
 const NETWORK: &str = "num.network.threads";
 const IO: &str = "num.io.threads";
@@ -27,7 +27,7 @@ pub struct Threads {
     /// `num.network.threads`: the threads that run all tasks.
     pub workers: usize,
     /// `num.replica.fetchers`: the number of replication connections to each other broker.
-    pub lanes: usize,
+    pub replication_connections: usize,
     /// `num.io.threads`, `num.recovery.threads.per.data.dir` and `background.threads`.
     pub disk: DiskThreads,
 }
@@ -39,7 +39,9 @@ impl Threads {
         let least = DiskThreads::default();
         Threads {
             workers,
-            lanes: stated(FETCHERS).unwrap_or((workers / 2).clamp(2, LANES_MAX / 2)).min(LANES_MAX),
+            replication_connections: stated(FETCHERS)
+                .unwrap_or((workers / 2).clamp(2, REPLICATION_CONNECTIONS_MAX / 2))
+                .min(REPLICATION_CONNECTIONS_MAX),
             disk: DiskThreads {
                 io: stated(IO).unwrap_or((cores / 2).max(least.io)),
                 recovery: stated(RECOVERY).unwrap_or(cores / 4).max(least.recovery),
@@ -58,7 +60,7 @@ impl Threads {
         match name {
             NETWORK => Some(self.workers),
             IO => Some(self.disk.io),
-            FETCHERS => Some(self.lanes),
+            FETCHERS => Some(self.replication_connections),
             RECOVERY => Some(self.disk.recovery),
             BACKGROUND => Some(self.disk.background),
             _ => None,
@@ -105,7 +107,10 @@ mod tests {
         assert_eq!(counts(&[], 16), ([8, 8, 4, 4, 8], 2));
         assert_eq!(counts(&[], 128), ([64, 64, 8, 32, 32], SCALE_MAX));
         assert_eq!(counts(&KAFKA_DEFAULTS, 128), ([3, 8, 1, 4, 10], 1));
-        assert_eq!(counts(&[(FETCHERS, "100"), (RECOVERY, "12")], 2), ([1, 8, LANES_MAX, 12, 8], 1));
+        assert_eq!(
+            counts(&[(FETCHERS, "100"), (RECOVERY, "12")], 2),
+            ([1, 8, REPLICATION_CONNECTIONS_MAX, 12, 8], 1)
+        );
     }
 
     #[test]

@@ -289,11 +289,11 @@ impl Config {
             && self.quorum.as_ref().is_none_or(names_only_itself)
     }
 
-    /// Sets the topic defaults for this number of initial voters ("founders"), unless the settings list more voters. The metadata
+    /// Sets the topic defaults for this number of initial voters, unless the settings list more voters. The metadata
     /// log records the initial voters, so that nodes that join later use the same defaults.
-    pub fn set_founders(&mut self, founders: usize) {
-        if founders > self.values.list(quorum::VOTERS).len().max(1) {
-            quorum::set_replica_defaults(&mut self.values, founders);
+    pub fn set_initial_voters(&mut self, initial_voters: usize) {
+        if initial_voters > self.values.list(quorum::VOTERS).len().max(1) {
+            quorum::set_replica_defaults(&mut self.values, initial_voters);
             let v = ValidValues(&self.values);
             self.topics.default_replication_factor = v.short("default.replication.factor");
             self.topics.min_insync_replicas = v.int("min.insync.replicas").unsigned_abs();

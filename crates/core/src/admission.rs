@@ -28,7 +28,7 @@ pub struct Admission<'a> {
     pub is_current: bool,
     /// Whether the disk has space for this sender.
     pub has_space: bool,
-    /// The answer of [`Replica::admit`](crate::replica::Replica::admit).
+    /// The response of [`Replica::admit`](crate::replica::Replica::admit).
     pub replica: Result<(), ErrorCode>,
     /// See [`CorruptRecords::blocks_producers`](crate::repair::CorruptRecords::blocks_producers).
     pub blocks_producers: bool,
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_rejects_new_batches_and_still_answers_duplicates() {
+    fn a_full_disk_rejects_new_batches_and_still_responds_to_duplicates() {
         let config = TopicConfig::default();
         let mut producers = ProducerTable::new();
         let mut first = batch(0).header;

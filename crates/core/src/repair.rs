@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_replica_that_had_the_last_records_is_asked_first() {
+    fn the_replica_that_had_the_last_records_is_queried_first() {
         let mut records = CorruptRecords::default();
         records.found(Offset(0), NodeId(3));
         records.add(BTreeSet::from([AT]));

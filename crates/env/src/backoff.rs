@@ -3,7 +3,7 @@
 use crate::{
     clock::Duration,
     rand,
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task,
 };
 

@@ -25,7 +25,7 @@ struct Shared {
     waits: AtomicU64,
     waiting: AtomicUsize,
     contended: Notify,
-    shown: PendingWork,
+    pending_work: PendingWork,
 }
 
 impl Shared {
@@ -34,7 +34,7 @@ impl Shared {
     }
 
     fn show(&self) {
-        self.shown.show(|| [("permits", self.in_flight() as usize)]);
+        self.pending_work.show(|| [("permits", self.in_flight() as usize)]);
     }
 }
 
@@ -57,7 +57,7 @@ impl Budget {
         Self::with(name.into(), limit, PendingWork::of(name))
     }
 
-    fn with(name: Cow<'static, str>, limit: u64, shown: PendingWork) -> Self {
+    fn with(name: Cow<'static, str>, limit: u64, pending_work: PendingWork) -> Self {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
         let shared = Arc::new(Shared {
             name,
@@ -67,7 +67,7 @@ impl Budget {
             waits: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             contended: Notify::new(),
-            shown,
+            pending_work,
         });
         pending::show_usage(&shared.name, limit.into(), &shared, Shared::in_flight);
         Budget(shared)

@@ -21,46 +21,46 @@
 //! column if time is meant to pass: the period of a loop, a throttle, a long poll or an idle connection. The
 //! simulator does not check the right column, so it cannot find a hang that one of those timers masks.
 //!
-//! If a reported wait is long by design, add it to `SITES` in `sim/src/rules/rescue/policy.rs`, with its
+//! If a reported wait is long by design, add it to `SITES` in `sim/src/rules/masked_stall/policy.rs`, with its
 //! reason.
 //!
-//! # Choosing among `Work`, `Retries`, `Neglect` and `Duty`
+//! # Choosing among `Work`, `Retries`, `MissedWakeupDetector` and `WatchedTask`
 //!
 //! These types give the simulator more information. They report nothing in production.
 //!
 //! - [`Work`] names what a wait depends on, such as one peer. With `Work::timeout_at`, only a fault of that
 //!   dependency or of the waiting node explains a delay. With plain [`timeout_at`], a fault anywhere does.
 //!   Use `Work::report` when a state machine decides on a retry at a tick, without a timer of its own.
-//! - [`Retries`](crate::rescue::Retries) replaces [`sleep`] in a retry loop. It adds up the pauses, so that
+//! - [`Retries`](crate::stall::Retries) replaces [`sleep`] in a retry loop. It adds up the pauses, so that
 //!   many short retries count as one long stall. The broker's `Backoff` wraps it with exponential backoff.
-//! - [`Neglect`](crate::rescue::Neglect) detects a missed wake-up in an event loop that could go to sleep
+//! - [`MissedWakeupDetector`](crate::stall::MissedWakeupDetector) detects a missed wake-up in an event loop that could go to sleep
 //!   with work pending. Call `note` before each wait, with whether work is ready.
-//! - [`Duty`](crate::duty::Duty) detects a background loop that has stopped running. A stuck loop cannot
+//! - [`WatchedTask`](crate::watched_task::WatchedTask) detects a background loop that has stopped running. A stuck loop cannot
 //!   report its own delay, so it declares its next due time in advance.
 //!
 //! # A new loop
 //!
-//! Every background loop holds a `Duty`. A periodic loop looks like this:
+//! Every background loop holds a `WatchedTask`. A periodic loop looks like this:
 //!
 //! ```text
-//! let duty = Duty::new("free space checks");
+//! let watched_task = WatchedTask::new("free space checks");
 //! loop {
 //!     check().await;
-//!     duty.due_in(interval);
+//!     watched_task.due_in(interval);
 //!     clock::idle_for(interval).await;
 //! }
 //! ```
 //!
-//! An event-driven loop calls `Duty::due_at` with its next deadline, or with `None` if it has none. It waits
+//! An event-driven loop calls `WatchedTask::due_at` with its next deadline, or with `None` if it has none. It waits
 //! for that deadline with [`idle_until`]. Within either kind of loop, bound each call with [`timeout_at`] or
 //! `Work::timeout_at`, and pause between attempts with `Retries`.
 //!
-//! Any fault explains an overdue duty until `sim/src/rules/lag/jobs.rs` lists what the job depends on.
+//! Any fault explains an overdue task until `sim/src/rules/lag/jobs.rs` lists what the job depends on.
 
 use std::future::Future;
 pub use std::time::{Duration, Instant};
 
-use crate::rescue::{Awaited, Kind, Work};
+use crate::stall::{Awaited, Kind, Work};
 
 /// The deadline has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -100,7 +100,7 @@ pub fn busy<T>(f: impl FnOnce() -> T) -> (T, Duration) {
     }
 }
 
-/// Delays work for `d`. In production the resolution is a millisecond. Retry loops use [`crate::rescue::Retries`].
+/// Delays work for `d`. In production the resolution is a millisecond. Retry loops use [`crate::stall::Retries`].
 #[cfg_attr(madsim, track_caller)]
 pub fn sleep(d: Duration) -> impl Future<Output = ()> {
     Work::new("", Awaited::Anything).measure(idle_for(d), |_| Kind::Paused)

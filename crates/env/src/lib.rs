@@ -14,7 +14,6 @@ pub mod clock;
 pub mod crypto;
 pub mod descriptors;
 pub mod disk;
-pub mod duty;
 pub mod files;
 pub mod log_limit;
 pub mod memory;
@@ -25,9 +24,9 @@ mod os;
 pub mod pending;
 pub mod probe;
 pub mod rand;
-pub mod rescue;
 pub mod seeded;
 pub mod select;
+pub mod stall;
 mod supervise;
 pub mod sync;
 pub mod task;
@@ -39,6 +38,7 @@ mod urgent;
 pub mod wait_report;
 #[cfg(not(madsim))]
 pub mod watchdog;
+pub mod watched_task;
 
 #[cfg(madsim)]
 pub mod sim;

@@ -10,7 +10,7 @@ use norn_env::disk::{Disk, Open};
 
 /// The result of [`read`].
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Found {
+pub(crate) enum CheckpointContent {
     Missing,
     /// The file is too short, or its CRC does not match.
     Corrupt,
@@ -31,9 +31,11 @@ pub(crate) async fn overwrite(disk: &Disk, dir: &str, name: &str, body: &[u8]) -
 }
 
 /// Reads a file that [`write`] made.
-pub(crate) async fn read(disk: &Disk, dir: &str, name: &str) -> io::Result<Found> {
+pub(crate) async fn read(disk: &Disk, dir: &str, name: &str) -> io::Result<CheckpointContent> {
     let content = disk.read_file(&format!("{dir}/{name}")).await?;
-    Ok(content.map_or(Found::Missing, |sealed| unseal(sealed).map_or(Found::Corrupt, Found::Body)))
+    Ok(content.map_or(CheckpointContent::Missing, |sealed| {
+        unseal(sealed).map_or(CheckpointContent::Corrupt, CheckpointContent::Body)
+    }))
 }
 
 fn seal(body: &[u8]) -> Bytes {

@@ -83,7 +83,7 @@ impl SyncError {
         SyncError { reason: reason.into() }
     }
 
-    /// Returns the error for a ticket whose directory closed before its group commit ran.
+    /// Returns the error for a flush future whose directory closed before its group commit ran.
     pub(crate) fn ended() -> SyncError {
         SyncError::new("the data directory is closed")
     }
@@ -91,9 +91,9 @@ impl SyncError {
 
 /// A flush future. It resolves when its write is durable or has failed. Dropping it does not cancel the write.
 ///
-/// The mutex is never locked. It makes the ticket `Sync`, so that a log with tickets can be borrowed across an await.
+/// The mutex is never locked. It makes the flush future `Sync`, so that a log with flush futures can be borrowed across an await.
 #[must_use = "the write is not known to be durable until this future resolves"]
-pub struct Ticket<T>(Mutex<Outcome<T>>);
+pub struct FlushFuture<T>(Mutex<Outcome<T>>);
 
 enum Outcome<T> {
     Reply(oneshot::Receiver<Result<T, SyncError>>),
@@ -101,32 +101,32 @@ enum Outcome<T> {
 }
 
 /// Resolves with the flushed offset that a [`SyncRequest`] gives.
-pub type SyncTicket = Ticket<Offset>;
+pub type SyncFuture = FlushFuture<Offset>;
 /// Resolves when a [`FileChange`] is durable. Later writes must wait for it.
-pub type FileChangeTicket = Ticket<()>;
+pub type FileChangeFuture = FlushFuture<()>;
 /// Resolves with whether the journal has recorded a change of leader epochs. If not, the disk has no journal file, and the log must
 /// write its own checkpoint file before any record of the epoch.
-pub type EpochTicket = Ticket<bool>;
+pub type EpochFuture = FlushFuture<bool>;
 
-impl<T> Ticket<T> {
-    pub fn new(outcome: impl Future<Output = Result<T, SyncError>> + Send + 'static) -> Ticket<T> {
-        Ticket(Mutex::new(Outcome::Future(outcome.boxed())))
+impl<T> FlushFuture<T> {
+    pub fn new(outcome: impl Future<Output = Result<T, SyncError>> + Send + 'static) -> FlushFuture<T> {
+        FlushFuture(Mutex::new(Outcome::Future(outcome.boxed())))
     }
 
-    /// A ticket, and the sender that resolves it. Dropping the sender fails the ticket.
-    pub(crate) fn channel() -> (oneshot::Sender<Result<T, SyncError>>, Ticket<T>) {
-        let (reply, answer) = oneshot::channel();
-        (reply, Ticket(Mutex::new(Outcome::Reply(answer))))
+    /// A flush future, and the sender that resolves it. Dropping the sender fails the flush future.
+    pub(crate) fn channel() -> (oneshot::Sender<Result<T, SyncError>>, FlushFuture<T>) {
+        let (reply, response) = oneshot::channel();
+        (reply, FlushFuture(Mutex::new(Outcome::Reply(response))))
     }
 }
 
-impl<T> Future for Ticket<T> {
+impl<T> Future for FlushFuture<T> {
     type Output = Result<T, SyncError>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match self.0.get_mut() {
-            Outcome::Reply(answer) => {
-                answer.poll_unpin(cx).map(|sent| sent.unwrap_or_else(|_| Err(SyncError::ended())))
+            Outcome::Reply(response) => {
+                response.poll_unpin(cx).map(|sent| sent.unwrap_or_else(|_| Err(SyncError::ended())))
             }
             Outcome::Future(outcome) => outcome.as_mut().poll(cx),
         }
@@ -135,14 +135,14 @@ impl<T> Future for Ticket<T> {
 
 /// The group commits of a disk, as its logs see them.
 ///
-/// Requests and changes of one log keep their order: their tickets resolve in the order of submission, and once one has
+/// Requests and changes of one log keep their order: their flush futures resolve in the order of submission, and once one has
 /// failed all later ones fail.
 pub trait GroupCommit: Send + Sync + 'static {
-    fn submit(&self, request: SyncRequest) -> SyncTicket;
-    fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeTicket;
+    fn submit(&self, request: SyncRequest) -> SyncFuture;
+    fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeFuture;
     /// Records a change of the log's leader epochs. It waits briefly, to share a group commit with those of other logs.
-    fn change_epochs(&self, _log: LogKey, _change: EpochChange) -> EpochTicket {
-        EpochTicket::new(async { Ok(false) })
+    fn change_epochs(&self, _log: LogKey, _change: EpochChange) -> EpochFuture {
+        EpochFuture::new(async { Ok(false) })
     }
     /// Begins the next group commit without waiting for other logs.
     fn commit_now(&self) {}
@@ -169,7 +169,7 @@ impl GroupCommitHandle {
         GroupCommitHandle(group_commit)
     }
 
-    /// Group commits without a journal: each ticket syncs the files of its request when it is polled. For tools and tests
+    /// Group commits without a journal: each flush future syncs the files of its request when it is polled. For tools and tests
     /// that open a single log.
     pub fn direct() -> GroupCommitHandle {
         GroupCommitHandle(Arc::new(Direct::default()))
@@ -199,7 +199,7 @@ struct Direct {
 }
 
 impl GroupCommit for Direct {
-    fn submit(&self, request: SyncRequest) -> SyncTicket {
+    fn submit(&self, request: SyncRequest) -> SyncFuture {
         let mut last = self.last.lock();
         let previous = last.get(&request.log).cloned();
         let log = request.log;
@@ -215,11 +215,11 @@ impl GroupCommit for Direct {
         .boxed()
         .shared();
         last.insert(log, outcome.clone());
-        SyncTicket::new(outcome)
+        SyncFuture::new(outcome)
     }
 
-    fn change_file(&self, _log: LogKey, _change: FileChange) -> FileChangeTicket {
-        FileChangeTicket::new(async { Ok(()) })
+    fn change_file(&self, _log: LogKey, _change: FileChange) -> FileChangeFuture {
+        FileChangeFuture::new(async { Ok(()) })
     }
 }
 

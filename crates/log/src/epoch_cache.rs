@@ -80,8 +80,8 @@ impl EpochCache {
     }
 
     /// The largest epoch up to `requested` and its end offset, which is `log_end` for the latest (Kafka's
-    /// `endOffsetFor`). If `requested` is above every known epoch, or none is known, the answer is `(-1, -1)`. If it
-    /// is below all, the answer is `requested` with the start of the first epoch.
+    /// `endOffsetFor`). If `requested` is above every known epoch, or none is known, the response is `(-1, -1)`. If it
+    /// is below all, the response is `requested` with the start of the first epoch.
     pub fn end_of_epoch(&self, requested: LeaderEpoch, log_end: Offset) -> (LeaderEpoch, Offset) {
         if requested != LeaderEpoch::NONE && self.latest() == Some(requested) {
             return (requested, log_end);

@@ -38,8 +38,8 @@ pub use cleaning::{
 pub use config::{Cleanup, FlushMode, LogConfig};
 pub use decoding::Decoding;
 pub use durability::{
-    DirtyRange, EpochTicket, FileChange, FileChangeTicket, GroupCommit, GroupCommitHandle, LogKey, SyncError,
-    SyncRequest, SyncTicket, Ticket,
+    DirtyRange, EpochFuture, FileChange, FileChangeFuture, FlushFuture, GroupCommit, GroupCommitHandle,
+    LogKey, SyncError, SyncFuture, SyncRequest,
 };
 pub use error::{LogError, ReadError};
 pub use format_version::DirFormat;

@@ -27,7 +27,7 @@ pub enum LogObservation {
     Wrote { segment: Offset, position: u64, bytes: Vec<u8>, end: Offset, flush: FlushMode },
     /// The log submits a change of its files.
     Changes(FileChange),
-    /// A ticket has resolved with this flushed offset.
+    /// A flush future has resolved with this flushed offset.
     Flushed(Offset),
 }
 

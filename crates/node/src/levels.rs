@@ -2,7 +2,7 @@
 
 use norn_config::Config;
 use norn_core::metadata::{FeatureLevel, FeatureRange, Image};
-use norn_quorum::founding::ProtocolVersions;
+use norn_quorum::bootstrap::ProtocolVersions;
 use tracing::info;
 
 /// The tagged field of an UpdateFeatures request that lists dead nodes whose builds are ignored. Each node id takes four bytes.

@@ -41,7 +41,7 @@ pub enum Observation {
     Coordinator(TopicId, i32, CoordinatorObservation),
     /// An observation of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
-    /// A call to this node has ended at its deadline. Brokers report a [`norn_env::rescue::Rescue`] in its place.
+    /// A call to this node has ended at its deadline. Brokers report a [`norn_env::stall::MaskedStall`] in its place.
     CallExpired {
         node: NodeId,
         method: &'static str,
@@ -215,7 +215,7 @@ pub enum GroupObservation {
         first: Offset,
     },
     /// The coordinator answers a request. `has_changed` says that it acknowledges a commit or a deletion.
-    Answers {
+    Responds {
         request: u64,
         has_changed: bool,
     },

@@ -208,7 +208,7 @@ enum ClusterCommand {
     )]
     Config {
         #[command(flatten)]
-        asked: ConfigArgs,
+        requested: ConfigArgs,
         /// Show or change this broker's settings, which override the cluster-wide settings
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(0..))]
         broker: Option<i32>,
@@ -218,7 +218,7 @@ enum ClusterCommand {
     /// Raise the feature level once all nodes run the new build; afterwards no node can be downgraded
     Upgrade {
         #[command(flatten)]
-        asked: UpgradeArgs,
+        requested: UpgradeArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -343,10 +343,12 @@ async fn run_cluster(command: ClusterCommand) -> Result<String, Failed> {
             cluster::describe(&mut at.connect().await?, format).await?
         }
         ClusterCommand::Health { format, at } => cluster::health(&mut at.connect().await?, format).await?,
-        ClusterCommand::Config { asked, broker, at } => {
-            asked.run(&mut at.connect().await?, broker.map_or(Resource::Cluster, Resource::Broker)).await?
+        ClusterCommand::Config { requested, broker, at } => {
+            requested
+                .run(&mut at.connect().await?, broker.map_or(Resource::Cluster, Resource::Broker))
+                .await?
         }
-        ClusterCommand::Upgrade { asked, at } => upgrade(&mut at.connect().await?, &asked).await?,
+        ClusterCommand::Upgrade { requested, at } => upgrade(&mut at.connect().await?, &requested).await?,
         ClusterCommand::Balance(args) => node::balance(args).await?,
     })
 }
@@ -355,7 +357,7 @@ fn run_metadata(command: MetadataCommand) -> ExitCode {
     match command {
         MetadataCommand::Log { dir } => run(metadata::log(&dir)),
         MetadataCommand::Image { dir, at } => run(metadata::image(&dir, at)),
-        MetadataCommand::Recover(asked) => recover::run(&asked),
+        MetadataCommand::Recover(requested) => recover::run(&requested),
     }
 }
 

@@ -132,11 +132,11 @@ impl<'a> Resource<'a> {
     /// Returns all settings of the resource.
     pub async fn settings(self, client: &mut Client) -> Result<Vec<Setting>, ClientError> {
         let (kind, name) = self.in_request();
-        let asked = DescribeConfigsResource::default()
+        let requested = DescribeConfigsResource::default()
             .with_resource_type(kind)
             .with_resource_name(name)
             .with_configuration_keys(None);
-        let request = DescribeConfigsRequest::default().with_resources(vec![asked]);
+        let request = DescribeConfigsRequest::default().with_resources(vec![requested]);
         let mut settings = Vec::new();
         for result in self.connection(client).await?.call(&request).await?.results {
             let what = || format!("could not read the settings of {self}");

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use norn_broker::TROUBLES_TAG;
+use norn_broker::HEALTH_ISSUES_TAG;
 use norn_env::clock::{self, Duration};
 
 use crate::client::{host_port, ClientSettings, Connection};
 
 /// The timeout for a node's response. A node that hangs is reported by the other nodes.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Builds a DescribeCluster request for all brokers, and for the health issues of the responding node.
 pub fn request() -> DescribeClusterRequest {
     DescribeClusterRequest::default()
         .with_endpoint_type(1)
         .with_include_fenced_brokers(true)
-        .with_unknown_tagged_field(TROUBLES_TAG, Bytes::new())
+        .with_unknown_tagged_field(HEALTH_ISSUES_TAG, Bytes::new())
 }
 
 /// The health issues that the nodes report.
@@ -36,18 +36,20 @@ pub struct HealthIssues {
 /// not support the tagged field.
 pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSettings>) -> HealthIssues {
     let mut issues = HealthIssues::default();
-    if !first.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
+    if !first.unknown_tagged_fields.contains_key(&HEALTH_ISSUES_TAG) {
         return issues;
     }
     issues.lines.extend(lines(first));
 
     // Each node reports its own id as `controller_id`, so this skips the node that has already responded.
     let others = first.brokers.iter().filter(|broker| broker.broker_id != first.controller_id);
-    let answers =
+    let responses =
         join_all(others.clone().map(|broker| ask(host_port(&broker.host, broker.port), settings))).await;
-    for (node, answer) in others.map(|broker| broker.broker_id).zip(answers) {
-        match answer.filter(|answer| answer.controller_id == node && answer.cluster_id == first.cluster_id) {
-            Some(answer) => issues.lines.extend(lines(&answer)),
+    for (node, response) in others.map(|broker| broker.broker_id).zip(responses) {
+        match response
+            .filter(|response| response.controller_id == node && response.cluster_id == first.cluster_id)
+        {
+            Some(response) => issues.lines.extend(lines(&response)),
             None => issues.silent.push(node.0),
         }
     }
@@ -56,13 +58,14 @@ pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSet
 
 async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {
     // Request only node-local issues, because the first node has already reported the cluster-wide ones.
-    let request = request().with_unknown_tagged_field(TROUBLES_TAG, Bytes::from_static(b"node"));
-    let asked = async { Connection::open(&address, settings).await?.call(&request).await };
-    clock::timeout_at(clock::now() + ANSWER_TIMEOUT, asked).await.ok()?.ok()
+    let request = request().with_unknown_tagged_field(HEALTH_ISSUES_TAG, Bytes::from_static(b"node"));
+    let requested = async { Connection::open(&address, settings).await?.call(&request).await };
+    clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, requested).await.ok()?.ok()
 }
 
 fn lines(response: &DescribeClusterResponse) -> Vec<String> {
-    let text = response.unknown_tagged_fields.get(&TROUBLES_TAG).map(|bytes| String::from_utf8_lossy(bytes));
+    let text =
+        response.unknown_tagged_fields.get(&HEALTH_ISSUES_TAG).map(|bytes| String::from_utf8_lossy(bytes));
     let of_node = |line: &str| {
         format!("node {} says: {}", response.controller_id.0, line.replace(char::is_control, " "))
     };

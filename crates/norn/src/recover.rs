@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use norn_broker::{CarriedOut, RecoveryError, Survivor};
 use norn_config::Config;
-use norn_core::recovery::{Outlook, Plan, Refounding, Report, ReportError};
+use norn_core::recovery::{Outlook, Plan, Rebootstrap, Report, ReportError};
 use norn_protocol::types::NodeId;
 
 use crate::cli::{self, Failed, ServeArgs};
@@ -76,13 +76,13 @@ impl From<RecoverError> for Failed {
 }
 
 /// Runs the command.
-pub fn run(asked: &Recover) -> ExitCode {
-    serve::with_settings(&asked.node, |config| cli::run(recover(asked, config)))
+pub fn run(requested: &Recover) -> ExitCode {
+    serve::with_settings(&requested.node, |config| cli::run(recover(requested, config)))
 }
 
 #[expect(clippy::disallowed_methods, reason = "Disk::open would create the directory")]
-async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError> {
-    let reports = asked.survivor.iter().map(|path| read_report(path)).collect::<Result<Vec<_>, _>>()?;
+async fn recover(requested: &Recover, config: Config) -> Result<String, RecoverError> {
+    let reports = requested.survivor.iter().map(|path| read_report(path)).collect::<Result<Vec<_>, _>>()?;
     let dirs = &config.storage.log_dirs;
     if !dirs.iter().any(|dir| dir.is_dir()) {
         let dirs = dirs.iter().map(|dir| dir.display().to_string()).collect::<Vec<_>>().join(",");
@@ -90,10 +90,10 @@ async fn recover(asked: &Recover, config: Config) -> Result<String, RecoverError
     }
 
     let mut survivor = Survivor::open(&config).await?;
-    let outcome = if asked.report {
+    let outcome = if requested.report {
         Ok(survivor.report().encode())
     } else {
-        plan_and_carry_out(asked, &mut survivor, reports).await
+        plan_and_carry_out(requested, &mut survivor, reports).await
     };
     survivor.close().await;
     outcome
@@ -107,7 +107,7 @@ fn read_report(path: &Path) -> Result<Report, RecoverError> {
 }
 
 async fn plan_and_carry_out(
-    asked: &Recover,
+    requested: &Recover,
     survivor: &mut Survivor,
     reports: Vec<Report>,
 ) -> Result<String, RecoverError> {
@@ -120,12 +120,12 @@ async fn plan_and_carry_out(
         }
     }
 
-    let plan = survivor.plan(reports, asked.force).await?;
+    let plan = survivor.plan(reports, requested.force).await?;
     cli::print(&describe(&plan));
-    if asked.dry_run && !plan.is_done(survivor.report()) {
+    if requested.dry_run && !plan.is_done(survivor.report()) {
         return Ok("This was a dry run: the plan is not carried out.\n".to_owned());
     }
-    if has_unreadable_data && !asked.accept_loss && !plan.is_done(survivor.report()) {
+    if has_unreadable_data && !requested.accept_loss && !plan.is_done(survivor.report()) {
         return Err(RecoverError::Unreadable);
     }
     Ok(match survivor.carry_out(&plan).await? {
@@ -135,8 +135,8 @@ async fn plan_and_carry_out(
 }
 
 fn describe(plan: &Plan) -> String {
-    let mut lines = match &plan.refounding {
-        Some(founding) => describe_refounding(founding),
+    let mut lines = match &plan.rebootstrap {
+        Some(bootstrap) => describe_rebootstrap(bootstrap),
         None if plan.recovery == 0 => {
             vec!["The survivors are a majority of the voters, and need no recovery.".to_owned()]
         }
@@ -155,8 +155,8 @@ fn describe(plan: &Plan) -> String {
     lines.join("\n") + "\n\n"
 }
 
-fn describe_refounding(founding: &Refounding) -> Vec<String> {
-    let Refounding { node, last_term, last_index, former_level, lost, partitions, state } = founding;
+fn describe_rebootstrap(bootstrap: &Rebootstrap) -> Vec<String> {
+    let Rebootstrap { node, last_term, last_index, former_level, lost, partitions, state } = bootstrap;
     let mut lines = vec![
         format!("Node {node} has the newest metadata, up to entry {last_index} of term {last_term}, and becomes the only voter."),
         format!("Nodes that count as lost: {}.", if lost.is_empty() { "none".to_owned() } else { list(lost) }),
@@ -194,7 +194,7 @@ fn next_steps(plan: &Plan, node: NodeId, done: &CarriedOut) -> String {
     if let Some(path) = &done.former_log {
         lines.push(format!("Its former metadata log is kept in {path}."));
     }
-    if plan.refounding.as_ref().is_none_or(|founding| founding.node != node) {
+    if plan.rebootstrap.as_ref().is_none_or(|bootstrap| bootstrap.node != node) {
         lines.push(
             "Start it. Its controller.quorum.voters or controller.quorum.bootstrap.servers must name a node of the recovered cluster."
                 .to_owned(),

@@ -103,7 +103,7 @@ async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result
     ClientError::partial(format.either(json, text), errors)
 }
 
-/// Returns the coordinator of an id, and its answer.
+/// Returns the coordinator of an id, and its response.
 async fn state_of(client: &mut Client, id: &str) -> Result<(i32, TransactionState), ClientError> {
     let coordinator = client.transaction_coordinator(id, Operation::Describe).await?;
     let ids = vec![TransactionalId(str_bytes(id))];

@@ -26,16 +26,16 @@ pub struct UpgradeArgs {
 }
 
 /// Raises the level. Succeeds if the cluster has it already, so that the command can be repeated.
-pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String, ClientError> {
+pub async fn upgrade(client: &mut Client, args: &UpgradeArgs) -> Result<String, ClientError> {
     let (current, highest) = levels(client).await?;
-    let level = asked.to.unwrap_or(highest);
+    let level = args.to.unwrap_or(highest);
     let update =
         FeatureUpdateKey::default().with_feature(str_bytes(NORN_VERSION)).with_max_version_level(level);
-    let exempt: Vec<u8> = asked.exempt.iter().flat_map(|node| node.to_be_bytes()).collect();
+    let exempt: Vec<u8> = args.exempt.iter().flat_map(|node| node.to_be_bytes()).collect();
     let request = UpdateFeaturesRequest::default()
         .with_timeout_ms(TIMEOUT_MS)
         .with_feature_updates(vec![update])
-        .with_validate_only(asked.dry_run)
+        .with_validate_only(args.dry_run)
         .with_unknown_tagged_field(EXEMPT_TAG, exempt.into());
     if level < current {
         let problem = format!("the cluster is at feature level {current}, and the level cannot be lowered");
@@ -48,7 +48,7 @@ pub async fn upgrade(client: &mut Client, asked: &UpgradeArgs) -> Result<String,
     let message = message.map(|text| text.split_once("had an error: ").map_or(text, |(_, reason)| reason));
     let what = || format!("could not raise the feature level from {current} to {level}");
     Grant::cluster(Operation::Alter).check(what, response.error_code, message)?;
-    Ok(match (level == current, asked.dry_run) {
+    Ok(match (level == current, args.dry_run) {
         (true, _) => {
             format!("the cluster is at feature level {level}; the highest of this broker is {highest}\n")
         }

@@ -88,7 +88,7 @@ type Credential = (String, ScramMechanism, i32);
 
 pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
     match command {
-        UserCommand::Set(asked) => set(&asked).await,
+        UserCommand::Set(requested) => set(&requested).await,
         UserCommand::List { format, at } => {
             let mut columns = Columns::new(&["USER", "MECHANISM", "ITERATIONS"]);
             for (user, mechanism, iterations) in
@@ -104,20 +104,20 @@ pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
     }
 }
 
-async fn set(asked: &SetArgs) -> Result<String, Failed> {
-    let mut client = asked.at.connect().await?;
-    let name = &asked.name;
+async fn set(args: &SetArgs) -> Result<String, Failed> {
+    let mut client = args.at.connect().await?;
+    let name = &args.name;
     let before = credentials(&mut client, Some(name), Operation::Alter).await?;
-    let password = password(asked).await?;
-    let rounds = NonZeroU32::new(asked.iterations).expect("the argument has a range");
-    let mechanisms = asked.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
+    let password = password(args).await?;
+    let rounds = NonZeroU32::new(args.iterations).expect("the argument has a range");
+    let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
     let upsertion = |mechanism: &ScramMechanism| {
         let mut salt = vec![0; SALT_BYTES];
         crypto::fill_random(&mut salt);
         ScramCredentialUpsertion::default()
             .with_name(str_bytes(name))
             .with_mechanism(mechanism.code())
-            .with_iterations(asked.iterations as i32)
+            .with_iterations(args.iterations as i32)
             .with_salted_password(scram::salted_password(*mechanism, &password, &salt, rounds).into())
             .with_salt(salt.into())
     };
@@ -213,19 +213,19 @@ async fn credentials(
     Ok(credentials)
 }
 
-async fn password(asked: &SetArgs) -> Result<Vec<u8>, Failed> {
+async fn password(args: &SetArgs) -> Result<Vec<u8>, Failed> {
     let mut read = Vec::new();
-    if let Some(path) = &asked.password_file {
+    if let Some(path) = &args.password_file {
         let content = files::read(path).await;
         read.extend(
             content
                 .map_err(|error| Failed::because(format!("could not read {}: {error}", path.display())))?,
         );
-    } else if asked.password_stdin {
+    } else if args.password_stdin {
         let input = io::stdin().take(4 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut read);
         input.map_err(|error| Failed::because(format!("could not read standard input: {error}")))?;
     } else {
-        read = ask(&format!("Password for {}: ", printable(&asked.name)))?;
+        read = ask(&format!("Password for {}: ", printable(&args.name)))?;
         if ask("The same again: ")? != read {
             return Err(Failed::because("the two passwords differ"));
         }

@@ -16,13 +16,13 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_node::{
     controller::{Controller, RequestError},
-    rpc::{Answer, Calls, DrainRequest, DrainResponse, Handler, PartitionValue},
-    status::Board,
+    rpc::{CallResult, Calls, DrainRequest, DrainResponse, Handler, PartitionValue},
+    status::SharedStatus,
 };
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, PartitionId},
@@ -65,10 +65,10 @@ enum Successor {
 }
 
 /// Drains all leaders on this broker. Followers that do not catch up in time leave the ISR, so that they are not elected.
-pub async fn drain_for_shutdown(board: &Board, table: &PartitionTable) {
+pub async fn drain_for_shutdown(shared_status: &SharedStatus, table: &PartitionTable) {
     let began = clock::now();
     let handover = Handover::Shutdown { waits_until: began + SHUTDOWN_TIMEOUT / 2 };
-    let handover = *board.shutdown.get_or_init(|| handover);
+    let handover = *shared_status.shutdown.get_or_init(|| handover);
     let leaders = table.iter().filter(|partition| partition.view().epoch != LeaderEpoch::NONE);
     let mut drains: Vec<_> = leaders
         .map(|leader| (leader, leader.drain(handover, LeaderEpoch::NONE), leader.view().high_watermark))
@@ -127,9 +127,9 @@ async fn exclude_lagging(leaders: impl Iterator<Item = &Partition>, waited: Dura
 }
 
 impl Handler<DrainRequest> for PartitionService {
-    async fn handle(&self, asked: DrainRequest, deadline: Instant) -> Answer<DrainRequest> {
+    async fn handle(&self, request: DrainRequest, deadline: Instant) -> CallResult<DrainRequest> {
         let leaders =
-            asked.leaders.iter().map(|leader| Some((leader.id()?, LeaderEpoch(leader.value as i32))));
+            request.leaders.iter().map(|leader| Some((leader.id()?, LeaderEpoch(leader.value as i32))));
         let leaders: Option<Vec<Led>> = leaders.collect();
         let leaders = leaders.ok_or_else(|| Status::invalid_argument("no topic id"))?;
         Ok(DrainResponse {
@@ -141,9 +141,9 @@ impl Handler<DrainRequest> for PartitionService {
 /// Drains these leaders on a broker, which may be this one. Returns whether each leader is drained, or an empty list if the call
 /// fails.
 async fn drain_on(calls: &Calls, node: NodeId, leaders: &[Led], deadline: Instant) -> Vec<bool> {
-    let asked = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
-    match calls.call(node, DrainRequest { leaders: asked.collect() }, deadline).await {
-        Ok(answer) => answer.drained,
+    let requested = leaders.iter().map(|(id, epoch)| PartitionValue::new(*id, epoch.0.into()));
+    match calls.call(node, DrainRequest { leaders: requested.collect() }, deadline).await {
+        Ok(response) => response.drained,
         Err(_) => vec![],
     }
 }
@@ -245,7 +245,8 @@ async fn reject_undrained(
         // A reassignment may replace a leader meanwhile, or make it the preferred replica. That leader would never confirm the
         // drain, so start again.
         let is_void = |newer: &Image, id: PartitionId| {
-            leader_to_drain(&image, id).is_ok_and(|asked| leader_to_drain(newer, id).ok() != Some(asked))
+            leader_to_drain(&image, id)
+                .is_ok_and(|requested| leader_to_drain(newer, id).ok() != Some(requested))
         };
         let is_outdated =
             async { images.wait_for(|newer| partitions.iter().any(|id| is_void(newer, *id))).await.is_ok() };
@@ -355,9 +356,9 @@ pub async fn hand_over_tiered(service: &PartitionService, successors: &[NodeId])
 /// Elects preferred leaders once per interval while this node is the controller (Kafka's
 /// `ReplicationControlManager.maybeBalancePartitionLeaders`).
 pub async fn balance_leaders(controller: Controller, interval: Duration) {
-    let duty = Duty::new("leader balance rounds");
+    let watched_task = WatchedTask::new("leader balance rounds");
     loop {
-        duty.due_in(interval);
+        watched_task.due_in(interval);
         task::idle(|| "the next check of preferred leaders".into(), clock::idle_for(interval)).await;
         if controller.quorum().leader == u64::try_from(controller.node().0).ok() {
             elect_all_preferred(&controller).await;

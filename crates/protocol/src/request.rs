@@ -180,9 +180,9 @@ mod tests {
 
     #[test]
     fn trailing_bytes_of_librdkafkas_metadata_request_are_ignored() {
-        let asked = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
-        let long = with(&frame(13, None, &asked), |bytes| bytes.extend_from_slice(&[0; 3]));
-        assert_eq!(RequestHead::parse(long).unwrap().decode_body::<MetadataRequest>(), Ok(asked));
+        let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
+        let long = with(&frame(13, None, &request), |bytes| bytes.extend_from_slice(&[0; 3]));
+        assert_eq!(RequestHead::parse(long).unwrap().decode_body::<MetadataRequest>(), Ok(request));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use norn_env::clock::Duration;
 use norn_log::{dir::METADATA_DIR, wal::WalConfig};
 use uuid::Uuid;
 
-use crate::founding::ProtocolVersions;
+use crate::bootstrap::ProtocolVersions;
 use crate::members::Member;
 
 /// The settings of one node's part in the metadata quorum.

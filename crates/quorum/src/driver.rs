@@ -16,8 +16,8 @@ use std::pin::Pin;
 use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::disk::Disk;
-use norn_env::duty::Duty;
 use norn_env::task::{self, Handle, Shutdown};
+use norn_env::watched_task::WatchedTask;
 use raft::eraftpb::{Message, SnapshotMetadata};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -130,12 +130,12 @@ impl<S: StateMachine> Driver<S> {
         norn_env::observe!(self.core.promise_to_itself());
         let mut tick = self.next_tick();
         let mut is_closing = false;
-        let shown = norn_env::pending::PendingWork::of("the quorum");
+        let pending_work = norn_env::pending::PendingWork::of("the quorum");
         let reads_max = norn_env::limit!("reads of the quorum", READS_MAX, 16..32);
-        let duty = Duty::new("quorum ticks");
+        let watched_task = WatchedTask::new("quorum ticks");
         loop {
             self.drive()?;
-            shown.show(|| self.pending_work());
+            pending_work.show(|| self.pending_work());
             if is_closing && !self.core.is_resigning() {
                 return self.finish().await;
             }
@@ -153,7 +153,7 @@ impl<S: StateMachine> Driver<S> {
                 }
                 Wakeup::Tick => {
                     self.step(Event::Tick)?;
-                    duty.due_in(self.tick);
+                    watched_task.due_in(self.tick);
                     tick = self.next_tick();
                 }
                 other => {
@@ -357,12 +357,12 @@ impl<S: StateMachine> Driver<S> {
                     let load = snapshot::load_to(self.disk.clone(), self.dir.clone(), metadata, sender);
                     self.snapshot_tasks.loading = Some((chunks, task::spawn("metadata-restore", load)));
                 }
-                Action::Answer(token, outcome) => {
+                Action::Respond(token, outcome) => {
                     if let Some(reply) = self.proposals.remove(&token) {
                         let _ = reply.send(outcome);
                     }
                 }
-                Action::AnswerRead(token, outcome) => {
+                Action::RespondToRead(token, outcome) => {
                     if let Some(reply) = self.reads.remove(&token) {
                         let _ = reply.send(outcome);
                     }

@@ -24,7 +24,7 @@ pub(crate) struct Proposal {
 }
 
 /// Receives the result of a proposal.
-type Answered = oneshot::Receiver<Result<Bytes, ProposeError>>;
+type ProposalReceiver = oneshot::Receiver<Result<Bytes, ProposeError>>;
 
 /// A read in the driver's queue. Dropping it answers the caller with `Stopped`.
 #[derive(Debug)]
@@ -97,15 +97,15 @@ impl Quorum {
         deadline: Instant,
     ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
         norn_env::observe!(crate::Observation::Proposed { term, command: command.clone() });
-        let answer = if term.is_some() && self.has_rejected.load(Relaxed) {
+        let response = if term.is_some() && self.has_rejected.load(Relaxed) {
             Err(ProposeError::Busy)
         } else {
             self.submit(command, term, deadline)
         };
-        self.has_rejected.store(term.is_some() && answer.is_err(), Relaxed);
+        self.has_rejected.store(term.is_some() && response.is_err(), Relaxed);
         async move {
-            let answer = clock::timeout_at(deadline, answer?);
-            match task::wait(|| "quorum: result of a proposal".to_owned(), answer).await {
+            let response = clock::timeout_at(deadline, response?);
+            match task::wait(|| "quorum: result of a proposal".to_owned(), response).await {
                 Ok(Ok(outcome)) => outcome,
                 Ok(Err(_)) => Err(ProposeError::Stopped),
                 Err(_) => Err(ProposeError::DeadlineExceeded),
@@ -113,7 +113,12 @@ impl Quorum {
         }
     }
 
-    fn submit(&self, command: Bytes, term: Option<u64>, deadline: Instant) -> Result<Answered, ProposeError> {
+    fn submit(
+        &self,
+        command: Bytes,
+        term: Option<u64>,
+        deadline: Instant,
+    ) -> Result<ProposalReceiver, ProposeError> {
         if command.len() > self.proposal_bytes_max {
             return Err(ProposeError::TooLarge { bytes: command.len(), max: self.proposal_bytes_max });
         }
@@ -121,9 +126,9 @@ impl Quorum {
             mpsc::error::TrySendError::Full(()) => ProposeError::Busy,
             mpsc::error::TrySendError::Closed(()) => ProposeError::Stopped,
         })?;
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         permit.send(Proposal { command, deadline, term, reply });
-        Ok(answer)
+        Ok(response)
     }
 
     /// Waits until this node has applied everything that was committed anywhere before the call (ReadIndex). A
@@ -133,12 +138,12 @@ impl Quorum {
             mpsc::error::TrySendError::Full(()) => ReadError::Busy,
             mpsc::error::TrySendError::Closed(()) => ReadError::Stopped,
         })?;
-        let (reply, answer) = oneshot::channel();
-        norn_env::observe!(ReadStep::Asked { deadline });
+        let (reply, response) = oneshot::channel();
+        norn_env::observe!(ReadStep::Requested { deadline });
         permit.send(Read { deadline, reply });
-        let answer = task::wait(|| "quorum: a read".to_owned(), clock::timeout_at(deadline, answer));
+        let response = task::wait(|| "quorum: a read".to_owned(), clock::timeout_at(deadline, response));
         let leader = || self.status.borrow().leader.map(|leader| leader as i32).into_iter().collect();
-        match answer.on_nodes(leader).await {
+        match response.on_nodes(leader).await {
             Ok(Ok(outcome)) => {
                 let index = outcome?;
                 norn_env::observe!(ReadStep::Answered { deadline, index });

@@ -7,12 +7,11 @@
 //!
 //! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
-mod bootstrap;
+pub mod bootstrap;
 mod config;
 mod core;
 mod driver;
 mod error;
-pub mod founding;
 mod handle;
 #[cfg(test)]
 mod histories;
@@ -25,6 +24,7 @@ pub mod recovery;
 mod replay;
 mod replicated;
 mod snapshot;
+mod startup;
 mod storage;
 mod stored;
 mod synced_end;
@@ -40,7 +40,7 @@ mod writer;
 pub use config::QuorumConfig;
 pub use error::{Fatal, ProposeError, QuorumError, ReadError};
 pub use handle::{Quorum, Status};
-pub use members::{Address, Admission, Change, Founders, Member, Members, Refusal};
+pub use members::{Address, Admission, Change, InitialVoters, Member, Members, Refusal};
 pub use observation::Observation;
 pub use opened::MetadataLog;
 pub use snapshot::{ReceivedSnapshot, SnapshotFiles};

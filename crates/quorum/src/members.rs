@@ -18,7 +18,7 @@ use uuid::Uuid;
 
 /// The initial voters of a metadata log: for each node id, the id of the data directory that holds the log. This set identifies a
 /// cluster, since directory ids are random.
-pub type Founders = BTreeMap<u64, Uuid>;
+pub type InitialVoters = BTreeMap<u64, Uuid>;
 
 /// The layout of the encoding.
 const VERSION: u8 = 1;
@@ -42,7 +42,7 @@ pub struct Member {
 /// The members of the quorum by their Raft ids.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Members {
-    founders: Founders,
+    initial_voters: InitialVoters,
     /// The highest Raft id that was ever assigned.
     last_raft_id: u64,
     by_raft_id: BTreeMap<u64, Member>,
@@ -80,20 +80,20 @@ pub struct Replacement {
 
 impl Members {
     /// The members of a log that begins with these voters: Raft ids from 1 on, in the order of their node ids.
-    pub fn founded_by(founders: &Founders) -> Members {
+    pub fn bootstrapped_with(initial_voters: &InitialVoters) -> Members {
         let member = |(node, directory): (&u64, &Uuid)| Member { node: *node, directory: *directory };
         Members {
-            founders: founders.clone(),
-            last_raft_id: founders.len() as u64,
-            by_raft_id: (1..).zip(founders.iter().map(member)).collect(),
-            voters: (1..=founders.len() as u64).collect(),
+            initial_voters: initial_voters.clone(),
+            last_raft_id: initial_voters.len() as u64,
+            by_raft_id: (1..).zip(initial_voters.iter().map(member)).collect(),
+            voters: (1..=initial_voters.len() as u64).collect(),
             ..Members::default()
         }
     }
 
     /// Returns the initial voters of the log.
-    pub fn founders(&self) -> &Founders {
-        &self.founders
+    pub fn initial_voters(&self) -> &InitialVoters {
+        &self.initial_voters
     }
 
     /// Returns the highest Raft id that was ever assigned. Each membership change increases it, so it shows which membership is
@@ -263,7 +263,7 @@ impl Members {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let founder = |(node, directory): (&u64, &Uuid)| fields(0, *node, *directory);
+        let initial_voter = |(node, directory): (&u64, &Uuid)| fields(0, *node, *directory);
         let member = |(raft_id, member): (&u64, &Member)| {
             let (host, port) = self
                 .address(*raft_id)
@@ -272,7 +272,7 @@ impl Members {
             MemberFields { host, port: port.into(), ..fields(*raft_id, member.node, member.directory) }
         };
         let all = MembersFields {
-            founders: self.founders.iter().map(founder).collect(),
+            initial_voters: self.initial_voters.iter().map(initial_voter).collect(),
             last_raft_id: self.last_raft_id,
             members: self.by_raft_id.iter().map(member).collect(),
             voters: self.voters.iter().copied().collect(),
@@ -303,11 +303,11 @@ impl Members {
             let directory = Uuid::from_slice(&fields.directory).map_err(|_| unreadable())?;
             Ok((fields.raft_id, Member { node: fields.node, directory }))
         };
-        let founders = all.founders.into_iter().map(member).map(|founder| {
-            let (_, Member { node, directory }) = founder?;
+        let initial_voters = all.initial_voters.into_iter().map(member).map(|initial_voter| {
+            let (_, Member { node, directory }) = initial_voter?;
             Ok((node, directory))
         });
-        let founders: Founders = founders.collect::<Result<_, Fatal>>()?;
+        let initial_voters: InitialVoters = initial_voters.collect::<Result<_, Fatal>>()?;
         let addresses = all.members.iter().filter(|fields| !fields.host.is_empty()).map(|fields| {
             let port = u16::try_from(fields.port).map_err(|_| unreadable())?;
             Ok((fields.raft_id, Address { host: fields.host.clone(), port }))
@@ -320,11 +320,11 @@ impl Members {
             ended: ended.collect::<Result<_, Fatal>>()?,
             // Development builds before 0.2 never changed the voters, and left this field empty.
             voters: if all.voters.is_empty() {
-                (1..=founders.len() as u64).collect()
+                (1..=initial_voters.len() as u64).collect()
             } else {
                 all.voters.into_iter().collect()
             },
-            founders,
+            initial_voters,
             last_raft_id: all.last_raft_id,
             by_raft_id: all.members.into_iter().map(member).collect::<Result<_, Fatal>>()?,
         })
@@ -338,7 +338,7 @@ fn fields(raft_id: u64, node: u64, directory: Uuid) -> MemberFields {
 #[derive(Clone, PartialEq, prost::Message)]
 struct MembersFields {
     #[prost(message, repeated, tag = "1")]
-    founders: Vec<MemberFields>,
+    initial_voters: Vec<MemberFields>,
     #[prost(uint64, tag = "2")]
     last_raft_id: u64,
     #[prost(message, repeated, tag = "3")]
@@ -371,13 +371,13 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn founders() -> Founders {
+    fn initial_voters() -> InitialVoters {
         (5..8).map(|node| (node, Uuid::from_u128(u128::from(node)))).collect()
     }
 
     #[test]
     fn members_read_back_as_written_and_another_version_is_rejected_by_name() {
-        let members = Members::founded_by(&founders()).admit(6, Uuid::max()).unwrap().members;
+        let members = Members::bootstrapped_with(&initial_voters()).admit(6, Uuid::max()).unwrap().members;
         let encoded = members.encode();
         assert_eq!(Members::decode(&encoded), Ok(members));
         let newer = [&[9], &encoded[1..]].concat();
@@ -388,7 +388,7 @@ mod tests {
 
     #[test]
     fn a_new_directory_gets_a_new_raft_id_and_replaces_a_learner_but_no_voter() {
-        let members = Members::founded_by(&founders());
+        let members = Members::bootstrapped_with(&initial_voters());
         assert_eq!([1, 2, 3, 4].map(|id| members.node_id(id)), [Some(5), Some(6), Some(7), None]);
         assert_eq!(members.admit(6, Uuid::from_u128(6)), None, "it is a member");
         let first = members.admit(6, Uuid::from_u128(60)).unwrap();
@@ -400,8 +400,8 @@ mod tests {
 
     #[test]
     fn a_new_directory_replaces_the_voter_of_its_own_node_only() {
-        let founded = Members::founded_by(&founders());
-        let other = founded.admit(9, Uuid::max()).unwrap().members;
+        let bootstrapped = Members::bootstrapped_with(&initial_voters());
+        let other = bootstrapped.admit(9, Uuid::max()).unwrap().members;
         assert_eq!(other.replacements().next(), None, "node 9 never voted");
         let members = other.admit(6, Uuid::max()).unwrap().members;
         let [replacement] = &members.replacements().collect::<Vec<_>>()[..] else { panic!("there is one") };
@@ -414,8 +414,8 @@ mod tests {
     }
 
     #[test]
-    fn members_of_an_earlier_build_vote_if_they_are_founders() {
-        let members = Members::founded_by(&founders()).admit(6, Uuid::max()).unwrap().members;
+    fn members_of_an_earlier_build_vote_if_they_are_initial_voters() {
+        let members = Members::bootstrapped_with(&initial_voters()).admit(6, Uuid::max()).unwrap().members;
         let mut fields = MembersFields::decode(&members.encode()[1..]).unwrap();
         fields.voters.clear();
         assert_eq!(Members::decode(&[vec![VERSION], fields.encode_to_vec()].concat()), Ok(members));

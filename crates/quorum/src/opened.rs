@@ -1,17 +1,17 @@
 //! A node's metadata log after recovery and before the quorum starts. In this phase the node determines how it joins the quorum.
 
+use crate::bootstrap::{Action, ClusterBootstrap, Event, Identity, LogAtStart, ProtocolVersions};
 use crate::config::QuorumConfig;
 use crate::core::Core;
 use crate::error::QuorumError;
-use crate::founding::{Action, Event, Founding, Identity, LogAtStart, ProtocolVersions};
 use crate::handle::{Quorum, Status};
-use crate::members::Founders;
+use crate::members::InitialVoters;
 use crate::replay::Replayed;
 use crate::replicated::Replicated;
 use crate::snapshot::SnapshotFiles;
 use crate::synced_end::SyncedEnd;
 use crate::transport::{self, Peers};
-use crate::{bootstrap, driver, recovery, writer, QuorumExit, StateMachine};
+use crate::{driver, recovery, startup, writer, QuorumExit, StateMachine};
 use norn_env::disk::Disk;
 use norn_env::rand;
 use norn_env::task::{self, Handle};
@@ -42,13 +42,13 @@ impl<S: StateMachine> MetadataLog<S> {
     /// error, and nothing is created in its place.
     pub async fn open(config: QuorumConfig, disk: Disk, machine: S) -> Result<MetadataLog<S>, QuorumError> {
         let missing = || missing(&disk, &config);
-        if config.had_log && !bootstrap::has_files(&disk, &config.dir).await? {
+        if config.had_log && !startup::has_files(&disk, &config.dir).await? {
             return Err(missing());
         }
 
         let mut machine = Replicated::new(machine);
         let mut synced_end = SyncedEnd::read(&disk, config.directory_id).await;
-        let (wal, replayed) = bootstrap::replay(&config, &disk, &synced_end, &mut machine).await?;
+        let (wal, replayed) = startup::replay(&config, &disk, &synced_end, &mut machine).await?;
         if config.had_log && replayed.snapshot.index == 0 {
             return Err(missing());
         }
@@ -59,12 +59,12 @@ impl<S: StateMachine> MetadataLog<S> {
         Ok(MetadataLog { config, disk, wal, synced_end, replayed, machine, raft_id: None })
     }
 
-    /// The state of the log, as input for [`Founding`].
+    /// The state of the log, as input for [`ClusterBootstrap`].
     pub fn at_start(&self) -> LogAtStart {
         match self.replayed.snapshot.index {
             0 => LogAtStart::None,
             // The state machine has only the snapshot's members, since it applies later entries only after the node has joined.
-            _ => LogAtStart::Founded(self.replayed.members(&self.machine.members)),
+            _ => LogAtStart::Bootstrapped(self.replayed.members(&self.machine.members)),
         }
     }
 
@@ -81,7 +81,7 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// Returns whether the log shows that no other node can become the leader.
     pub fn is_sole_voter(&self) -> bool {
-        let LogAtStart::Founded(members) = self.at_start() else { return false };
+        let LogAtStart::Bootstrapped(members) = self.at_start() else { return false };
         let own = members.raft_id(self.config.node_id, self.config.directory_id);
         own.is_some() && members.voters().eq(own) && !self.replayed.is_changing_members()
     }
@@ -113,12 +113,12 @@ impl<S: StateMachine> MetadataLog<S> {
     pub async fn begin_alone(&mut self) -> Result<(), QuorumError> {
         let node_id = self.config.node_id;
         let own = self.identity(Uuid::from_bytes(rand::uuid_bytes()), None);
-        let mut founding = Founding::new(own, BTreeSet::from([node_id]), self.at_start());
+        let mut bootstrap = ClusterBootstrap::new(own, BTreeSet::from([node_id]), self.at_start());
         let mut actions = vec![];
-        founding.step(Event::Tick, &mut actions);
+        bootstrap.step(Event::Tick, &mut actions);
         let dir = self.config.dir.clone();
         match actions.pop() {
-            Some(Action::Start { founders, raft_id }) => self.begin(&founders, raft_id).await,
+            Some(Action::Start { initial_voters, raft_id }) => self.begin(&initial_voters, raft_id).await,
             _ => {
                 let members = &self.machine.members;
                 let found = members.raft_ids().filter_map(|raft_id| members.node_id(raft_id)).collect();
@@ -129,10 +129,10 @@ impl<S: StateMachine> MetadataLog<S> {
 
     /// Joins the quorum under this Raft id, as [`Action::Start`] requests. Without a log, it first durably creates one with these
     /// initial voters.
-    pub async fn begin(&mut self, founders: &Founders, raft_id: u64) -> Result<(), QuorumError> {
+    pub async fn begin(&mut self, initial_voters: &InitialVoters, raft_id: u64) -> Result<(), QuorumError> {
         if self.replayed.snapshot.index == 0 {
             let MetadataLog { config, disk, wal, machine, .. } = self;
-            self.replayed = bootstrap::found(config, disk, wal, machine, founders).await?;
+            self.replayed = startup::bootstrap(config, disk, wal, machine, initial_voters).await?;
         }
         self.raft_id = Some(raft_id);
         self.machine.publish();

@@ -7,9 +7,9 @@ use norn_env::clock::Instant;
 use norn_log::wal::Cursor;
 use raft::eraftpb::SnapshotMetadata;
 
-use crate::bootstrap::replay_record;
 use crate::replay::{Replay, ReplayError};
 use crate::snapshot;
+use crate::startup::replay_record;
 
 /// A claim that some state is durable, reported with `observe!` when a node relies on it. `entry_term` is the term of the entry
 /// at `index`, if known.
@@ -28,7 +28,7 @@ pub enum Promise {
 /// The start or the end of a linearizable read, reported with `observe!`. The deadline matches a start with its end.
 #[derive(Clone, Copy, Debug)]
 pub enum ReadStep {
-    Asked { deadline: Instant },
+    Requested { deadline: Instant },
     Answered { deadline: Instant, index: u64 },
 }
 

@@ -5,13 +5,13 @@
 //! version. The new id contains the cluster's recovery count, which tells both sides whose log is outdated. The ids of the other
 //! survivors carry the same count, so that they never join an earlier quorum.
 
-use crate::bootstrap::{has_files, replay_error, replay_record};
 use crate::config::QuorumConfig;
 use crate::error::QuorumError;
 use crate::members::Members;
 use crate::record::Record;
 use crate::replay::Replay;
 use crate::snapshot::{self, Snapshot};
+use crate::startup::{has_files, replay_error, replay_record};
 use bytes::Bytes;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::Disk;
@@ -34,15 +34,15 @@ pub struct Lineage {
     /// The number of the recovery, from 1.
     pub recovery: u32,
     /// The number of initial voters in the cluster's first log.
-    pub founders: u8,
+    pub initial_voters: u8,
 }
 
 impl Lineage {
     /// The lineage in a log's id; `None` for the id of a log that no recovery has begun.
     pub fn of(id: Uuid) -> Option<Lineage> {
-        let [a, b, c, d, founders, _, version, ..] = id.into_bytes();
+        let [a, b, c, d, initial_voters, _, version, ..] = id.into_bytes();
         (version >> 4 == CUSTOM_VERSION)
-            .then_some(Lineage { recovery: u32::from_be_bytes([a, b, c, d]), founders })
+            .then_some(Lineage { recovery: u32::from_be_bytes([a, b, c, d]), initial_voters })
     }
 
     /// The number of the recovery that has given out this id; 0 if none has.
@@ -57,7 +57,7 @@ impl Lineage {
 
     pub(crate) fn id(self, mut random: [u8; 16]) -> Uuid {
         random[..4].copy_from_slice(&self.recovery.to_be_bytes());
-        random[4] = self.founders;
+        random[4] = self.initial_voters;
         random[6] = (random[6] & 0x0f) | (CUSTOM_VERSION << 4);
         Uuid::from_bytes(random)
     }
@@ -65,7 +65,7 @@ impl Lineage {
 
 impl Members {
     fn lineage(&self) -> Option<Lineage> {
-        self.founders().values().find_map(|id| Lineage::of(*id))
+        self.initial_voters().values().find_map(|id| Lineage::of(*id))
     }
 
     /// The number of the recovery that began the log; 0 for the cluster's first log.
@@ -74,8 +74,8 @@ impl Members {
     }
 
     /// Returns the cluster's original number of voters. A recovery does not change it, since topic defaults are derived from it.
-    pub fn first_founders(&self) -> usize {
-        self.lineage().map_or(self.founders().len(), |lineage| lineage.founders.into())
+    pub fn first_voters(&self) -> usize {
+        self.lineage().map_or(self.initial_voters().len(), |lineage| lineage.initial_voters.into())
     }
 }
 
@@ -88,7 +88,7 @@ pub async fn begin_log(
     chunks: impl Iterator<Item = Bytes> + Send + 'static,
 ) -> Result<(), QuorumError> {
     let (term, index) = last_entry;
-    let members = Members::founded_by(&[(config.node_id, config.directory_id)].into());
+    let members = Members::bootstrapped_with(&[(config.node_id, config.directory_id)].into());
     let mut metadata = SnapshotMetadata { index: index + 1, term: term + 1, ..SnapshotMetadata::default() };
     metadata.mut_conf_state().voters = members.raft_ids().collect();
     let hard_state = HardState { term: metadata.term, commit: metadata.index, ..HardState::default() };
@@ -149,7 +149,7 @@ mod tests {
     use crate::tests::{soon, Log};
     use norn_env::testing::run;
 
-    const LINEAGE: Lineage = Lineage { recovery: 2, founders: 3 };
+    const LINEAGE: Lineage = Lineage { recovery: 2, initial_voters: 3 };
 
     #[test]
     fn a_recovered_log_has_its_state_and_one_member_until_it_is_outdated_for_good() {
@@ -166,7 +166,7 @@ mod tests {
             let members = quorum.members().borrow().clone();
             assert_eq!(log.commands(), [b"kept"]);
             assert_eq!((members.raft_ids().count(), members.voting_nodes()), (1, [5].into()));
-            assert_eq!((members.recovery(), members.first_founders()), (2, 3));
+            assert_eq!((members.recovery(), members.first_voters()), (2, 3));
             task.abort();
             assert!(task.await.is_err());
 

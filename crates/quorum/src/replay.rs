@@ -10,7 +10,7 @@ use raft::eraftpb::{ConfChangeV2, Entry, EntryType, HardState, SnapshotMetadata}
 
 /// The index and term of the bootstrap snapshot that starts a new log. The index is not 0, since raft-rs never sends such a
 /// snapshot.
-pub(crate) const FOUNDING: (u64, u64) = (1, 1);
+pub(crate) const BOOTSTRAP_ENTRY: (u64, u64) = (1, 1);
 
 /// The state that Raft starts with.
 #[derive(Debug, Default, Clone, PartialEq)]
@@ -168,7 +168,7 @@ impl Replay {
     pub fn finish(mut self, snapshot: Option<SnapshotMetadata>) -> Result<Replayed, ReplayError> {
         let snapshot = snapshot.unwrap_or_default();
         if self.records == 0 {
-            return if snapshot.index <= FOUNDING.0 {
+            return if snapshot.index <= BOOTSTRAP_ENTRY.0 {
                 Ok(Replayed::default())
             } else {
                 Err(ReplayError { index: snapshot.index, what: "the snapshot has no WAL" })

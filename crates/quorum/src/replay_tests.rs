@@ -35,7 +35,7 @@ fn log(replayed: &Replayed) -> Vec<(u64, u64)> {
 #[test]
 fn a_later_entry_replaces_the_suffix() {
     let records = [local(1, 1), entry(2, 1), entry(3, 1), entry(4, 1), entry(3, 2), state(2, 1)];
-    assert_eq!(log(&replay(FOUNDING, &records).unwrap()), [(2, 1), (3, 2)]);
+    assert_eq!(log(&replay(BOOTSTRAP_ENTRY, &records).unwrap()), [(2, 1), (3, 2)]);
 }
 
 #[test]
@@ -76,26 +76,29 @@ fn an_installed_snapshot_voids_the_entries_before_it_and_a_local_one_does_not() 
 
 #[test]
 fn contradictions_between_records_are_errors_with_their_index() {
-    let founded = |records: &[Record]| replay(FOUNDING, &[&[local(1, 1)], records].concat());
-    assert_eq!(founded(&[entry(2, 1), entry(4, 1)]).unwrap_err().index, 4);
-    assert_eq!(founded(&[local(9, 1)]).unwrap_err().index, 9);
-    assert_eq!(founded(&[entry(2, 1), state(1, 3)]).unwrap_err().index, 3);
-    assert_eq!(founded(&[entry(2, 4), entry(3, 3)]).unwrap_err().what, "the term of the entries decreases");
-    assert_eq!(founded(&[entry(2, 4), state(3, 1)]).unwrap_err().index, 2);
+    let bootstrapped = |records: &[Record]| replay(BOOTSTRAP_ENTRY, &[&[local(1, 1)], records].concat());
+    assert_eq!(bootstrapped(&[entry(2, 1), entry(4, 1)]).unwrap_err().index, 4);
+    assert_eq!(bootstrapped(&[local(9, 1)]).unwrap_err().index, 9);
+    assert_eq!(bootstrapped(&[entry(2, 1), state(1, 3)]).unwrap_err().index, 3);
+    assert_eq!(
+        bootstrapped(&[entry(2, 4), entry(3, 3)]).unwrap_err().what,
+        "the term of the entries decreases"
+    );
+    assert_eq!(bootstrapped(&[entry(2, 4), state(3, 1)]).unwrap_err().index, 2);
     assert!(replay((3, 1), &[]).is_err());
     assert!(replay((3, 1), &[entry(5, 1), state(1, 1)]).is_err(), "entry 4 is missing");
     assert!(replay((3, 1), &[entry(2, 1), state(1, 1)]).is_err(), "entry 3 is missing");
     assert!(replay((3, 2), &[entry(3, 1), entry(4, 1), state(2, 1)]).is_err(), "another term at 3");
-    assert_eq!(replay(FOUNDING, &[]), Ok(Replayed::default()), "the founding was not finished");
+    assert_eq!(replay(BOOTSTRAP_ENTRY, &[]), Ok(Replayed::default()), "the founding was not finished");
 }
 
 #[test]
 fn the_last_hard_state_counts_and_term_and_vote_are_checked() {
     let state = |term, vote| Record::HardState(HardState { term, vote, ..HardState::default() });
-    let founded = |records: &[Record]| replay(FOUNDING, &[&[local(1, 1)], records].concat());
-    assert_eq!(founded(&[state(1, 1), state(4, 4)]).unwrap().hard_state.vote, 4);
-    assert!(founded(&[state(4, 4), state(1, 1)]).is_err());
-    assert!(founded(&[state(4, 4), state(4, 3)]).is_err());
+    let bootstrapped = |records: &[Record]| replay(BOOTSTRAP_ENTRY, &[&[local(1, 1)], records].concat());
+    assert_eq!(bootstrapped(&[state(1, 1), state(4, 4)]).unwrap().hard_state.vote, 4);
+    assert!(bootstrapped(&[state(4, 4), state(1, 1)]).is_err());
+    assert!(bootstrapped(&[state(4, 4), state(4, 3)]).is_err());
 }
 
 proptest! {
@@ -120,7 +123,7 @@ proptest! {
         }
         prop_assume!(model.len() >= at);
 
-        let beside = at.checked_sub(1).map_or(FOUNDING, |last| model[last]);
+        let beside = at.checked_sub(1).map_or(BOOTSTRAP_ENTRY, |last| model[last]);
         let found = replay(beside, &records).unwrap();
         prop_assert_eq!(found.base, (1, 1));
         prop_assert_eq!(log(&found), model);

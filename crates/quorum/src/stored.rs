@@ -1,10 +1,10 @@
 //! The content of a metadata log on disk, for tools that show it.
 
-use crate::bootstrap::{has_files, replay_error, replay_record};
 use crate::error::{Fatal, QuorumError};
 use crate::members::Members;
 use crate::replay::Replay;
 use crate::snapshot;
+use crate::startup::{has_files, replay_error, replay_record};
 use bytes::Bytes;
 use norn_env::disk::Disk;
 use norn_log::wal;

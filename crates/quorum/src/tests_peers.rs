@@ -59,8 +59,8 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
         nodes.iter().map(|node| (*node, mpsc::channel(100))).collect();
     let senders: BTreeMap<u64, mpsc::Sender<Incoming>> =
         inboxes.iter().map(|(node, (sender, _))| (*node, sender.clone())).collect();
-    let founders: Founders = (0..3).map(|node| (node, Uuid::nil())).collect();
-    let raft_id = |node| Members::founded_by(&founders).raft_id(node, Uuid::nil()).unwrap();
+    let initial_voters: InitialVoters = (0..3).map(|node| (node, Uuid::nil())).collect();
+    let raft_id = |node| Members::bootstrapped_with(&initial_voters).raft_id(node, Uuid::nil()).unwrap();
     let mut members = vec![];
     for node in nodes {
         let outgoing = PeerQueues::default();
@@ -79,7 +79,7 @@ async fn start_some(root: &std::path::Path, nodes: &[u64], carriers: &mut Vec<Ha
         let (_, incoming) = inboxes.remove(node).unwrap();
         let log = Log::default();
         let mut opened = MetadataLog::open(config, disks[node].clone(), log.clone()).await.unwrap();
-        opened.begin(&founders, raft_id(*node)).await.unwrap();
+        opened.begin(&initial_voters, raft_id(*node)).await.unwrap();
         let (quorum, task) = opened.start(Peers { outgoing, incoming }).unwrap();
         members.push(Member { node: *node, log, quorum, _task: task });
     }

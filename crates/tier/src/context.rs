@@ -16,7 +16,9 @@ use norn_env::{
     sync::Mutex,
     task,
 };
-use norn_node::{controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, status::Board};
+use norn_node::{
+    controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, status::SharedStatus,
+};
 use norn_partition::{objects::Objects, partition::PartitionService};
 use norn_protocol::types::TopicId;
 use tokio::sync::{watch, Notify};
@@ -42,7 +44,7 @@ pub struct TierContext {
     pub(super) controller: Controller,
     pub(super) partitions: Arc<PartitionService>,
     pub(super) effective_config: Arc<EffectiveConfig>,
-    pub(super) board: Arc<Board>,
+    pub(super) shared_status: Arc<SharedStatus>,
     pub(super) metrics: Arc<Metrics>,
     /// The id of the store whose marker and leases agreed with the metadata at the last check.
     pub(super) verified: watch::Sender<Option<Uuid>>,
@@ -73,7 +75,7 @@ impl TierContext {
         config: &Config,
         partitions: Arc<PartitionService>,
         effective_config: Arc<EffectiveConfig>,
-        board: Arc<Board>,
+        shared_status: Arc<SharedStatus>,
         metrics: Arc<Metrics>,
     ) -> TierContext {
         let settings = config.tier();
@@ -81,7 +83,7 @@ impl TierContext {
         let image = controller.image();
         let cluster = image.cluster_id().unwrap_or_default().into();
         if config.is_broker() && image.topics().any(|topic| topic.is_tiered()) {
-            board.tier.begin_wait();
+            shared_status.tier.begin_wait();
         }
         TierContext {
             store: Store::new(&settings, &metrics),
@@ -100,7 +102,7 @@ impl TierContext {
             controller,
             partitions,
             effective_config,
-            board,
+            shared_status,
             metrics,
         }
     }

@@ -9,8 +9,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
-    duty::Duty,
     rand,
+    watched_task::WatchedTask,
 };
 use norn_node::status::TierWork;
 use norn_protocol::types::TopicId;
@@ -20,7 +20,7 @@ use super::{
     error::TierError,
     reporter::{GaugePart, Reporter},
     retired::RetiredFolder,
-    survey::{partitions_of, taken_topics, Survey},
+    scan::{partitions_of, taken_topics, FolderScan},
     TierContext,
 };
 
@@ -31,7 +31,7 @@ const SKIPPED_SEQUENCES: u64 = 1 << 20;
 struct Purger {
     context: Arc<TierContext>,
     topics: BTreeMap<TopicId, Deletion>,
-    survey: Survey,
+    scan: FolderScan,
     waiting_bytes: GaugePart,
 }
 
@@ -60,13 +60,13 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
     let mut reporter = Reporter::new(&context, TierWork::Purge, "deleted topics".to_owned());
     let mut purger = Purger {
         topics: BTreeMap::new(),
-        survey: Survey::new(&context),
+        scan: FolderScan::new(&context),
         waiting_bytes: GaugePart::new(&context.metrics.tier.waiting_bytes),
         context,
     };
-    let duty = Duty::new("tier purge rounds");
+    let watched_task = WatchedTask::new("tier purge rounds");
     loop {
-        duty.due_in(purger.context.manifest_interval());
+        watched_task.due_in(purger.context.manifest_interval());
         match Box::pin(purger.step()).await {
             Ok(()) => reporter.succeeded(),
             Err(error) => reporter.failed(error).await,
@@ -79,21 +79,21 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
 pub(super) async fn resume_deletions(context: Arc<TierContext>) {
     let mut reporter = Reporter::new(&context, TierWork::Purge, "deleted topics".to_owned());
     while context.is_first_broker() {
-        let Err(error) = Box::pin(survey_once(&context)).await else { return };
+        let Err(error) = Box::pin(scan_once(&context)).await else { return };
         reporter.failed(error).await;
     }
 }
 
-async fn survey_once(context: &TierContext) -> Result<(), TierError> {
+async fn scan_once(context: &TierContext) -> Result<(), TierError> {
     context.await_owner(context.store.deadline() + SILENT_CHECKS * context.manifest_interval()).await?;
-    Survey::new(context).step(context).await
+    FolderScan::new(context).step(context).await
 }
 
 impl Purger {
     async fn step(&mut self) -> Result<(), TierError> {
         if !self.context.is_first_broker() || !self.context.may_change() {
             self.topics.clear();
-            self.survey = Survey::new(&self.context);
+            self.scan = FolderScan::new(&self.context);
             self.show();
             return Ok(());
         }
@@ -112,7 +112,7 @@ impl Purger {
             result = deletion.step(&self.context).await.and(result);
         }
         self.show();
-        self.survey.step(&self.context).await.and(result)
+        self.scan.step(&self.context).await.and(result)
     }
 
     fn show(&mut self) {

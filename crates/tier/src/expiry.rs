@@ -7,7 +7,7 @@ use norn_core::{
     metadata::{Partition, Tier},
     tier::{ObjectEntry, TierChange},
 };
-use norn_env::{clock, duty::Duty, select};
+use norn_env::{clock, select, watched_task::WatchedTask};
 use norn_node::status::TierWork;
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
@@ -31,9 +31,9 @@ async fn run_total(led: &LedPartition) {
     let mut lag = GaugePart::new(&metrics.lag);
     let mut bytes = GaugePart::new(&metrics.bytes);
     let mut expire_at = clock::now();
-    let duty = Duty::about("tier retention rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("tier retention rounds", || (led.prefix.topic_id, led.index));
     loop {
-        duty.due_in(led.context.manifest_interval());
+        watched_task.due_in(led.context.manifest_interval());
         if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
             let awaiting = now.view.high_watermark.0 - now.tier.end.max(now.view.log_start).0;
             lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
@@ -58,9 +58,9 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
         let work = TierWork::Discard(led.prefix.topic_id, led.index.0);
         Reporter::new(&led.context, work, format!("the local retention of {}", led.name))
     };
-    let duty = Duty::about("local retention rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("local retention rounds", || (led.prefix.topic_id, led.index));
     loop {
-        duty.due_in(led.context.manifest_interval());
+        watched_task.due_in(led.context.manifest_interval());
         let wanted = led.snapshot().filter(|now| !now.tier.is_outdated).and_then(|now| {
             // The start stays fixed during a reassignment, because each increase would make the new replica restart its copy.
             move_start = is_moved_from_tier(led, &now).then(|| move_start.unwrap_or(now.tier.end));

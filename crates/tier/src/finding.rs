@@ -282,12 +282,12 @@ async fn adopt(led: &LedPartition, snapshot: &Snapshot, newest: &Manifest) -> Re
     let total = led.snapshot().ok_or(TierError::PartitionUnavailable)?.total;
     let adoption =
         Adoption::new(tier, newest, view.log.start..view.log.end).with_retention(total, clock::wall_ms());
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     for offset in adoption.questions() {
         let comparison = forks::compare(&led.context, &view.log, newest, offset).await?;
-        answers.insert(offset, comparison);
+        responses.insert(offset, comparison);
     }
-    let adopted = adoption.decide(&answers);
+    let adopted = adoption.decide(&responses);
     // The store would serve the log's records too, and the writer of a tombstone may delete its objects at any time.
     let is_deleted_by_clone = newest.extension.deleted_ms.is_some() && image.tier_owner().has_yielded;
     let has_local_records = view.stored_start < view.log.end;

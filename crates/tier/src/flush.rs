@@ -20,7 +20,7 @@ use norn_env::{
 };
 use norn_node::{
     controller::Controller,
-    rpc::{Answer, FlushTiersRequest, FlushTiersResponse, Handler, PartitionValue},
+    rpc::{CallResult, FlushTiersRequest, FlushTiersResponse, Handler, PartitionValue},
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
 use tracing::warn;
@@ -145,11 +145,11 @@ impl Unflushed {
 }
 
 impl Handler<FlushTiersRequest> for TierContext {
-    async fn handle(&self, asked: FlushTiersRequest, deadline: Instant) -> Answer<FlushTiersRequest> {
-        let partitions: Vec<_> = asked.partitions.iter().filter_map(PartitionValue::id).collect();
+    async fn handle(&self, request: FlushTiersRequest, deadline: Instant) -> CallResult<FlushTiersRequest> {
+        let partitions: Vec<_> = request.partitions.iter().filter_map(PartitionValue::id).collect();
         let now = clock::now();
         let allowed = FLUSH_TIMEOUT.min(deadline.saturating_duration_since(now));
-        self.board
+        self.shared_status
             .tier
             .begin_flush(partitions.iter().map(|(topic, _)| *topic), now + allowed + COMMIT_MARGIN);
         self.flush_began.notify_waiters();

@@ -11,7 +11,7 @@ use norn_core::{
     replica::AlterOutcome,
     tier::{Delay, Prefix, Proofs, Retention, Span, TierChange, TierCommit},
 };
-use norn_env::{clock, rescue::Awaited, sync::Mutex};
+use norn_env::{clock, stall::Awaited, sync::Mutex};
 use norn_log::{FilePosition, LogView, ReadError};
 use norn_partition::partition::{Partition, View};
 use norn_protocol::{
@@ -86,7 +86,7 @@ impl LedPartition {
 
     /// Returns whether the topic is about to be deleted, in which case all records must be uploaded without delay.
     pub fn is_flushing(&self) -> bool {
-        self.context.board.tier.is_flushing(self.prefix.topic_id)
+        self.context.shared_status.tier.is_flushing(self.prefix.topic_id)
     }
 
     /// The tier in the latest image.

@@ -11,7 +11,7 @@
 //! | each broker | `owner` learns whether it may change the store, and reports its `reach` |
 //! | each led partition | `copier` changes its folder, `expiry` applies retention, and `producers` loads its producer state |
 //! | group coordinators | `groups` stores their offsets |
-//! | the first broker | `deleted` removes deleted topics, and `survey` looks for unknown ones |
+//! | the first broker | `deleted` removes deleted topics, and `scan` looks for unknown ones |
 
 mod admin;
 mod context;
@@ -31,11 +31,11 @@ mod producers;
 mod reach;
 mod reporter;
 mod retired;
+mod scan;
 mod sealed;
 mod source;
 mod store;
 mod supervisor;
-mod survey;
 mod waiting;
 
 pub use admin::TierAdmin;

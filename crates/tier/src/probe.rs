@@ -8,7 +8,7 @@ use futures::future::{join3, join_all};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
     metadata::{Image, TIERED_SETTING},
-    tier::{closed_name, generations::trial_name, store_folder, topic_folder, Claim, ObjectName},
+    tier::{closed_name, generations::trial_name, store_folder, topic_folder, FencingToken, ObjectName},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -17,7 +17,7 @@ use norn_env::{
 };
 use norn_node::{
     controller::Controller,
-    rpc::{Answer, Handler, ProbeStoreRequest, ProbeStoreResponse},
+    rpc::{CallResult, Handler, ProbeStoreRequest, ProbeStoreResponse},
 };
 use norn_protocol::{
     types::{NodeId, TopicId},
@@ -74,18 +74,18 @@ async fn ask(
 }
 
 impl Handler<ProbeStoreRequest> for TierContext {
-    async fn handle(&self, asked: ProbeStoreRequest, deadline: Instant) -> Answer<ProbeStoreRequest> {
-        let probed = match Uuid::from_slice(&asked.store).ok() {
+    async fn handle(&self, request: ProbeStoreRequest, deadline: Instant) -> CallResult<ProbeStoreRequest> {
+        let probed = match Uuid::from_slice(&request.store).ok() {
             _ if !self.settings.is_enabled => {
                 Err(refusal(self, &"it has remote.log.storage.system.enable=false"))
             }
-            Some(id) if asked.tries_all => {
+            Some(id) if request.tries_all => {
                 try_all(self, id, deadline).await.map_err(|error| refusal(self, &error))
             }
             Some(id) => {
                 read_marker(self, id, in_time_for(deadline)).await.map_err(|error| refusal(self, &error))
             }
-            None => match Uuid::from_slice(&asked.topic) {
+            None => match Uuid::from_slice(&request.topic) {
                 Ok(id) => {
                     check_folder(self, TopicId(id), deadline).await.map_err(|error| refusal(self, &error))
                 }
@@ -179,9 +179,10 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     let objects = &context.store.objects;
     let folder = store_folder(&context.cluster, id);
     let trial = if objects.is_directory() {
-        [Claim::TRIAL.name(&folder, rand::u64())]
+        [FencingToken::TRIAL.name(&folder, rand::u64())]
     } else {
-        let committed = context.controller.image().tier_store().map(|store| store.claim).unwrap_or_default();
+        let committed =
+            context.controller.image().tier_store().map(|store| store.fencing_token).unwrap_or_default();
         [trial_name(&folder, committed, rand::u64())]
     };
     // This name sorts after all leases, so the listing skips none of their delete markers.
@@ -199,7 +200,7 @@ async fn try_all(context: &TierContext, id: Uuid, deadline: Instant) -> Result<(
     // The store has answered, but a put may be queued behind uploads.
     let patiently = || halfway_to(deadline).min(context.store.deadline());
     match objects.put(&trial[0], vec![Bytes::from_static(b"probe\n")], patiently()).await {
-        // In a directory, a renewal of the claim may have removed the unfinished file.
+        // In a directory, a renewal of the fencing token may have removed the unfinished file.
         Err(error) if error.kind() == StoreErrorKind::NotFound => {
             read_marker(context, id, in_time_for(deadline)).await
         }

@@ -213,6 +213,6 @@ async fn ask<T>(
     question: impl FnOnce(oneshot::Sender<T>) -> LeaderQuestion,
 ) -> Result<T, TierError> {
     let partition = led.snapshot().ok_or(TierError::PartitionUnavailable)?.partition;
-    let answer = partition.ask_leader(led.epoch, question, clock::now() + ASK_TIMEOUT).await;
-    answer.map_err(|_| TierError::PartitionUnavailable)
+    let response = partition.ask_leader(led.epoch, question, clock::now() + ASK_TIMEOUT).await;
+    response.map_err(|_| TierError::PartitionUnavailable)
 }

@@ -204,8 +204,8 @@ async fn readers(controller: &Controller, store: Uuid, nodes: &[NodeId], deadlin
     for node in nodes {
         calls.push(reads_marker(controller, store, *node, deadline));
     }
-    let answers = join_all(calls).await;
-    nodes.iter().zip(answers).filter(|(_, has_read)| *has_read).map(|(node, _)| *node).collect()
+    let responses = join_all(calls).await;
+    nodes.iter().zip(responses).filter(|(_, has_read)| *has_read).map(|(node, _)| *node).collect()
 }
 
 async fn reads_marker(controller: &Controller, store: Uuid, node: NodeId, deadline: Instant) -> bool {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_env::backoff::Backoff;
-use norn_env::rescue::Awaited;
+use norn_env::stall::Awaited;
 use norn_node::status::TierWork;
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -50,7 +50,7 @@ impl Reporter {
     pub fn succeeded(&mut self) {
         if self.backoff.take().is_some() {
             self.failing.set(0);
-            self.context.board.tier.succeeded(self.work);
+            self.context.shared_status.tier.succeeded(self.work);
         }
     }
 
@@ -66,7 +66,7 @@ impl Reporter {
     pub fn report(&mut self, error: &TierError) {
         self.context.metrics.tier.errors.inc();
         self.failing.set(1);
-        self.context.board.tier.failed(self.work, &self.subject, error);
+        self.context.shared_status.tier.failed(self.work, &self.subject, error);
         self.backoff.get_or_insert_with(|| self.context.backoff());
     }
 
@@ -81,6 +81,6 @@ impl Reporter {
 
 impl Drop for Reporter {
     fn drop(&mut self) {
-        self.context.board.tier.forget(self.work);
+        self.context.shared_status.tier.forget(self.work);
     }
 }

@@ -5,7 +5,7 @@ use norn_env::{objects::StoreErrorKind, task};
 
 use super::{error::TierError, store::Store};
 
-/// The size limit of these objects. It exceeds the size of the restore receipt of the largest topic.
+/// The size limit of these objects. It exceeds the size of the offsets marker of the largest topic.
 pub(super) const MARK_BYTES_MAX: u64 = 1 << 20;
 /// An object counts as corrupt once this many reads have returned the same invalid bytes.
 const READS_MAX: usize = 3;

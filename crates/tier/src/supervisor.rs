@@ -10,7 +10,7 @@ use std::{
 use futures::future::join3;
 use norn_core::metadata::{Image, ImageDelta, Topic};
 use norn_env::task::{self, Handle};
-use norn_node::rpc::{FlushTiersRequest, ProbeStoreRequest, ReadProducersRequest, StoreStandingRequest};
+use norn_node::rpc::{FlushTiersRequest, ProbeStoreRequest, ReadProducersRequest, StoreStatusRequest};
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 use uuid::Uuid;
@@ -47,7 +47,7 @@ struct Supervisor {
 pub async fn supervise(context: Arc<TierContext>) {
     let _probes = context.controller.calls().serve::<ProbeStoreRequest>(context.clone());
     let _producers = context.controller.calls().serve::<ReadProducersRequest>(context.partitions.clone());
-    let _owner_status = context.controller.calls().serve::<StoreStandingRequest>(context.clone());
+    let _owner_status = context.controller.calls().serve::<StoreStatusRequest>(context.clone());
     let _flushes = context.controller.calls().serve::<FlushTiersRequest>(context.clone());
     let mut images = context.controller.images();
     let mut supervisor = Supervisor {

@@ -28,7 +28,7 @@ use clap::Parser;
 use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::{CheckContext, Event, FaultSpan, History};
 use norn_clients::workload::share_plan::SharePlan;
-use norn_clients::workload::{names, Manners, Phase, Plan, Role, Workload, WorldShape};
+use norn_clients::workload::{names, ClientMisbehaviour, Phase, Plan, Role, Workload, WorldShape};
 use norn_env::seeded::Stream;
 use norn_env::task::{self, Tasks};
 use norn_env::{clock, wait_report};
@@ -106,7 +106,7 @@ async fn drive(args: &Args) -> io::Result<HistoryFile> {
     })?;
     let mut clients = Tasks::new();
     for client in &workload.plan.clients {
-        let run = workload.clone().run_client(Manners::default(), client.clone(), 0);
+        let run = workload.clone().run_client(ClientMisbehaviour::default(), client.clone(), 0);
         clients.spawn(names::node(client.number as u32), run);
     }
     println!("{began_ms}");

@@ -75,8 +75,8 @@ impl Part {
 
 /// The effects that clients may observe during an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Felt {
-    Not,
+pub enum Severity {
+    Unnoticed,
     /// Errors until a new resource, such as a topic, is ready.
     AtFirst,
     /// Errors, including later ones from a former leader.
@@ -97,7 +97,7 @@ pub struct Effect {
     pub outlasts: Duration,
     /// The name of a fail point, which has no effect between its triggers, and the longest duration of one trigger.
     pub fail_point: Option<(String, Duration)>,
-    pub felt: Felt,
+    pub severity: Severity,
     /// The only affected client. `None` means all clients.
     pub client: Option<u32>,
     /// Whether leaders, ISRs and the controller may change, and nodes may be fenced.
@@ -108,14 +108,14 @@ pub struct Effect {
 
 impl Effect {
     /// Returns an outage that causes no leader, ISR or controller change.
-    pub fn outage(parts: Vec<Part>, felt: Felt) -> Self {
+    pub fn outage(parts: Vec<Part>, severity: Severity) -> Self {
         Self {
             parts,
             topic: None,
             delay: OUTAGE,
             outlasts: Duration::ZERO,
             fail_point: None,
-            felt,
+            severity,
             client: None,
             is_rough: false,
             echo: ECHO,
@@ -123,16 +123,16 @@ impl Effect {
     }
 
     /// Returns an effect that may change leaders and ISRs, but makes no part slow or unavailable directly.
-    pub fn rough(felt: Felt) -> Self {
-        Self { is_rough: true, ..Self::outage(vec![], felt) }
+    pub fn rough(severity: Severity) -> Self {
+        Self { is_rough: true, ..Self::outage(vec![], severity) }
     }
 
     pub fn new(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Self {
         let client = fault.client().map(|client| client as u32);
-        let felt = match (fault.affected_client(), client) {
-            (Some(_), _) => Felt::Delays,
-            (None, Some(_)) => Felt::Errors,
-            (None, None) => Felt::Not,
+        let severity = match (fault.affected_client(), client) {
+            (Some(_), _) => Severity::Delays,
+            (None, Some(_)) => Severity::Errors,
+            (None, None) => Severity::Unnoticed,
         };
         let delay = delay(fault, world, hosts);
         let parts = parts(fault, hosts.len());
@@ -140,7 +140,7 @@ impl Effect {
         let is_rough = (affects_node && delay == OUTAGE) || operator::is_change(fault.kind());
         let outlasts = outlasts(fault, world, delay);
 
-        let mut effect = Self { delay, outlasts, client, is_rough, ..Self::outage(parts, felt) };
+        let mut effect = Self { delay, outlasts, client, is_rough, ..Self::outage(parts, severity) };
         match fault {
             Fault::Recreate { topic } => effect.topic = Some(topic.clone()),
             Fault::Trim { .. } => effect.is_rough = false,
@@ -232,7 +232,9 @@ fn parts(fault: &Fault, host_count: usize) -> Vec<Part> {
         _ if fault.needs_store() => affected.map(Part::Store).collect(),
         (Fault::ClockJump { .. } | Fault::ClockDrift { .. }, _) => affected.map(Part::Clock).collect(),
         (Fault::Copies { .. }, _) => (0..host_count).map(Part::Background).collect(),
-        (Fault::TlsStall { .. } | Fault::TlsStranger { .. }, _) => affected.map(Part::Background).collect(),
+        (Fault::TlsStall { .. } | Fault::TlsUnknownPeer { .. }, _) => {
+            affected.map(Part::Background).collect()
+        }
         (Fault::FailPoint { point, .. }, _) if point == LATE_SWAP => affected.map(Part::Background).collect(),
         (Fault::FailPoint { .. }, _) if fault.affected_client().is_none() => vec![Part::Source],
         _ if fault.affected_client().is_none() => vec![],

@@ -47,8 +47,8 @@ impl FileKind {
 }
 
 impl FaultInjector {
-    pub(super) async fn file_damage(&self, fault: &Fault) {
-        let Fault::FileDamage { broker, file: kind, is_lost, choice, down_ms } = *fault else { return };
+    pub(super) async fn file_corruption(&self, fault: &Fault) {
+        let Fault::FileCorruption { broker, file: kind, is_lost, choice, down_ms } = *fault else { return };
         let host = &self.brokers[broker];
         let disks = DiskCtl::current();
         if !host.serves() {
@@ -78,8 +78,8 @@ impl FaultInjector {
         if !is_whole || (kind == FileKind::ProducerSnapshot && !has_all_batches) {
             files.clear();
         }
-        let damaged = pick(&files, choice);
-        if let Some(file) = damaged {
+        let corrupt = pick(&files, choice);
+        if let Some(file) = corrupt {
             // Half of the flips are near the beginning, where headers and checkpoints are.
             let len_max = if choice >> 8 & 1 == 0 { HEAD_LEN } else { u64::MAX };
             let len = protected_len(host.key, file).min(len_max);
@@ -95,12 +95,12 @@ impl FaultInjector {
         self.wait_ms(down_ms).await;
         let exits = host.exits().len();
         host.allow_start();
-        if let Some((root, _)) = damaged.and_then(|file| file.path.split_once("/.journal/")) {
+        if let Some((root, _)) = corrupt.and_then(|file| file.path.split_once("/.journal/")) {
             self.accept_loss_if_refused(host, root, exits).await;
         }
     }
 
-    /// Follows the advice of a broker that refuses its damaged journal, as it does after a power loss. The segments were synced,
+    /// Follows the advice of a broker that refuses its corrupted journal, as it does after a power loss. The segments were synced,
     /// so no record is lost, but only the operator can know that. `exits` is the number of the host's earlier exits.
     async fn accept_loss_if_refused(&self, host: &BrokerHost, root: &str, exits: usize) {
         let has_refused = || host.exits()[exits..].iter().any(|exit| exit.code == Exit::JOURNAL_LOST);

@@ -44,12 +44,12 @@ pub struct FaultLog {
     pub periods: Vec<FaultPeriod>,
     /// Batches with flipped bits, and lost segments.
     pub corrupted: Vec<Corrupted>,
-    /// The partitions of which an operator has damaged a replica.
-    pub damaged_logs: Vec<(String, i32)>,
+    /// The partitions of which an operator has corrupted a replica.
+    pub corrupt_logs: Vec<(String, i32)>,
     /// When each replica first truncated its log: the index of its broker, its node in `norn_env::sim`, and its partition.
     pub truncations: BTreeMap<(usize, u64, String, i32), Duration>,
     /// The node keys in `norn_env::sim` whose metadata log was corrupted, with the time.
-    pub damaged_metadata: Vec<(u64, Duration)>,
+    pub corrupt_metadata: Vec<(u64, Duration)>,
     /// The snapshots in which a bit was flipped after their broker stopped leading: the broker's index and the file name.
     pub flipped_in_followers: Vec<(usize, String)>,
     /// When a fault filled a disk that had a metadata log but no reserve file: the broker's index and the time.
@@ -375,9 +375,9 @@ impl FaultInjector {
             Fault::PartialCopy { .. } => self.partial_copy(fault).await,
             Fault::BitFlip { .. } => self.bit_flip(fault),
             Fault::SegmentLoss { .. } => self.segment_loss(fault).await,
-            Fault::LogDamage { .. } => self.log_damage(fault).await,
-            Fault::FileDamage { .. } => self.file_damage(fault).await,
-            Fault::MetadataDamage { .. } => self.metadata_damage(fault).await,
+            Fault::LogCorruption { .. } => self.log_corruption(fault).await,
+            Fault::FileCorruption { .. } => self.file_corruption(fault).await,
+            Fault::MetadataCorruption { .. } => self.metadata_corruption(fault).await,
             Fault::BadStart { .. } => self.bad_start(fault).await,
             Fault::Copies { .. } => self.copies(fault).await,
             Fault::FailPoint { .. } => self.fail_point(fault).await,

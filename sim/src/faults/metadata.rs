@@ -51,8 +51,8 @@ impl MetadataHarm {
 }
 
 impl FaultInjector {
-    pub(super) async fn metadata_damage(&self, fault: &Fault) {
-        let Fault::MetadataDamage { broker, harm, choice, down_ms } = *fault else { return };
+    pub(super) async fn metadata_corruption(&self, fault: &Fault) {
+        let Fault::MetadataCorruption { broker, harm, choice, down_ms } = *fault else { return };
         let host = &self.brokers[broker];
         if !host.serves() || host.met_failing_disk() || host.met_full_disk() {
             return;
@@ -75,7 +75,7 @@ impl FaultInjector {
         {
             DiskCtl::current().sync_all(host.key);
             is_loss = inflict(host, harm, choice);
-            self.note_damaged_metadata(host);
+            self.note_corrupt_metadata(host);
             DiskCtl::current().sync_all(host.key);
             self.count(fault);
         }
@@ -126,7 +126,7 @@ impl FaultInjector {
             let since =
                 norn_env::sim::world().elapsed().saturating_sub(Duration::from_millis(FLIPPED_FOR_MS));
             let is_affected =
-                self.log(|log| log.damaged_metadata.iter().any(|(key, at)| *key == host.key && *at >= since));
+                self.log(|log| log.corrupt_metadata.iter().any(|(key, at)| *key == host.key && *at >= since));
             if last.is_none() && is_affected {
                 return false;
             }
@@ -134,7 +134,7 @@ impl FaultInjector {
             let is_new = |file: &DiskFile| last.as_ref().is_none_or(|(last, _)| last.path != file.path);
             if let Some(file) = snapshots(host).pop().filter(is_new).filter(flip) {
                 tracing::info!(target: "norn_sim::fault", "flipped a bit in the leader's {}", file.path);
-                self.note_damaged_metadata(host);
+                self.note_corrupt_metadata(host);
                 if !host.is_controller() {
                     let name = file.path.rsplit('/').next().unwrap_or_default().to_owned();
                     self.log(|log| log.flipped_in_followers.push((host.index, name)));
@@ -155,9 +155,9 @@ impl FaultInjector {
         true
     }
 
-    fn note_damaged_metadata(&self, host: &BrokerHost) {
-        let damage = (host.key, norn_env::sim::world().elapsed());
-        self.log(|log| log.damaged_metadata.push(damage));
+    fn note_corrupt_metadata(&self, host: &BrokerHost) {
+        let corruption = (host.key, norn_env::sim::world().elapsed());
+        self.log(|log| log.corrupt_metadata.push(corruption));
     }
 
     /// Waits for the condition, and returns whether it became true before the deadline.

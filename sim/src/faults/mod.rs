@@ -16,7 +16,7 @@ pub mod fail_points;
 mod files;
 pub mod injector;
 mod links;
-pub mod log_damage;
+pub mod log_corruption;
 mod metadata;
 mod operation;
 pub mod operator;
@@ -40,7 +40,7 @@ pub use self::directories::Mistake;
 pub use self::disk::DiskVerb;
 pub use self::files::FileKind;
 pub use self::links::Direction;
-use self::log_damage::{Harm, Scope};
+use self::log_corruption::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
 pub use self::operation::Operation;
 use self::operator::{OperatorError, TierMode};
@@ -117,7 +117,9 @@ pub enum Fault {
     },
     /// The process stops. After `down_ms`, some files of one replica are corrupted, if another replica is intact. `choice`
     /// selects the files. If they are replaced by an older copy, that copy is made `age_ms` earlier.
-    LogDamage {
+    #[strum(serialize = "log-damage")]
+    #[serde(rename = "log-damage")]
+    LogCorruption {
         broker: usize,
         scope: Scope,
         harm: Harm,
@@ -164,10 +166,14 @@ pub enum Fault {
     WriteStall { broker: usize, dir: usize, for_ms: u64 },
     /// The process stops, and an auxiliary file gets a bit flip or is deleted before the restart. The broker can rebuild each of
     /// these files. `choice` selects the file and the bit.
-    FileDamage { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
+    #[strum(serialize = "file-damage")]
+    #[serde(rename = "file-damage")]
+    FileCorruption { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
     /// The process is killed, and its metadata log is corrupted before the restart, if the other voters can restore it. `choice`
     /// selects the file and the position.
-    MetadataDamage { broker: usize, harm: MetadataHarm, choice: u64, down_ms: u64 },
+    #[strum(serialize = "metadata-damage")]
+    #[serde(rename = "metadata-damage")]
+    MetadataCorruption { broker: usize, harm: MetadataHarm, choice: u64, down_ms: u64 },
     /// The broker is restarted after an operator error, and may refuse to start. Later the operator fixes the error and restarts
     /// the broker. `choice` selects a corrupt byte.
     BadStart { broker: usize, mistake: Mistake, choice: u64, for_ms: u64 },
@@ -225,11 +231,20 @@ pub enum Fault {
     /// The broker's certificate expires, and its connections are reset. By the end it has loaded a new one.
     TlsExpiry { broker: usize, for_ms: u64 },
     /// The broker's key files are half written. `choice` selects how far.
-    TlsFileDamage { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
+    #[serde(rename = "tls-file-damage")]
+    #[strum(serialize = "tls-file-damage")]
+    TlsFileCorruption { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
     /// Another host begins `count` TLS handshakes, and never completes them.
     TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
     /// Another host tries a port with wrong credentials.
-    TlsStranger { broker: usize, at_peer_port: bool, stranger: UnknownPeer },
+    #[serde(rename = "tls-stranger")]
+    #[strum(serialize = "tls-stranger")]
+    TlsUnknownPeer {
+        broker: usize,
+        at_peer_port: bool,
+        #[serde(rename = "stranger")]
+        unknown_peer: UnknownPeer,
+    },
     /// The cluster starts without security, and enables it in two rolling restarts.
     SecureCluster,
     /// Each request of the broker to the object store takes up to `delay_ms` longer.
@@ -250,7 +265,9 @@ pub enum Fault {
     StoreFalseMiss { percent: u32, for_ms: u64 },
     /// The next upload within `for_ms` is corrupted in the store, if the disks are certain to keep its records. `choice` selects
     /// the byte.
-    StoreDamage { harm: ObjectHarm, choice: u64, for_ms: u64 },
+    #[serde(rename = "store-damage")]
+    #[strum(serialize = "store-damage")]
+    ObjectCorruption { harm: ObjectHarm, choice: u64, for_ms: u64 },
     /// The process is killed, and its file systems are mounted again without a reboot. Unsynced writes are lost or torn.
     Remount { broker: usize, down_ms: u64 },
     /// After a remount, a data directory is replaced by a copy without its hidden files. If the broker then refuses to start, the

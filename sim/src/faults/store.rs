@@ -36,7 +36,7 @@ pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
         "store-full" => Fault::StoreFull { for_ms },
         "store-false-miss" => Fault::StoreFalseMiss { percent, for_ms },
         "store-damage" => {
-            Fault::StoreDamage { harm: *rng.pick(ObjectHarm::VARIANTS), choice: rng.u64(), for_ms }
+            Fault::ObjectCorruption { harm: *rng.pick(ObjectHarm::VARIANTS), choice: rng.u64(), for_ms }
         }
         other => unreachable!("{other} is not an object store fault"),
     }
@@ -44,13 +44,13 @@ pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
 
 impl FaultInjector {
     pub(super) async fn store_fault(&self, fault: &Fault) {
-        if let Fault::StoreDamage { harm, choice, for_ms } = *fault {
+        if let Fault::ObjectCorruption { harm, choice, for_ms } = *fault {
             let tiers = self.log(|log| log.tiers.clone());
-            let before = tiers.damaged_count();
+            let before = tiers.corrupt_count();
             tiers.set_pending_harm(Some((harm, choice)));
-            self.comes_true(self.after_ms(for_ms), || tiers.damaged_count() > before).await;
+            self.comes_true(self.after_ms(for_ms), || tiers.corrupt_count() > before).await;
             tiers.set_pending_harm(None);
-            if tiers.damaged_count() > before {
+            if tiers.corrupt_count() > before {
                 self.note(fault);
             }
             return;
@@ -106,7 +106,7 @@ fn add(all: &mut ObjectFaults, fault: &Fault) {
     match *fault {
         Fault::StoreSlow { delay_ms, .. } => all.delay = all.delay.max(Duration::from_millis(delay_ms)),
         Fault::StoreStall { .. } => all.hangs = true,
-        Fault::StoreError { percent, takes_effect: true, .. } => raise(&mut all.loses_answers, percent),
+        Fault::StoreError { percent, takes_effect: true, .. } => raise(&mut all.loses_responses, percent),
         Fault::StoreError { percent, .. } => raise(&mut all.fails, percent),
         Fault::StoreCorruption { percent, .. } => raise(&mut all.corrupts_reads, percent),
         Fault::StoreLatePut { percent, delay_ms, .. } => {

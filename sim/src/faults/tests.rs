@@ -10,7 +10,7 @@ use bytes::Bytes;
 use madsim::runtime::{Handle as Runtime, NodeHandle};
 use madsim::task::NodeId;
 use norn_clients::check::History;
-use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceAnswer, VersionChoice};
+use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceResult, VersionChoice};
 use norn_clients::workload::create_topics;
 use norn_env::clock;
 use norn_env::disk::Disk;
@@ -316,8 +316,8 @@ async fn produce_to(partition: i32, failing: impl FnOnce() + Send + 'static) -> 
         let connection = cluster.any().await;
         let request = |_| produce_request(9, -1, 5_000, ("t0", Uuid::nil()), vec![(partition, records)]);
         let pending = connection.send_at(9, &request(9)).await.unwrap();
-        let (response, _) = pending.answer(cluster.deadline()).await.unwrap();
-        ProduceAnswer::all(&response)[0].error
+        let (response, _) = pending.response(cluster.deadline()).await.unwrap();
+        ProduceResult::all(&response)[0].error
     };
     host.spawn(client).await.unwrap()
 }

@@ -316,8 +316,8 @@ mod tests {
                 for log in &mut logs {
                     append(log).await;
                 }
-                let tickets: Vec<_> = logs.iter_mut().map(PartitionLog::sync).collect();
-                futures::future::try_join_all(tickets).await.unwrap();
+                let flushes: Vec<_> = logs.iter_mut().map(PartitionLog::sync).collect();
+                futures::future::try_join_all(flushes).await.unwrap();
             }
             append(&mut logs[0]).await;
             for observation in &last {

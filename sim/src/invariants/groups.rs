@@ -53,7 +53,7 @@ impl GroupCheck {
             GroupObservation::Appended { append, first } => {
                 self.appends.entry(append).and_modify(|known| *known = Some(first));
             }
-            GroupObservation::Answers { request, has_changed } => {
+            GroupObservation::Responds { request, has_changed } => {
                 for append in self.requests.remove(&request).unwrap_or_default() {
                     let first = self.appends.remove(&append).flatten();
                     ensure(
@@ -100,7 +100,7 @@ mod tests {
             let mut check = GroupCheck::default();
             let appended = first.map(|first| GroupObservation::Appended { append: 3, first: Offset(first) });
             let steps = [GroupObservation::Appends { request: 7, append: 3 }].into_iter().chain(appended);
-            let mut steps = steps.chain([GroupObservation::Answers { request: 7, has_changed }]);
+            let mut steps = steps.chain([GroupObservation::Responds { request: 7, has_changed }]);
             steps.all(|step| check.observe(process(1), &step, Offset(5)).is_ok())
         };
         assert_eq!([Some(4), Some(5), None].map(|first| holds(first, true)), [true, false, false]);

@@ -48,7 +48,7 @@ use self::shares::ShareCheck;
 use self::stored::StoredCheck;
 use self::tier::TierCheck;
 use crate::faults::injector::FaultLog;
-use crate::faults::operator::Refounded;
+use crate::faults::operator::Rebootstrapped;
 use crate::faults::{Fault, Unclean};
 use crate::report::{Finding, Terms};
 use crate::tape::STORE_URL;
@@ -58,7 +58,7 @@ use crate::world::{BrokerHost, Exit};
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
 /// The faults that destroy flushed records on a disk.
-const DAMAGES: [&str; 7] =
+const CORRUPTIONS: [&str; 7] =
     ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "partial-copy", "segment-loss"];
 
 /// A broken invariant is an error.
@@ -175,16 +175,16 @@ impl Invariants {
 impl Cluster {
     /// Runs the checks that need not know the process.
     fn check_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
-        let is_damaged = |topic: &str, index| {
+        let is_corrupt = |topic: &str, index| {
             let fault_log = fault_log.lock();
-            fault_log.has_flipped(topic, index) || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
+            fault_log.has_flipped(topic, index) || fault_log.corrupt_logs.contains(&(topic.to_owned(), index))
         };
-        if let Some(Refounded(node)) = value.downcast_ref() {
+        if let Some(Rebootstrapped(node)) = value.downcast_ref() {
             self.quorum = QuorumCheck::new([*node].into());
             self.removals = RemovalCheck::default();
-            self.stored.note_refounding();
+            self.stored.note_rebootstrap();
         }
-        self.reloads.observe(host, value, is_damaged)?;
+        self.reloads.observe(host, value, is_corrupt)?;
         self.durable.observe(host, value)?;
         self.shares.observe(value)?;
         if let Some(drained) = value.downcast_ref::<norn_node::observation::LeaderDrained>() {
@@ -218,7 +218,7 @@ impl Cluster {
             Some(observation) if self.broker_count == 1 => {
                 let checked = self.check_broker(process, observation, |_| false);
                 // A single broker continues with whatever a fault has left of its logs.
-                if checked.is_err() && fault_log.lock().any(&DAMAGES) {
+                if checked.is_err() && fault_log.lock().any(&CORRUPTIONS) {
                     Ok(())
                 } else {
                     checked
@@ -272,11 +272,12 @@ impl Cluster {
         };
         let partition = self.partitions.entry(log.partition_id()).or_default();
         let mut fault_log = fault_log.lock();
-        let find_damage = || {
+        let find_corruption = || {
             let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
-            fault_log.any(&DAMAGES) || fault_log.applied.iter().any(is_wipe)
+            fault_log.any(&CORRUPTIONS) || fault_log.applied.iter().any(is_wipe)
         };
-        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, find_damage) {
+        if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, find_corruption)
+        {
             let unclean = fault_log.unclean;
             let now = world().elapsed();
             let span = now..=former_leader_stops_at(&fault_log, now);
@@ -307,7 +308,7 @@ impl Cluster {
             }
             // The checkpoint file is the only record of a log start offset.
             ReplicaObservation::Opened
-                if fault_log.damaged_logs.contains(&(log.topic.to_string(), log.partition)) =>
+                if fault_log.corrupt_logs.contains(&(log.topic.to_string(), log.partition)) =>
             {
                 partition.forget_deletions()
             }

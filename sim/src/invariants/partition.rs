@@ -154,7 +154,7 @@ impl PartitionCheck {
         &mut self,
         node: NodeId,
         observation: &ReplicaObservation,
-        is_damaged: impl FnOnce() -> bool,
+        is_corrupt: impl FnOnce() -> bool,
     ) -> Option<(Offset, bool)> {
         let (ReplicaObservation::State(state), Some((epoch, false))) = (observation, self.unclean) else {
             return None;
@@ -168,7 +168,7 @@ impl PartitionCheck {
         let kept = self.replicas.get(&node).map_or(Offset::ZERO, |replica| replica.kept.min(shared));
 
         // Records that the replica had on an intact disk must remain, whatever its log reports now.
-        let remaining = if self.may_lose || is_damaged() { kept.min(state.last.end) } else { kept };
+        let remaining = if self.may_lose || is_corrupt() { kept.min(state.last.end) } else { kept };
         let first = if has_all { committed } else { remaining };
         self.unclean = Some((epoch, true));
         self.forks.push((epoch, first));

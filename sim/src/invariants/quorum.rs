@@ -14,13 +14,13 @@ use std::time::Duration;
 use norn_env::clock::Instant;
 use norn_protocol::types::NodeId;
 use norn_quorum::promise::ReadStep;
-use norn_quorum::{Founders, Member, Members, Observation, Status};
+use norn_quorum::{InitialVoters, Member, Members, Observation, Status};
 
 use super::leader_acks::QuorumMoment;
 use super::{ensure, Checked, Process};
 use crate::report::Terms;
 
-/// How long a leader may outlast the election of its successor: two election timeouts, and time for late answers.
+/// How long a leader may outlast the election of its successor: two election timeouts, and time for late responses.
 const RESIGNS_WITHIN: Duration = Duration::from_secs(3);
 /// How often a process may get one snapshot. A leader sends it again if the confirmation is lost.
 const SAME_SNAPSHOT_MAX: u32 = 8;
@@ -30,7 +30,7 @@ const SAME_SNAPSHOT_MAX: u32 = 8;
 pub(super) struct QuorumCheck {
     /// The node ids of the configured voters.
     voters: BTreeSet<u64>,
-    founders: Option<Founders>,
+    initial_voters: Option<InitialVoters>,
     raft_ids: BTreeMap<u64, Member>,
     /// By term: its leader, and when that began to lead.
     leaders: BTreeMap<u64, (Process, Duration)>,
@@ -109,7 +109,7 @@ impl QuorumCheck {
 
     pub fn check_read(&mut self, node: NodeId, step: ReadStep) -> Checked {
         match step {
-            ReadStep::Asked { deadline } => {
+            ReadStep::Requested { deadline } => {
                 let applied = self.entries.keys().next_back();
                 let committed = self.committed.values().chain(applied).copied().max().unwrap_or_default();
                 self.reads.entry((node, deadline)).or_insert(committed);
@@ -185,17 +185,17 @@ impl QuorumCheck {
     }
 
     fn check_members(&mut self, node: NodeId, members: &Members) -> Checked {
-        let founders = members.founders();
-        ensure(founders.keys().eq(&self.voters), "raft-safety", || {
+        let initial_voters = members.initial_voters();
+        ensure(initial_voters.keys().eq(&self.voters), "raft-safety", || {
             format!(
                 "node {node} is in a cluster that was bootstrapped by {:?}, but the configured voters \
                  are {:?}",
-                founders.keys(),
+                initial_voters.keys(),
                 self.voters
             )
         })?;
-        let first = self.founders.get_or_insert_with(|| founders.clone());
-        ensure(first == founders, "raft-safety", || {
+        let first = self.initial_voters.get_or_insert_with(|| initial_voters.clone());
+        ensure(first == initial_voters, "raft-safety", || {
             format!("node {node} belongs to a second, separately bootstrapped cluster")
         })?;
         for id in members.raft_ids() {
@@ -226,7 +226,7 @@ mod tests {
         let deadline = norn_env::clock::now();
         let mut check = QuorumCheck::default();
         assert!(check.check_entry(NodeId(1), 5, 1, 0).is_ok());
-        assert!(check.check_read(NodeId(2), ReadStep::Asked { deadline }).is_ok());
+        assert!(check.check_read(NodeId(2), ReadStep::Requested { deadline }).is_ok());
         assert!(check.check_entry(NodeId(1), 6, 1, 0).is_ok());
         let may_return = |index| check.check_read(NodeId(2), ReadStep::Answered { deadline, index }).is_ok();
         assert_eq!([4, 5, 6].map(may_return), [false, true, true]);

@@ -52,9 +52,9 @@ impl Default for ReloadCheck {
 }
 
 impl ReloadCheck {
-    /// Follows one step of a coordinator. `is_damaged` returns whether a partition may have lost records, in which case a reload
+    /// Follows one step of a coordinator. `is_corrupt` returns whether a partition may have lost records, in which case a reload
     /// cannot be exact.
-    pub fn observe(&mut self, host: u64, value: &dyn Any, is_damaged: impl Fn(&str, i32) -> bool) -> Checked {
+    pub fn observe(&mut self, host: u64, value: &dyn Any, is_corrupt: impl Fn(&str, i32) -> bool) -> Checked {
         match value.downcast_ref() {
             Some(Observation::Coordinator(topic_id, index, observation)) => {
                 let seat = (host, *topic_id, *index);
@@ -77,7 +77,7 @@ impl ReloadCheck {
             }
             _ => {
                 let Some(seat) = self.idle.take() else { return Ok(()) };
-                return self.compare(seat, value, is_damaged);
+                return self.compare(seat, value, is_corrupt);
             }
         }
         Ok(())
@@ -89,12 +89,12 @@ impl ReloadCheck {
         }
     }
 
-    fn compare(&mut self, seat: Seat, core: &dyn Any, is_damaged: impl Fn(&str, i32) -> bool) -> Checked {
+    fn compare(&mut self, seat: Seat, core: &dyn Any, is_corrupt: impl Fn(&str, i32) -> bool) -> Checked {
         let Coordinator { topic, log, credit } =
             self.coordinators.get_mut(&seat).expect("the coordinator has loaded its log");
         // A change that was never written shows even if no record follows.
         *credit += 1;
-        if *credit <= log.len() || is_damaged(topic, seat.2) {
+        if *credit <= log.len() || is_corrupt(topic, seat.2) {
             return Ok(());
         }
 

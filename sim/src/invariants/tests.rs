@@ -216,15 +216,15 @@ fn a_controller_knows_what_earlier_terms_have_committed() {
 
 #[test]
 fn all_voters_found_one_cluster_whose_raft_ids_are_unique() {
-    let founded = |nodes: &[u64], id| {
-        Members::founded_by(&nodes.iter().map(|node| (*node, Uuid::from_u128(id))).collect())
+    let bootstrapped = |nodes: &[u64], id| {
+        Members::bootstrapped_with(&nodes.iter().map(|node| (*node, Uuid::from_u128(id))).collect())
     };
-    let with_learner = |id| founded(&[1, 2], 1).admit(3, Uuid::from_u128(id)).unwrap().members;
+    let with_learner = |id| bootstrapped(&[1, 2], 1).admit(3, Uuid::from_u128(id)).unwrap().members;
     let after = |members| {
         quorum(vec![(1, 0, OfQuorum::Members(with_learner(5))), (2, 0, OfQuorum::Members(members))])
     };
-    assert_eq!(after(founded(&[1, 2], 1)), None);
-    assert!([founded(&[1], 1), founded(&[1, 2], 2), with_learner(6)]
+    assert_eq!(after(bootstrapped(&[1, 2], 1)), None);
+    assert!([bootstrapped(&[1], 1), bootstrapped(&[1, 2], 2), with_learner(6)]
         .into_iter()
         .all(|members| after(members).is_some()));
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use norn_env::sync::Mutex;
 
-use super::ledger::{Outcome, Trial};
+use super::history::{Outcome, Trial};
 use super::patch::Mutant;
 use crate::report::{Finding, Report, RunId, Verdict};
 use crate::sweep::child::Job;

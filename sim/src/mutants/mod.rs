@@ -13,8 +13,8 @@
 //! then delete them. If the broker has several guards against a bug, the patch must remove them all. Answer a
 //! survivor with a general change of the worlds or the checks.
 
+mod history;
 mod hunt;
-mod ledger;
 mod patch;
 mod random;
 mod search;
@@ -29,9 +29,9 @@ use anyhow::{ensure, Result};
 use clap::Args;
 use norn_env::sync::Mutex;
 
+use self::history::{Outcome, Trial};
 pub use self::hunt::Builds;
 use self::hunt::Hunter;
-use self::ledger::{Outcome, Trial};
 use self::patch::Mutant;
 use self::search::{Search, Status};
 pub use self::tree::root as source_root;
@@ -144,7 +144,7 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
 
     let (hunter, searches) = prepare(args, builds, &wanted)?;
     let searches = search_all(args, &hunter, searches)?;
-    print_board(&hunter, &searches);
+    print_progress(&hunter, &searches);
     for search in searches.iter().filter(|search| args.update && !search.mutant.everywhere) {
         let detections = search.trials.iter().filter(|trial| trial.detection().is_some());
         if let Some(run) = detections.map(|trial| &trial.run).filter(|run| run.fork.is_none()).min() {
@@ -170,11 +170,11 @@ fn load_all<'a>(ids: impl Iterator<Item = &'a str>) -> Result<Vec<Mutant>> {
 
 /// Prints the result table of a results file, or compares it with a second file.
 fn print_table(first: &Path, second: Option<&PathBuf>) -> Result<Verdict> {
-    let read = |path: &Path| ledger::read(path).map(ledger::keep_last_build).map_err(in_file(path));
+    let read = |path: &Path| history::read(path).map(history::keep_last_build).map_err(in_file(path));
     let first = read(first)?;
     match second {
         Some(second) => print!("{}", table::comparison(&first, &read(second)?)),
-        None => print!("{}\n{}", table::board(&first), table::summary(&first)),
+        None => print!("{}\n{}", table::shared_status(&first), table::summary(&first)),
     }
     Ok(Verdict::Pass)
 }
@@ -207,7 +207,7 @@ fn prepare<'a>(
     let build = sweep::build::id(&exe).map_err(in_file(&exe))?;
     let controls = args.controls.as_deref().map(|path| controls(path, &exe, &build)).transpose()?;
     let mut earlier = match args.json.as_deref().filter(|path| path.exists()) {
-        Some(path) => ledger::read(path).map_err(in_file(path))?,
+        Some(path) => history::read(path).map_err(in_file(path))?,
         None => vec![],
     };
     earlier.retain(|trial| trial.build == build);
@@ -257,7 +257,7 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
             let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {
-                ledger::add(path, &trial).map_err(in_file(path))?;
+                history::add(path, &trial).map_err(in_file(path))?;
             }
             searches[at].end(trial, began.elapsed().as_secs_f64());
             let elapsed_s = progress.elapsed_s();
@@ -327,7 +327,7 @@ fn score(searches: &[Search<'_>]) -> String {
     format!("{found} of {} found", searches.len())
 }
 
-fn print_board(hunter: &Hunter, searches: &[Search<'_>]) {
+fn print_progress(hunter: &Hunter, searches: &[Search<'_>]) {
     for search @ Search { mutant, trials, .. } in searches {
         println!("{}: {} ({} seeds)\n    {}", mutant.id, search.status(), trials.len(), mutant.symptom);
         let others = trials.iter().filter(|trial| trial.detection().is_none());

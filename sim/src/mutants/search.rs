@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::ledger::{Outcome, Trial};
+use super::history::{Outcome, Trial};
 use super::patch::Mutant;
 use crate::report::RunId;
 use crate::tape::is_dense;
@@ -184,7 +184,7 @@ fn within_budget(runs: impl Iterator<Item = RunId>, budget: u64) -> Vec<RunId> {
 pub(super) mod tests {
     use std::path::Path;
 
-    use super::super::ledger::tests::trial;
+    use super::super::history::tests::trial;
     use super::*;
 
     /// The mutant `m` with these further lines in its header.

@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::ledger::{Outcome, Trial};
+use super::history::{Outcome, Trial};
 
 /// How much of a finding a row shows.
 const REPORT_CHARS_MAX: usize = 110;
@@ -48,7 +48,7 @@ pub fn summary(trials: &[Trial]) -> String {
 }
 
 /// A row for each mutant.
-pub fn board(trials: &[Trial]) -> String {
+pub fn shared_status(trials: &[Trial]) -> String {
     let mut table = HEAD.to_owned();
     for (id, trials) in by_mutant(trials) {
         let detections: Vec<_> = trials.iter().filter_map(|trial| trial.detection()).collect();
@@ -61,7 +61,7 @@ pub fn board(trials: &[Trial]) -> String {
     table
 }
 
-/// A row for each mutant with trials in both ledgers.
+/// A row for each mutant with trials in both histories.
 pub fn comparison(before: &[Trial], after: &[Trial]) -> String {
     let after = by_mutant(after);
     let mut table = HEAD_OF_TWO.to_owned();
@@ -89,7 +89,7 @@ pub fn shortened(finding: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::ledger::tests::trial;
+    use super::super::history::tests::trial;
     use super::*;
 
     /// 40 trials, of which one in `period` detects the mutant.
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn a_row_counts_detections_runs_and_time() {
-        let row = |period| board(&trials(period)).lines().last().unwrap().to_owned();
+        let row = |period| shared_status(&trials(period)).lines().last().unwrap().to_owned();
         assert_eq!(row(10), "| `m` | order | 4 of 40 | 80 | 10 \\| late |");
         assert_eq!(row(99), "| `m` | not found | 0 of 40 | 80 |  |");
     }
@@ -108,12 +108,12 @@ mod tests {
     fn a_stored_seed_finds_a_mutant_but_is_not_counted() {
         let stored = Trial { is_counted: false, ..trial(7, true) };
         let trials = [stored, Trial { mutant: "a".to_owned(), ..trial(1, false) }];
-        assert_eq!(board(&trials).lines().last(), Some("| `m` | order | 0 of 0 | 0 | 7 \\| late |"));
+        assert_eq!(shared_status(&trials).lines().last(), Some("| `m` | order | 0 of 0 | 0 | 7 \\| late |"));
         assert_eq!(summary(&trials), "1 of the 2 tested mutants were detected.\n");
     }
 
     #[test]
-    fn two_ledgers_are_compared() {
+    fn two_histories_are_compared() {
         let table = comparison(&trials(99), &trials(5));
         assert!(table.contains("| `m` | 0 of 40 | 80 | 8 of 40 | 80 |"), "{table}");
         assert!(table.ends_with("the first has detected 0 and the second 1.\n"), "{table}");
@@ -123,6 +123,6 @@ mod tests {
     fn a_seed_and_its_forks_count_as_one_detection() {
         let mut fork = trial(10, true);
         fork.run.fork = "9000/7".parse().ok();
-        assert!(board(&[trials(10), vec![fork]].concat()).contains("| 4 of 41 |"));
+        assert!(shared_status(&[trials(10), vec![fork]].concat()).contains("| 4 of 41 |"));
     }
 }

@@ -100,7 +100,7 @@ impl Narrator<'_> {
             Event::Bounds { tp, start, hw, span, .. } if self.target.is_of(tp) => {
                 self.bounds(*start, *hw, span.done);
             }
-            Event::DeleteTopicAsked { topic, .. } if **topic == self.target.topic => {
+            Event::DeleteTopicRequested { topic, .. } if **topic == self.target.topic => {
                 self.line(self.now, "a client requests the deletion of the topic");
             }
             Event::TopicMissing { topic, at } if **topic == self.target.topic => {
@@ -210,7 +210,7 @@ impl Narrator<'_> {
             Event::OutOfRange { reader, tp, position, span, .. } if is_here(tp, position) => {
                 gets(reader, span, "an error: the offset is out of range")
             }
-            Event::DeleteRecordsAsked { tp, before }
+            Event::DeleteRecordsRequested { tp, before }
                 if self.target.is_of(tp) && *before > self.target.offset =>
             {
                 (self.now, format!("a client requests the deletion of all records before {before}"))

@@ -13,8 +13,8 @@
 mod defaults;
 pub mod gauges;
 mod lag;
+mod masked_stall;
 mod positions;
-mod rescue;
 mod settings;
 mod shown;
 pub mod waste;
@@ -35,7 +35,7 @@ pub fn watch(
     fault_log: &Arc<Mutex<FaultLog>>,
     tasks: &mut Tasks<()>,
 ) {
-    rescue::watch(tape, hosts, fault_log, tasks);
+    masked_stall::watch(tape, hosts, fault_log, tasks);
     crate::faults::operator::requests::watch(tape, hosts);
     shown::watch(tape, hosts, fault_log, tasks);
     lag::watch(tape, hosts, fault_log, tasks);

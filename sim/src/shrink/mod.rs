@@ -90,7 +90,7 @@ pub fn run(args: &ShrinkArgs) -> Result<Verdict> {
 
     let small = search.shrink(tape.clone(), &symptom, first.findings[0].at_ms.unwrap_or(u64::MAX))?;
     // After Ctrl-C no tape is run.
-    let last = if interrupt::asked() { first } else { search.run(&small) };
+    let last = if interrupt::requested() { first } else { search.run(&small) };
     summarise(&tape, &small, &search, &symptom, &last);
     Ok(Verdict::Pass)
 }

@@ -195,7 +195,7 @@ impl Search {
 
         let shows = symptom.shows_in(&self.run(tape));
         // An interrupted run proves nothing.
-        if interrupt::asked() {
+        if interrupt::requested() {
             return false;
         }
         known().insert(text, shows);
@@ -222,7 +222,7 @@ impl Search {
 
     /// Whether the search must end.
     pub fn is_over(&self) -> bool {
-        interrupt::asked() || self.limit.is_some_and(|limit| self.elapsed_s() >= limit.as_secs_f64())
+        interrupt::requested() || self.limit.is_some_and(|limit| self.elapsed_s() >= limit.as_secs_f64())
     }
 
     pub fn runs(&self) -> usize {

@@ -106,9 +106,9 @@ impl Simplification {
                     phase.onset = Onset::Timed { after_ms: 0 };
                 }
             }),
-            step("no duplicates", |tape| tape.manners.repeat_percent = 0),
-            step("no lost responses", |tape| tape.manners.loss_percent = 0),
-            step("no misbehaving group members", |tape| tape.manners.has_fickle_members = false),
+            step("no duplicates", |tape| tape.misbehaviour.repeat_percent = 0),
+            step("no lost responses", |tape| tape.misbehaviour.loss_percent = 0),
+            step("no misbehaving group members", |tape| tape.misbehaviour.has_fickle_members = false),
             step("no buggify branches", |tape| tape.world.buggify = false),
             step("default limits", |tape| tape.world.small_limits = false),
             step("a reliable network", |tape| tape.world.net.heal()),

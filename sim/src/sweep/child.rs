@@ -133,7 +133,7 @@ impl Job {
         }
         let limits = (self.wall_limit * 4, self.stall_limit * 4);
         let report = Self { wall_limit: limits.0, stall_limit: limits.1, ..self.clone() }.run();
-        if report.verdict == Verdict::Hang && !interrupt::asked() {
+        if report.verdict == Verdict::Hang && !interrupt::requested() {
             self.confirmed.set().insert(hang(&report));
         }
         report
@@ -228,7 +228,7 @@ fn drain(pipe: Option<impl Read + Send + 'static>, open: SyncSender<()>) -> std:
 
 /// Waits until a child has closed its pipes, the deadline has passed, or the user interrupts. This needs fewer wakeups than [`wait`].
 fn wait_until_closed(pipes: &Receiver<()>, deadline: Instant) {
-    while Instant::now() < deadline && !interrupt::asked() {
+    while Instant::now() < deadline && !interrupt::requested() {
         if pipes.recv_timeout(INTERRUPT_POLL) == Err(RecvTimeoutError::Disconnected) {
             return;
         }
@@ -241,7 +241,7 @@ fn wait(child: &mut Child, deadline: Instant) -> (Option<ExitStatus>, f64) {
     loop {
         match reap(child, libc::WNOHANG) {
             Some((status, cpu_s)) => return (Some(status), cpu_s),
-            None if Instant::now() < deadline && !interrupt::asked() => std::thread::sleep(LOOK),
+            None if Instant::now() < deadline && !interrupt::requested() => std::thread::sleep(LOOK),
             None => {
                 let _ = child.kill();
                 return (None, reap(child, 0).map_or(0.0, |(_, cpu_s)| cpu_s));

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-static ASKED: AtomicBool = AtomicBool::new(false);
+static REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// From now on the first SIGINT or SIGTERM requests a stop, and the second ends the process.
 pub fn watch() {
@@ -13,12 +13,12 @@ pub fn watch() {
 }
 
 /// Whether a stop was requested.
-pub fn asked() -> bool {
-    ASKED.load(Relaxed)
+pub fn requested() -> bool {
+    REQUESTED.load(Relaxed)
 }
 
 extern "C" fn on_signal(signal: libc::c_int) {
-    ASKED.store(true, Relaxed);
+    REQUESTED.store(true, Relaxed);
     // SAFETY: takes no pointer.
     unsafe { libc::signal(signal, libc::SIG_DFL) };
 }

@@ -313,8 +313,8 @@ fn idle_world(job: Job) -> (Report, String) {
 }
 
 /// The number of parallel processes.
-pub fn jobs(asked: Option<usize>) -> usize {
-    asked.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1)
+pub fn jobs(requested: Option<usize>) -> usize {
+    requested.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from)).max(1)
 }
 
 /// The reports of the sweep that this one resumes.

@@ -41,7 +41,7 @@ pub(super) struct Shape {
     pub controllers: usize,
     /// The last hosts, which may join. A cluster without any does not change.
     spares: usize,
-    replaces_founders: bool,
+    replaces_initial_voters: bool,
     is_old: bool,
 }
 
@@ -51,13 +51,13 @@ impl Shape {
         if !features.contains(&Feature::Changes) {
             return Self::default();
         }
-        let replaces_founders = brokers <= 3 && rng.chance(REPLACED);
+        let replaces_initial_voters = brokers <= 3 && rng.chance(REPLACED);
         let is_old = features.contains(&Feature::Upgrade);
-        let is_dedicated = brokers == 3 && !replaces_founders && !is_old && rng.chance(DEDICATED);
+        let is_dedicated = brokers == 3 && !replaces_initial_voters && !is_old && rng.chance(DEDICATED);
         Self {
             controllers: if is_dedicated { *rng.pick(&[1, 3, 3]) } else { 0 },
-            spares: if replaces_founders { brokers } else { rng.range(1..3) as usize },
-            replaces_founders,
+            spares: if replaces_initial_voters { brokers } else { rng.range(1..3) as usize },
+            replaces_initial_voters,
             is_old,
         }
     }
@@ -66,26 +66,26 @@ impl Shape {
     /// index.
     pub fn complete(self, rng: &Stream, hosts: &mut Vec<BrokerNode>, host: impl Fn(usize) -> BrokerNode) {
         if self.controllers > 0 {
-            for (index, founder) in hosts.iter_mut().enumerate() {
+            for (index, initial_voter) in hosts.iter_mut().enumerate() {
                 let role = if index < self.controllers { "controller" } else { "broker" };
-                set_role(&mut founder.config, index, role);
+                set_role(&mut initial_voter.config, index, role);
             }
         }
 
-        let founders = hosts.len();
+        let initial_voters = hosts.len();
         let all = hosts.len() + self.spares;
-        for index in founders..all {
+        for index in initial_voters..all {
             // A spare host shares the rack of an initial node.
-            let founding_brokers = founders - self.controllers;
-            let like = self.controllers + (index - founders) % founding_brokers;
+            let initial_brokers = initial_voters - self.controllers;
+            let like = self.controllers + (index - initial_voters) % initial_brokers;
             let mut config = newcomer_config(hosts[like].config.clone(), index, all);
-            if self.controllers > 0 && index > founders && rng.chance(0.7) {
+            if self.controllers > 0 && index > initial_voters && rng.chance(0.7) {
                 set_role(&mut config, index, "controller");
             }
             hosts.push(BrokerNode { config, ..host(index) });
         }
         if self.is_old {
-            levels::install_old_build(&mut hosts[..founders]);
+            levels::install_old_build(&mut hosts[..initial_voters]);
         }
     }
 
@@ -116,13 +116,13 @@ impl Shape {
     fn draw_node_changes(self, rng: &Stream, world: &World) -> Vec<Fault> {
         let hosts = &world.brokers;
         let mut changes = vec![];
-        let founders = hosts.len() - self.spares;
-        let mut staying: Vec<_> = (0..founders).collect();
-        for broker in founders..hosts.len() {
+        let initial_voters = hosts.len() - self.spares;
+        let mut staying: Vec<_> = (0..initial_voters).collect();
+        for broker in initial_voters..hosts.len() {
             changes.push(Fault::Join { broker });
             let is_like = |other: &usize| hosts[*other].is_broker() == hosts[broker].is_broker();
             let former = *rng.pick(&staying.iter().copied().filter(is_like).collect::<Vec<_>>());
-            let votes = if self.replaces_founders || self.controllers > 0 {
+            let votes = if self.replaces_initial_voters || self.controllers > 0 {
                 hosts[former].is_voter()
             } else {
                 rng.chance(0.7)
@@ -142,7 +142,7 @@ impl Shape {
             }
 
             // Only sometimes does the quorum shrink.
-            if !self.replaces_founders
+            if !self.replaces_initial_voters
                 && (!rng.chance(0.8) || (hosts[former].is_voter() && !votes && rng.chance(0.6)))
             {
                 continue;
@@ -150,7 +150,7 @@ impl Shape {
             if rng.chance(0.3) {
                 changes.push(Fault::Demote { broker: former });
             }
-            if self.replaces_founders || rng.chance(0.85) {
+            if self.replaces_initial_voters || rng.chance(0.85) {
                 changes.push(Fault::Remove { broker: former, is_dead: rng.chance(DEAD), cancel_after_ms: 0 });
                 staying.retain(|other| *other != former);
             }
@@ -290,18 +290,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn some_clusters_replace_their_founders_and_some_have_dedicated_controllers() {
+    fn some_clusters_replace_their_initial_voters_and_some_have_dedicated_controllers() {
         let clusters: Vec<_> = (0..600).map(Tape::draw).filter(|tape| tape.world.brokers.len() > 1).collect();
         let count = |has: &dyn Fn(&Tape) -> bool| clusters.iter().filter(|tape| has(tape)).count();
-        let replaces_founders = |tape: &Tape| {
-            let mut founders = tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
-            founders.all(|(index, _)| {
+        let replaces_initial_voters = |tape: &Tape| {
+            let mut initial_voters =
+                tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
+            initial_voters.all(|(index, _)| {
                 let is_removal =
                     |timed: &Timed| timed.fault.kind() == "remove" && timed.fault.broker() == Some(index);
                 tape.faults.iter().any(is_removal)
             })
         };
-        assert!(count(&replaces_founders) > 5);
+        assert!(count(&replaces_initial_voters) > 5);
         assert!(count(&|tape| !tape.world.brokers[0].is_broker()) > 5);
     }
 }

@@ -14,7 +14,9 @@ use super::changes::Shape;
 use super::features::Feature;
 use super::schedule::QUIET_MS;
 use super::subject::Subject;
-use super::{class, compaction, groups, limits, manners, mirror, racks, sequence, shares, single_faults};
+use super::{
+    class, compaction, groups, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
+};
 use super::{throughput, tiering, transactions, Tape};
 
 /// All lower seeds are broad, and have no throughput limits. The gate, the demonstration and the searches for mutants begin at seed 1,
@@ -152,7 +154,7 @@ impl Tape {
         limits::draw(&stream("small-limits"), &mut tape);
         limits::draw_open_files(&stream("open-files"), &mut tape);
         mirror::draw_scenarios(&stream("mirror-acts"), &mut tape);
-        manners::draw(&stream("manners"), &mut tape);
+        misbehaviour::draw(&stream("manners"), &mut tape);
         tape.draw_liveness();
         tape
     }
@@ -301,8 +303,8 @@ mod tests {
     fn the_filters_of_sweeps_and_mutants_describe_dense_worlds() {
         for tape in dense_tapes() {
             let hosts = tape.world.brokers.iter();
-            let founders = hosts.filter(|host| host.is_broker() && !host.is_newcomer()).count();
-            assert_eq!(broker_count(tape.seed), founders, "seed {}", tape.seed);
+            let initial_voters = hosts.filter(|host| host.is_broker() && !host.is_newcomer()).count();
+            assert_eq!(broker_count(tape.seed), initial_voters, "seed {}", tape.seed);
             assert_eq!(is_tiered(tape.seed), tape.world.store.is_some(), "seed {}", tape.seed);
             assert_eq!(has_mirror(tape.seed), tape.mirror.is_some(), "seed {}", tape.seed);
         }

@@ -93,7 +93,7 @@ impl Tape {
         tape.add_quiet(weather);
         tape.draw_bursts(&stream("tape/bursts"));
         super::changes::add_requests(&stream("tape/requests"), &mut tape);
-        super::manners::draw(&stream("tape/manners"), &mut tape);
+        super::misbehaviour::draw(&stream("tape/manners"), &mut tape);
         tape.draw_liveness();
         tape
     }
@@ -120,7 +120,7 @@ impl Tape {
             world,
             faults: vec![],
             clients,
-            manners: Default::default(),
+            misbehaviour: Default::default(),
             mirror: None,
             experiments: None,
             liveness: None,

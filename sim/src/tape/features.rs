@@ -50,7 +50,7 @@ const EXCLUDED: [(Feature, Feature); 4] = [
     (IdlePartitions, ConsumerGroups),
 ];
 /// The most initial brokers of a world that changes or is upgraded. More are not restarted in time.
-const FOUNDERS_MAX: usize = 5;
+const INITIAL_VOTERS_MAX: usize = 5;
 
 /// Whether the world of a seed has tiered storage. That comes on top of its other features, since it changes where their records are.
 pub fn is_tiered(seed: u64) -> bool {
@@ -63,8 +63,8 @@ pub fn is_tiered(seed: u64) -> bool {
 /// At least two features for a world that begins with this number of `brokers`.
 pub(super) fn draw(rng: &Stream, class: &Class, brokers: usize) -> Vec<Feature> {
     let is_permitted = |feature: &Feature| match feature {
-        Changes => (2..=FOUNDERS_MAX).contains(&brokers),
-        Upgrade => brokers <= FOUNDERS_MAX,
+        Changes => (2..=INITIAL_VOTERS_MAX).contains(&brokers),
+        Upgrade => brokers <= INITIAL_VOTERS_MAX,
         _ => true,
     };
     let mut features = vec![];

@@ -55,7 +55,7 @@ impl Tape {
             focus: None,
             world: quiet_world(broker, phases),
             faults: vec![],
-            manners: Default::default(),
+            misbehaviour: Default::default(),
             mirror: None,
             experiments: None,
             liveness: None,

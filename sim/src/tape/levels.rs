@@ -29,8 +29,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
 }
 
 /// Caps these hosts at the previous level.
-pub(super) fn install_old_build(founders: &mut [BrokerNode]) {
-    for host in founders {
+pub(super) fn install_old_build(initial_voters: &mut [BrokerNode]) {
+    for host in initial_voters {
         host.config.insert(LEVEL_MAX.to_owned(), OLD_LEVEL.to_string());
     }
 }
@@ -38,14 +38,14 @@ pub(super) fn install_old_build(founders: &mut [BrokerNode]) {
 /// Restarts the initial nodes with the new build, in some clusters with rollbacks. Until the last node has the new build, an
 /// upgrade must be rejected. Returns the end time (ms), and extends the chaos phase beyond it.
 pub(super) fn roll(rng: &Stream, world: &mut World, changes: &mut Vec<Timed>) -> u64 {
-    let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+    let initial_voters = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
     let old = &OLD_LEVEL.to_string();
     let new = &FeatureLevel::HIGHEST.0.to_string();
     let builds = if rng.chance(0.3 * world.phases.scale()) { vec![new, old, new] } else { vec![new] };
     let mut at_ms = world.phases.scaled(rng.range(2_000..12_000));
     for (round, build) in builds.into_iter().enumerate() {
-        for broker in 0..founders {
-            if round == 0 && broker == founders - 1 {
+        for broker in 0..initial_voters {
+            if round == 0 && broker == initial_voters - 1 {
                 changes.push(Timed::new(at_ms, Fault::Upgrade));
                 at_ms += 500;
             }

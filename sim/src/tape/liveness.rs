@@ -22,8 +22,8 @@ pub struct Liveness {
     /// Selects the data directory, the log, the probe and the checked partitions of the world's topics.
     pub choice: u64,
     /// Whether the phase ends with administrative requests to a faulty broker, which must not answer from outdated metadata.
-    #[serde(default)]
-    pub checks_stale_answers: bool,
+    #[serde(rename = "checks_stale_answers", default)]
+    pub checks_stale_responses: bool,
 }
 
 /// A fault that can be permanent.
@@ -113,8 +113,8 @@ const OF_STORE: f64 = 0.2;
 const AT_CONTROLLER: f64 = 0.25;
 /// The share of the phases that last until their deadline, which costs the CPU time of an idle cluster.
 const AWAITS_DEADLINE: f64 = 0.2;
-/// The share of the faults of disks after which a faulty broker's answers are checked. That takes up to 5 s of virtual time.
-const STALE_ANSWERS_OF_DISKS: f64 = 0.25;
+/// The share of the faults of disks after which a faulty broker's responses are checked. That takes up to 5 s of virtual time.
+const STALE_RESPONSES_OF_DISKS: f64 = 0.25;
 /// The free space of a full disk. The larger amounts are only below `log.dir.min.free.bytes`, or below half of it.
 const ROOM_BYTES: [u64; 5] = [0, 0, 20_000, 1 << 20, 200 << 20];
 
@@ -139,22 +139,29 @@ impl Tape {
         let onset = draw_onset(&rng);
         let choice = rng.u64();
         let awaits_deadline = rng.chance(AWAITS_DEADLINE);
-        let checks_stale_answers =
-            draw_stale_answers(&Stream::detached(self.seed, "tape/stale-answers"), fault);
-        self.liveness =
-            Some(Liveness { fault, broker, nodes_max, onset, awaits_deadline, choice, checks_stale_answers });
+        let checks_stale_responses =
+            draw_stale_responses(&Stream::detached(self.seed, "tape/stale-answers"), fault);
+        self.liveness = Some(Liveness {
+            fault,
+            broker,
+            nodes_max,
+            onset,
+            awaits_deadline,
+            choice,
+            checks_stale_responses,
+        });
     }
 }
 
-/// Decides whether to check the answers of a faulty broker. Only a broker that still runs, and whose metadata may lag, is worth it.
-fn draw_stale_answers(rng: &Stream, fault: LastingFault) -> bool {
+/// Decides whether to check the responses of a faulty broker. Only a broker that still runs, and whose metadata may lag, is worth it.
+fn draw_stale_responses(rng: &Stream, fault: LastingFault) -> bool {
     match fault {
         LastingFault::Isolation { .. } => true,
         LastingFault::DiskStall { .. }
         | LastingFault::WriteStall
         | LastingFault::DiskError { .. }
         | LastingFault::DiskFull { .. }
-        | LastingFault::DiskSlow { .. } => rng.chance(STALE_ANSWERS_OF_DISKS),
+        | LastingFault::DiskSlow { .. } => rng.chance(STALE_RESPONSES_OF_DISKS),
         LastingFault::Kill
         | LastingFault::PowerLoss
         | LastingFault::Pause

@@ -21,8 +21,8 @@ pub mod layout;
 mod levels;
 mod limits;
 mod liveness;
-mod manners;
 pub mod mirror;
+mod misbehaviour;
 mod quiet;
 mod racks;
 mod schedule;
@@ -52,7 +52,7 @@ pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
 pub use liveness::{Extent, LastingFault, Liveness, Onset};
-use norn_clients::workload::{Manners, Plan};
+use norn_clients::workload::{ClientMisbehaviour, Plan};
 use norn_env::sim::disk::{Latency, Throughput};
 use norn_env::sim::net::NetConfig;
 pub use security::Security;
@@ -75,8 +75,8 @@ pub struct Tape {
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
     pub clients: Plan,
-    #[serde(default)]
-    pub manners: Manners,
+    #[serde(rename = "manners", default)]
+    pub misbehaviour: ClientMisbehaviour,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mirror: Option<mirror::Mirror>,
     /// The final experiments, beside the scenarios of the clients. Without a list, the seed selects among all.
@@ -394,9 +394,9 @@ impl Tape {
     pub fn without_faults(mut self) -> Self {
         self.faults.clear();
         self.liveness = None;
-        self.manners.repeat_percent = 0;
-        self.manners.loss_percent = 0;
-        self.manners.has_fickle_members = false;
+        self.misbehaviour.repeat_percent = 0;
+        self.misbehaviour.loss_percent = 0;
+        self.misbehaviour.has_fickle_members = false;
         if let Some(mirror) = &mut self.mirror {
             mirror.faults.clear();
         }

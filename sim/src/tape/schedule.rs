@@ -4,7 +4,7 @@ use norn_env::sim::Stream;
 
 use super::{config, BrokerNode, World};
 use crate::faults::{
-    fail_points, log_damage, operator, slow_network, store, tls, Direction, DiskVerb, Fault, FileKind,
+    fail_points, log_corruption, operator, slow_network, store, tls, Direction, DiskVerb, Fault, FileKind,
     MetadataHarm, Mistake, ProbeFault,
 };
 
@@ -102,7 +102,7 @@ fn mistake(rng: &Stream, node: &BrokerNode) -> Mistake {
 }
 
 /// A follower needs a snapshot only where the leader takes them often, and only after some time.
-fn metadata_damage(rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
+fn metadata_corruption(rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
     let has_snapshots =
         world.brokers.iter().any(|node| node.config.contains_key("internal.metadata.snapshot.entries"));
     let (harm, down_ms) = if has_snapshots && rng.chance(0.4) {
@@ -110,7 +110,7 @@ fn metadata_damage(rng: &Stream, world: &World, broker: usize, for_ms: u64) -> F
     } else {
         (*rng.pick(&MetadataHarm::OWN), for_ms.min(1_000))
     };
-    Fault::MetadataDamage { broker, harm, choice: rng.u64(), down_ms }
+    Fault::MetadataCorruption { broker, harm, choice: rng.u64(), down_ms }
 }
 
 /// Another broker than this one.
@@ -192,14 +192,14 @@ pub(super) fn fault(
         "clock-drift" => Fault::ClockDrift { broker, ppm: rng.range(0..20_000) as i64 - 10_000 },
         "client-pause" => Fault::ClientPause { client: some_client, for_ms },
         "disk-replace" => disk_replace(rng, world, broker),
-        "log-damage" => log_damage::draw(rng, broker, for_ms),
+        "log-damage" => log_corruption::draw(rng, broker, for_ms),
         "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         "file-damage" => {
-            // A start reads only some journal files and snapshots, so their damage is drawn more often.
+            // A start reads only some journal files and snapshots, so their corruption is drawn more often.
             let kinds = [FileKind::ALL, &[FileKind::Journal, FileKind::ProducerSnapshot][..]].concat();
             let file = *rng.pick(&kinds);
             let is_lost = rng.chance(0.4);
-            Fault::FileDamage { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
+            Fault::FileCorruption { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
         }
         "bad-start" => Fault::BadStart {
             broker,
@@ -207,7 +207,7 @@ pub(super) fn fault(
             choice: rng.u64(),
             for_ms: rng.range(500..5_000),
         },
-        "metadata-damage" => metadata_damage(rng, world, broker, for_ms),
+        "metadata-damage" => metadata_corruption(rng, world, broker, for_ms),
         "disk-restore" => {
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }

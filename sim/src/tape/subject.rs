@@ -96,8 +96,9 @@ impl Subject {
             .chain(clients.txn_topics())
             .find(|plan| plan.name == topic);
         let partition = rng.below(planned.map_or(1, |plan| plan.partitions) as u64) as i32;
-        let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
-        let node = rng.below(if rng.chance(0.8) { founders } else { world.brokers.len() } as u64) as usize;
+        let initial_voters = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+        let node =
+            rng.below(if rng.chance(0.8) { initial_voters } else { world.brokers.len() } as u64) as usize;
         Self { feature, topic: topic.to_owned(), partition, node, only_delays }
     }
 

@@ -12,7 +12,7 @@ use crate::faults::Fault;
 /// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.55;
 /// The maximum number of initial nodes in a world that enables TLS later. More nodes cannot be restarted twice in time.
-const FOUNDERS_MAX: usize = 5;
+const INITIAL_VOTERS_MAX: usize = 5;
 /// How long a broker may need to read and decode its files.
 const LOADED_WITHIN_MS: u64 = 500;
 
@@ -54,8 +54,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         reload_ms: if rng.chance(0.2) { 5_000 } else { rng.range(200..2_000) },
     });
     let world = &tape.world;
-    let founders = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
-    if has_faults && founders <= FOUNDERS_MAX && rng.chance(SECURED_LATER) {
+    let initial_voters = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
+    if has_faults && initial_voters <= INITIAL_VOTERS_MAX && rng.chance(SECURED_LATER) {
         tape.faults.push(Timed::new(world.phases.scaled(rng.range(500..20_000)), Fault::SecureCluster));
     }
     tape.faults.sort_by_key(|timed| timed.at_ms);
@@ -76,10 +76,12 @@ pub(super) fn fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_
         "tls-file-damage" => {
             let harm = *rng.pick(&KeyHarm::ALL);
             let choice = rng.u64();
-            Fault::TlsFileDamage { broker, harm, choice, for_ms: reloaded_ms + for_ms }
+            Fault::TlsFileCorruption { broker, harm, choice, for_ms: reloaded_ms + for_ms }
         }
         "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
-        "tls-stranger" => Fault::TlsStranger { broker, at_peer_port, stranger: *rng.pick(&UnknownPeer::ALL) },
+        "tls-stranger" => {
+            Fault::TlsUnknownPeer { broker, at_peer_port, unknown_peer: *rng.pick(&UnknownPeer::ALL) }
+        }
         other => unreachable!("{other} is never generated on its own"),
     }
 }

@@ -7,7 +7,7 @@ use norn_clients::workload::names::with_names;
 
 /// Returns the client, the time and the text of an observation. `None` for an event that no client observed.
 pub fn describe(event: &Event) -> Option<(u32, Duration, String)> {
-    let asked = |span: &Span| format!(" (request sent at {:.6} s)", span.sent.as_secs_f64());
+    let requested = |span: &Span| format!(" (request sent at {:.6} s)", span.sent.as_secs_f64());
     Some(match event {
         Event::Produced { tp, first, count, at, .. } => {
             (first.client, *at, format!("sends {count} records to {tp}, starting with {first}"))
@@ -18,7 +18,7 @@ pub fn describe(event: &Event) -> Option<(u32, Duration, String)> {
                 None => "as duplicates".to_owned(),
             };
             let text = format!("{count} records of {tp} are acknowledged {place}, starting with {first}");
-            (first.client, span.done, text + &asked(span))
+            (first.client, span.done, text + &requested(span))
         }
         Event::Rejected { tp, first, count, error, at } => {
             let error = with_names(&format!("error {error}"));
@@ -34,14 +34,15 @@ pub fn describe(event: &Event) -> Option<(u32, Duration, String)> {
                 }
                 None => "nothing".to_owned(),
             };
-            let text = format!("reads {tp} from {position} on: {got}, high watermark {hw}{}", asked(span));
+            let text =
+                format!("reads {tp} from {position} on: {got}, high watermark {hw}{}", requested(span));
             (*client, span.done, text)
         }
         Event::Corrupt { reader, tp, offset, span } => {
-            (reader.client, span.done, format!("{tp} is corrupt at offset {offset}{}", asked(span)))
+            (reader.client, span.done, format!("{tp} is corrupt at offset {offset}{}", requested(span)))
         }
         Event::OutOfRange { reader, tp, position, span, .. } => {
-            (reader.client, span.done, format!("{tp} has no offset {position}{}", asked(span)))
+            (reader.client, span.done, format!("{tp} has no offset {position}{}", requested(span)))
         }
         Event::BadBytes { reader, tp, offset, detail, span } => (
             reader.client,
@@ -50,15 +51,15 @@ pub fn describe(event: &Event) -> Option<(u32, Duration, String)> {
         ),
         Event::Bounds { client, tp, start, hw, span } => {
             let start = start.map(|start| format!("begins at {start}, ")).unwrap_or_default();
-            (*client, span.done, format!("{tp} {start}has the high watermark {hw}{}", asked(span)))
+            (*client, span.done, format!("{tp} {start}has the high watermark {hw}{}", requested(span)))
         }
         Event::TimedOut { client, what, span, .. } => {
-            (*client, span.done, format!("times out waiting for {what}{}", asked(span)))
+            (*client, span.done, format!("times out waiting for {what}{}", requested(span)))
         }
         Event::Late { client, what, allowed, span, .. } => (
             *client,
             span.done,
-            format!("the response to {what} is late: the limit was {allowed:?}{}", asked(span)),
+            format!("the response to {what} is late: the limit was {allowed:?}{}", requested(span)),
         ),
         Event::Malformed { client, detail, at } => (*client, *at, format!("an invalid response: {detail}")),
         _ => return None,

@@ -8,7 +8,7 @@ use norn_clients::check::{Event, Span};
 use norn_clients::workload::names;
 use tracing::Level;
 
-use super::{facts, us, Lanes, Timeline};
+use super::{facts, us, Timeline, Tracks};
 use crate::run::logs::LogLine;
 
 impl Timeline {
@@ -19,18 +19,18 @@ impl Timeline {
             file.faults.iter().map(|fault| &fault.node).chain(file.log.iter().map(|line| &line.node));
         let names: BTreeSet<String> = others.cloned().chain(clients).collect();
         let names: Vec<_> = names.into_iter().collect();
-        let lanes = Lanes { of: (0..).zip(0..names.len()).collect(), names };
+        let tracks = Tracks { of: (0..).zip(0..names.len()).collect(), names };
 
         let faults = file.faults.iter().map(|fault| {
-            (us(*fault.span.start()), us(*fault.span.end()), lanes.named(&fault.node), fault.what.clone())
+            (us(*fault.span.start()), us(*fault.span.end()), tracks.named(&fault.node), fault.what.clone())
         });
         let requests = file.events.iter().filter_map(request).filter_map(|(client, span, api, ended)| {
-            let lane = lanes.named(&names::node(client))?;
-            Some((lane, us(span.sent), us(span.done), api.to_owned(), ended.to_owned(), None))
+            let track = tracks.named(&names::node(client))?;
+            Some((track, us(span.sent), us(span.done), api.to_owned(), ended.to_owned(), None))
         });
         let mut timeline = Timeline {
             end: us(file.run.end),
-            lanes: lanes.names.clone(),
+            tracks: tracks.names.clone(),
             phases: vec![(0, "Chaos".to_owned()), (us(file.run.context.healed), "Heal".to_owned())],
             faults: faults.collect(),
             requests: requests.collect(),
@@ -42,15 +42,15 @@ impl Timeline {
         for line in log {
             let line = LogLine {
                 at: line.at,
-                node: lanes.named(&line.node).unwrap_or_default() as u64,
+                node: tracks.named(&line.node).unwrap_or_default() as u64,
                 level: line.level.parse().unwrap_or(Level::INFO),
                 target: &line.target,
                 message: line.message.clone(),
                 fields: line.fields.iter().map(|(name, value)| (name.as_str(), value.clone())).collect(),
             };
-            timeline.add(line, &lanes);
+            timeline.add(line, &tracks);
         }
-        timeline.add_facts(&file.events, Duration::ZERO, &lanes);
+        timeline.add_facts(&file.events, Duration::ZERO, &tracks);
         timeline
     }
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use norn_env::sim::recording::Recorded;
 
-use super::{us, Lanes};
+use super::{us, Tracks};
 
-/// The lanes of sender and receiver, when the message was sent, when it arrived (`None` if it was lost), and its bytes.
+/// The tracks of sender and receiver, when the message was sent, when it arrived (`None` if it was lost), and its bytes.
 pub type Message = (usize, usize, u64, Option<u64>, u64);
 
 /// Matches arrivals with what was sent. Messages within one node are left out.
-pub fn matched(recorded: &[(Duration, Recorded)], lanes: &Lanes) -> Vec<Message> {
+pub fn matched(recorded: &[(Duration, Recorded)], tracks: &Tracks) -> Vec<Message> {
     let mut messages: Vec<Message> = vec![];
     // The messages in transit of each direction of a connection, with the bytes that have not arrived.
     let mut transit: BTreeMap<(u64, usize), VecDeque<(usize, u64)>> = BTreeMap::new();
@@ -19,7 +19,7 @@ pub fn matched(recorded: &[(Duration, Recorded)], lanes: &Lanes) -> Vec<Message>
         match event {
             Recorded::Sent { conn, side, src, dst, len } if src != dst && *len > 0 => {
                 transit.entry((*conn, *side)).or_default().push_back((messages.len(), *len));
-                messages.push((lanes.for_node(*src), lanes.for_node(*dst), us(*at), None, *len));
+                messages.push((tracks.for_node(*src), tracks.for_node(*dst), us(*at), None, *len));
             }
             Recorded::Arrived { conn, side, len } => {
                 let Some(sent) = transit.get_mut(&(*conn, *side)) else { continue };
@@ -52,7 +52,7 @@ mod tests {
             (Duration::from_millis(ms), Recorded::Sent { conn: 9, side, src, dst, len })
         };
         let arrived = |ms, side, len| (Duration::from_millis(ms), Recorded::Arrived { conn: 9, side, len });
-        let lanes = Lanes { names: vec!["a".into(), "b".into()], of: [(1, 0), (2, 1)].into() };
+        let tracks = Tracks { names: vec!["a".into(), "b".into()], of: [(1, 0), (2, 1)].into() };
         let recorded = [
             sent(1, 0, 10),
             sent(2, 0, 5),
@@ -63,6 +63,6 @@ mod tests {
         ];
         let expected =
             [(0, 1, 1_000, Some(6_000), 10), (0, 1, 2_000, None, 5), (1, 0, 3_000, Some(5_000), 4)];
-        assert_eq!(matched(&recorded, &lanes), expected);
+        assert_eq!(matched(&recorded, &tracks), expected);
     }
 }

@@ -128,12 +128,13 @@ struct Data<'a> {
     timeline: Option<&'a Timeline>,
 }
 
-/// The events of a run. Times are virtual, in microseconds. A lane is a node's row in the chart, given as an index into `lanes`.
+/// The events of a run. Times are virtual, in microseconds. A track is a node's row in the chart, given as an index into `tracks`.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Timeline {
     end: u64,
     /// The names of the nodes, brokers first.
-    lanes: Vec<String>,
+    #[serde(rename = "lanes")]
+    tracks: Vec<String>,
     phases: Vec<(u64, String)>,
     faults: Vec<FaultShown>,
     /// The brokers that the check `failover` takes down, after the faults of the tape.
@@ -153,13 +154,13 @@ pub struct Timeline {
     pub log: Vec<(String, LogLine)>,
 }
 
-/// From, to, the lane (`None` for several), and the fault.
+/// From, to, the track (`None` for several), and the fault.
 type FaultShown = (u64, u64, Option<usize>, String);
 
-/// The lane, when the request was sent and when it ended, its name, how it ended, and the lane of the broker.
+/// The track, when the request was sent and when it ended, its name, how it ended, and the track of the broker.
 type RequestShown = (usize, u64, u64, String, String, Option<usize>);
 
-/// A time, the lane, the level (`FACT` for what a client learned), the module, and the text.
+/// A time, the track, the level (`FACT` for what a client learned), the module, and the text.
 type Line = (u64, usize, &'static str, String, String);
 
 /// The recorded data of a run.
@@ -176,43 +177,43 @@ impl Timeline {
     pub fn new(recording: Recording<'_>) -> Self {
         let Recording { world, lines, faults, history, history_began } = recording;
         let recorded = world.trace().take_recorded();
-        let lanes = Lanes::new(world, &lines, &recorded);
+        let tracks = Tracks::new(world, &lines, &recorded);
         let mut timeline = Timeline {
             end: us(world.elapsed()),
-            lanes: lanes.names.clone(),
-            faults: faults.periods.iter().map(|period| fault(period, &lanes)).collect(),
-            messages: messages::matched(&recorded, &lanes),
-            disks: disks::uses(&recorded, &lanes),
+            tracks: tracks.names.clone(),
+            faults: faults.periods.iter().map(|period| fault(period, &tracks)).collect(),
+            messages: messages::matched(&recorded, &tracks),
+            disks: disks::uses(&recorded, &tracks),
             ..Timeline::default()
         };
         if let Some(source) = faults.source.as_ref().and_then(|source| source.try_lock()) {
             timeline.faults.extend(source.periods.iter().map(|FaultPeriod { fault, span }| {
-                let lane = fault.node_name().and_then(|name| lanes.named(&at_source(&name)));
-                (us(*span.start()), us(*span.end()), lane, fault.at_source())
+                let track = fault.node_name().and_then(|name| tracks.named(&at_source(&name)));
+                (us(*span.start()), us(*span.end()), track, fault.at_source())
             }));
         }
         for line in lines {
-            timeline.add(line, &lanes);
+            timeline.add(line, &tracks);
         }
-        timeline.add_facts(history, history_began, &lanes);
+        timeline.add_facts(history, history_began, &tracks);
         timeline
     }
 
     /// Adds what the clients learned, and sorts all lines.
-    fn add_facts(&mut self, history: &[Event], began: Duration, lanes: &Lanes) {
+    fn add_facts(&mut self, history: &[Event], began: Duration, tracks: &Tracks) {
         self.lines.extend(history.iter().filter_map(facts::describe).filter_map(|(client, at, text)| {
-            let lane = lanes.named(&names::node(client))?;
-            Some((us(at + began), lane, "FACT", String::new(), text))
+            let track = tracks.named(&names::node(client))?;
+            Some((us(at + began), track, "FACT", String::new(), text))
         }));
         self.lines.sort_by_key(|(at, ..)| *at);
     }
 
-    fn add(&mut self, line: LogLine, lanes: &Lanes) {
+    fn add(&mut self, line: LogLine, tracks: &Tracks) {
         let at = us(line.at);
         match line.target {
             PHASES => self.phases.push((at, line.text())),
             LOSSES => match line.field("broker") {
-                Some(name) => self.losses.push((at, self.end, lanes.named(name), line.message.clone())),
+                Some(name) => self.losses.push((at, self.end, tracks.named(name), line.message.clone())),
                 // The lost broker returns.
                 None => {
                     for (_, to, ..) in &mut self.losses {
@@ -223,31 +224,38 @@ impl Timeline {
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();
-                let lane = lanes.for_node(line.node);
-                let broker = lanes.named(&waits::broker_of(&self.lanes[lane], field("broker")));
-                self.requests.push((lane, at.saturating_sub(took), at, field("api"), field("ended"), broker));
+                let track = tracks.for_node(line.node);
+                let broker = tracks.named(&waits::broker_of(&self.tracks[track], field("broker")));
+                self.requests.push((
+                    track,
+                    at.saturating_sub(took),
+                    at,
+                    field("api"),
+                    field("ended"),
+                    broker,
+                ));
             }
             _ => {
-                let lane = lanes.for_node(line.node);
-                let (newest, suffix) = if self.lanes[lane].starts_with("source-") {
+                let track = tracks.for_node(line.node);
+                let (newest, suffix) = if self.tracks[track].starts_with("source-") {
                     (&mut self.newest_of_source, " (source)")
                 } else {
                     (&mut self.newest, "")
                 };
-                for (partition, step) in partitions::steps(&line, lane, newest) {
+                for (partition, step) in partitions::steps(&line, track, newest) {
                     self.partitions.entry(partition + suffix).or_default().push(step);
                 }
-                self.lines.push((at, lane, line.level.as_str(), line.target.to_owned(), line.text()));
-                self.log.push((self.lanes[lane].clone(), line));
+                self.lines.push((at, track, line.level.as_str(), line.target.to_owned(), line.text()));
+                self.log.push((self.tracks[track].clone(), line));
             }
         }
     }
 }
 
-fn fault(period: &FaultPeriod, lanes: &Lanes) -> FaultShown {
+fn fault(period: &FaultPeriod, tracks: &Tracks) -> FaultShown {
     let FaultPeriod { fault, span } = period;
-    let lane = fault.node_name().and_then(|name| lanes.named(&name));
-    (us(*span.start()), us(*span.end()), lane, fault.to_string())
+    let track = fault.node_name().and_then(|name| tracks.named(&name));
+    (us(*span.start()), us(*span.end()), track, fault.to_string())
 }
 
 fn us(time: Duration) -> u64 {
@@ -255,14 +263,14 @@ fn us(time: Duration) -> u64 {
 }
 
 /// The order of the nodes on the page.
-struct Lanes {
+struct Tracks {
     names: Vec<String>,
-    /// The lane of each node, by its number in `norn_env::sim`.
+    /// The track of each node, by its number in `norn_env::sim`.
     of: BTreeMap<u64, usize>,
 }
 
-impl Lanes {
-    fn new(world: &World, lines: &[LogLine], recorded: &[(Duration, Recorded)]) -> Lanes {
+impl Tracks {
+    fn new(world: &World, lines: &[LogLine], recorded: &[(Duration, Recorded)]) -> Tracks {
         let mut nodes: BTreeSet<u64> = lines.iter().map(|line| line.node).collect();
         for (_, event) in recorded {
             match event {
@@ -277,8 +285,8 @@ impl Lanes {
             nodes.into_iter().map(|node| (node, world.node_name(node))).collect();
         // The simulator itself comes last.
         nodes.sort_by_key(|(node, name)| (*node == 0, !name.starts_with("broker"), *node));
-        Lanes {
-            of: nodes.iter().enumerate().map(|(lane, (node, _))| (*node, lane)).collect(),
+        Tracks {
+            of: nodes.iter().enumerate().map(|(track, (node, _))| (*node, track)).collect(),
             names: nodes
                 .into_iter()
                 .map(|(node, name)| if node == 0 { "simulator".to_owned() } else { name })
@@ -291,7 +299,7 @@ impl Lanes {
     }
 
     fn named(&self, name: &str) -> Option<usize> {
-        self.names.iter().position(|lane| lane == name)
+        self.names.iter().position(|track| track == name)
     }
 }
 
@@ -312,7 +320,7 @@ mod tests {
     fn a_recorded_run_has_its_nodes_and_disks() {
         let options = RunOptions { records: true, ..RunOptions::default() };
         let timeline = run(crate::tape::Tape::idle(5), options).timeline.unwrap();
-        assert_eq!(timeline.lanes[0], "broker-1");
+        assert_eq!(timeline.tracks[0], "broker-1");
         // The run's log lines are missing if another test of this process has installed the subscriber before.
         assert!(!timeline.disks.is_empty());
     }

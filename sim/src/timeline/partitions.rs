@@ -7,7 +7,7 @@ use crate::run::logs::LogLine;
 /// The name under which the metadata quorum is shown among the partitions.
 const QUORUM: &str = "__cluster_metadata";
 
-/// A time, the lane of the node that says it, what has changed, and the new value.
+/// A time, the track of the node that says it, what has changed, and the new value.
 pub type Step = (u64, usize, &'static str, String);
 
 /// The message of a log line, a field of it to show, and the name of that field on the page.
@@ -27,7 +27,7 @@ const SHOWN: [(&str, &str, &str); 11] = [
 
 /// The steps in a line, each with its partition. All replicas log each state that the metadata name: only the first to do so counts.
 /// `newest` has the newest epoch of each partition so far.
-pub fn steps(line: &LogLine, lane: usize, newest: &mut BTreeMap<String, i64>) -> Vec<(String, Step)> {
+pub fn steps(line: &LogLine, track: usize, newest: &mut BTreeMap<String, i64>) -> Vec<(String, Step)> {
     let partition = match line.message.as_str() {
         "quorum status changed" => QUORUM,
         _ if SHOWN.iter().any(|(message, ..)| *message == line.message) => {
@@ -44,7 +44,7 @@ pub fn steps(line: &LogLine, lane: usize, newest: &mut BTreeMap<String, i64>) ->
     }
     let fields = SHOWN.iter().filter(|(message, ..)| *message == line.message);
     let shown = fields.filter_map(|(_, field, name)| Some((*name, line.field(field)?.to_owned())));
-    shown.map(|(name, value)| (partition.to_owned(), (super::us(line.at), lane, name, value))).collect()
+    shown.map(|(name, value)| (partition.to_owned(), (super::us(line.at), track, name, value))).collect()
 }
 
 #[cfg(test)]

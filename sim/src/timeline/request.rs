@@ -14,21 +14,21 @@ impl Timeline {
     /// Brokers do not log which request they are working on. The lines therefore include everything that the receiving broker
     /// does meanwhile, and what the other brokers do with the logs that it appends to.
     pub fn request(&self, client: &str, at_us: u64) -> Option<Vec<String>> {
-        let own = self.lanes.iter().position(|lane| lane == client)?;
-        let under_way = self.requests.iter().filter(|(lane, sent, done, ..)| {
-            *lane == own && *sent <= at_us + ROUNDED_US && at_us <= done + ROUNDED_US
+        let own = self.tracks.iter().position(|track| track == client)?;
+        let under_way = self.requests.iter().filter(|(track, sent, done, ..)| {
+            *track == own && *sent <= at_us + ROUNDED_US && at_us <= done + ROUNDED_US
         });
-        let (_, sent, done, api, ended, asked) =
+        let (_, sent, done, api, ended, requested) =
             under_way.min_by_key(|(_, sent, ..)| sent.abs_diff(at_us))?;
         let span = *sent..=*done;
-        let asked = (*asked)?;
-        let broker = &self.lanes[asked];
+        let requested = (*requested)?;
+        let broker = &self.tracks[requested];
 
         let mut lines = vec![(*sent, format!("{client}: sends {api} to {broker}"))];
         for (src, dst, left, arrived, bytes) in &self.messages {
-            if span.contains(left) && [(own, asked), (asked, own)].contains(&(*src, *dst)) {
-                let src = &self.lanes[*src];
-                let dst = &self.lanes[*dst];
+            if span.contains(left) && [(own, requested), (requested, own)].contains(&(*src, *dst)) {
+                let src = &self.tracks[*src];
+                let dst = &self.tracks[*dst];
                 lines.push(match arrived {
                     Some(at) => {
                         (*at, format!("{dst}: receives {bytes} bytes from {src} after {} µs", at - left))
@@ -67,7 +67,7 @@ mod tests {
         let request =
             |sent, done, ended: &str| (2, sent, done, "Produce v9".to_owned(), ended.to_owned(), Some(0));
         let timeline = Timeline {
-            lanes: ["broker-1", "broker-2", "client-0"].map(str::to_owned).into(),
+            tracks: ["broker-1", "broker-2", "client-0"].map(str::to_owned).into(),
             requests: vec![request(1_000, 90_000, ""), request(20_000, 50_000, "timed out")],
             messages: vec![
                 (2, 0, 20_000, Some(20_300), 70),

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_clients::check::{Event, History};
-use norn_clients::workload::{names, ClientPlan, Manners, Phase, Plan, Workload};
+use norn_clients::workload::{names, ClientMisbehaviour, ClientPlan, Phase, Plan, Workload};
 use norn_env::sim::node;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::{clock, task};
@@ -42,7 +42,7 @@ impl FinishedClients {
 
 /// Starts the clients and waits until all have finished, which they do after the faults. After the time limit,
 /// records each operation that has not ended.
-pub async fn drive(workload: Workload, manners: Manners, brokers: Arc<Vec<BrokerHost>>) {
+pub async fn drive(workload: Workload, misbehaviour: ClientMisbehaviour, brokers: Arc<Vec<BrokerHost>>) {
     let Workload { plan, history, mut phase, .. } = workload.clone();
     let is_secured = Secured::current().is_complete();
     on_host("setup", host_numbers::SETUP, workload.clone().set_up()).await;
@@ -52,7 +52,7 @@ pub async fn drive(workload: Workload, manners: Manners, brokers: Arc<Vec<Broker
 
     let finished = FinishedClients::default();
     for client in &plan.clients {
-        start(client.clone(), manners, workload.clone(), finished.clone());
+        start(client.clone(), misbehaviour, workload.clone(), finished.clone());
     }
 
     let mut former_files = gauges::FormerFiles::default();
@@ -88,12 +88,12 @@ pub async fn on_host<T: Send + 'static>(
 }
 
 /// Starts a client on its own node. Each restart of the node starts a new process of the client.
-fn start(me: ClientPlan, manners: Manners, workload: Workload, finished: FinishedClients) {
+fn start(me: ClientPlan, misbehaviour: ClientMisbehaviour, workload: Workload, finished: FinishedClients) {
     let client = me.number;
     let processes = AtomicU32::new(0);
     let process = move || {
         let work =
-            workload.clone().run_client(manners, me.clone(), processes.fetch_add(1, Ordering::Relaxed));
+            workload.clone().run_client(misbehaviour, me.clone(), processes.fetch_add(1, Ordering::Relaxed));
         let finished = finished.clone();
         task::supervised("client", async move {
             finished.lock().remove(&client);

@@ -13,7 +13,7 @@ use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsRe
 use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use norn_clients::check::{Event, History};
 use norn_clients::client::{
-    produce_request, topic_name, ClientOptions, Cluster, ProduceAnswer, VersionChoice,
+    produce_request, topic_name, ClientOptions, Cluster, ProduceResult, VersionChoice,
 };
 use norn_env::clock::{self, Instant};
 use norn_env::sim::net::NetConfig;
@@ -41,9 +41,9 @@ struct World {
 }
 
 /// When each request of a client was answered, and after how long.
-struct Answers(Vec<(Instant, Duration)>);
+struct ResponseTimes(Vec<(Instant, Duration)>);
 
-impl Answers {
+impl ResponseTimes {
     fn p99(&self) -> Duration {
         let mut latencies: Vec<_> = self.0.iter().map(|(_, latency)| *latency).collect();
         latencies.sort();
@@ -54,8 +54,8 @@ impl Answers {
         self.0.iter().map(|(_, latency)| *latency).max().unwrap()
     }
 
-    fn since(&self, at: Instant) -> Answers {
-        Answers(self.0.iter().copied().filter(|(answered, _)| *answered >= at).collect())
+    fn since(&self, at: Instant) -> ResponseTimes {
+        ResponseTimes(self.0.iter().copied().filter(|(answered, _)| *answered >= at).collect())
     }
 }
 
@@ -119,11 +119,11 @@ impl World {
     }
 
     /// Produces records of this length one after the other, each until it is acknowledged.
-    async fn produce(&self, turn: u64, topic: &str, acks: i16, len: usize, until: Instant) -> Answers {
+    async fn produce(&self, turn: u64, topic: &str, acks: i16, len: usize, until: Instant) -> ResponseTimes {
         let record = Record { value: Some(vec![0; len].into()), ..Record::default() };
         let batch = build_batch(&[record], BatchOptions::default()).unwrap();
         let mut client = self.client();
-        let mut answers = vec![];
+        let mut responses = vec![];
         client.leader(topic, 0).await;
         while clock::now() < until {
             await_turn(turn).await;
@@ -133,25 +133,25 @@ impl World {
                 let request =
                     |version| produce_request(version, acks, 2_000, (topic, id), vec![(0, batch.clone())]);
                 let answered = client.call(&connection, 7, request).await;
-                if answered.is_ok_and(|(response, _)| ProduceAnswer::all(&response)[0].error == 0) {
+                if answered.is_ok_and(|(response, _)| ProduceResult::all(&response)[0].error == 0) {
                     break;
                 }
                 assert!(clock::now() < until + LAG_TIME_MAX, "{topic} takes no records");
                 client.forget(topic);
                 client.pause().await;
             }
-            answers.push((clock::now(), clock::now() - sent));
+            responses.push((clock::now(), clock::now() - sent));
         }
-        Answers(answers)
+        ResponseTimes(responses)
     }
 
     /// Changes a setting again and again. Each change is one Raft commit.
-    async fn commit(&self, turn: u64, topic: &'static str, until: Instant) -> Answers {
+    async fn commit(&self, turn: u64, topic: &'static str, until: Instant) -> ResponseTimes {
         let mut client = self.client();
-        let mut answers = vec![];
+        let mut responses = vec![];
         let connection = client.any().await;
         while clock::now() < until {
-            let value = (1_000_000_000 + answers.len()).to_string();
+            let value = (1_000_000_000 + responses.len()).to_string();
             let config =
                 AlterableConfig::default().with_name("retention.ms".into()).with_value(Some(value.into()));
             let resource =
@@ -161,14 +161,14 @@ impl World {
             await_turn(turn).await;
             let sent = clock::now();
             assert_eq!(client.call(&connection, 0, request).await.unwrap().0.responses[0].error_code, 0);
-            answers.push((clock::now(), clock::now() - sent));
+            responses.push((clock::now(), clock::now() - sent));
         }
-        Answers(answers)
+        ResponseTimes(responses)
     }
 
     /// Raft commits, records of a partition without the third broker, and records of one with it. A further producer does not wait for
     /// that broker, so that what it lacks piles up.
-    async fn measure(&self) -> [Answers; 3] {
+    async fn measure(&self) -> [ResponseTimes; 3] {
         let until = clock::now() + LAG_TIME_MAX + Duration::from_secs(10);
         let (commits, without, with, _, ()) = tokio::join!(
             self.commit(0, "without", until),
@@ -244,7 +244,7 @@ fn partitions_leave_a_slow_disk(is_controller: bool) {
         let measure = |seconds| {
             let until = clock::now() + Duration::from_secs(seconds);
             let produce = move |turn, topic| world.produce(turn, topic, -1, 100, until);
-            async move { <[Answers; 2]>::from(tokio::join!(produce(0, "led"), produce(2, "followed"))) }
+            async move { <[ResponseTimes; 2]>::from(tokio::join!(produce(0, "led"), produce(2, "followed"))) }
         };
         let healthy = measure(10).await;
         let host = &world.brokers[slow];
@@ -277,8 +277,8 @@ fn a_disk_may_be_as_slow_as_the_setting_permits() {
         let host = &world.brokers[world.third];
         let moved = clock::now() + STALL_TIMEOUT + Duration::from_secs(2);
         DiskCtl::current().set_latency(host.key, host.spec.disk.latency(100));
-        let answers = world.produce(0, "followed", -1, 100, moved + Duration::from_secs(2)).await;
-        assert!(answers.since(moved).longest() > Duration::from_millis(40));
+        let responses = world.produce(0, "followed", -1, 100, moved + Duration::from_secs(2)).await;
+        assert!(responses.since(moved).longest() > Duration::from_millis(40));
     });
 }
 
@@ -292,8 +292,12 @@ fn a_controller_whose_disk_hangs_turns_clients_away_until_it_responds() {
         let connection = client.any().await;
         let ends = clock::now() + Duration::from_secs(60);
         DiskCtl::current().stall(host.key, "", ends);
-        let answers = world.produce(0, "led", -1, 100, clock::now() + 3 * STALL_TIMEOUT).await;
-        assert!(answers.longest() < STALL_TIMEOUT + Duration::from_secs(3 + 3), "{:?}", answers.longest());
+        let responses = world.produce(0, "led", -1, 100, clock::now() + 3 * STALL_TIMEOUT).await;
+        assert!(
+            responses.longest() < STALL_TIMEOUT + Duration::from_secs(3 + 3),
+            "{:?}",
+            responses.longest()
+        );
         assert!(!connection.is_open() && client.random().await.is_err());
         assert!(host.monitor().unwrap().health().unwrap_err().contains("clients are rejected"));
         clock::sleep_until(ends + Duration::from_secs(1)).await;

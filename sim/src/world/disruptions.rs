@@ -12,7 +12,7 @@
 //! 4. A client records what each late or failed request depended on, and the checkers look up the disruptions of
 //!    those parts.
 //!
-//! A rule calls `DisruptionLog::delay` with a scope and a span of time. The answer is final up to `known_until`.
+//! A rule calls `DisruptionLog::delay` with a scope and a span of time. The response is final up to `known_until`.
 //! An experiment opens its window with `declare`, or with `plan` if clients must see no delay. Killing or
 //! starting a member needs neither call.
 //!
@@ -69,7 +69,7 @@
 
 mod causes;
 mod changes;
-mod courses;
+mod delay_histories;
 mod export;
 mod flips;
 mod sampler;
@@ -86,11 +86,11 @@ use norn_env::sim::{probes, try_world, world};
 use norn_env::sync::Mutex;
 use norn_protocol::types::{PartitionId, TopicId};
 
-use self::courses::Courses;
+use self::delay_histories::DelayHistories;
 use self::sampler::Sampler;
 use self::window::Window;
 use super::BrokerHost;
-use crate::faults::effect::{Effect, Felt, Part};
+use crate::faults::effect::{Effect, Part, Severity};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 
@@ -129,7 +129,7 @@ pub struct DisruptionLog(Arc<Mutex<State>>);
 struct State {
     host_count: usize,
     windows: Vec<Window>,
-    courses: Courses,
+    delay_histories: DelayHistories,
     known_until: Duration,
     /// When the simulator began to fail or stop nodes permanently.
     stopped_at: Option<Duration>,
@@ -175,7 +175,7 @@ impl DisruptionLog {
 
         // The last sample stands for the time after it.
         let sampled = state.known_until.min(*span.start())..=*span.end();
-        let own = state.courses.delay(&state.sampled_scope(scope), &sampled);
+        let own = state.delay_histories.delay(&state.sampled_scope(scope), &sampled);
         match (scope, &state.source) {
             (Scope::Source | Scope::Anything, Some(source)) => own.max(source.delay(&Scope::Anything, span)),
             _ => own,
@@ -216,17 +216,17 @@ impl DisruptionLog {
     /// Declares an action that counts as a fault: anything in these scopes may be late or fail. Links to clients and to the store
     /// are affected without their nodes.
     pub fn declare(&self, cause: &str, scopes: &[Scope]) -> DisruptionGuard {
-        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Felt::Delays) }
+        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Severity::Delays) }
     }
 
     /// Declares a disruptive action that lasts until the end of the run.
     pub fn declare_lasting(&self, cause: &str, scopes: &[Scope]) {
-        self.open(cause, scopes, Felt::Delays);
+        self.open(cause, scopes, Severity::Delays);
     }
 
     /// Declares a planned change: leaders and ISRs may change, and clients may get errors within these scopes, but no delays.
     pub fn plan(&self, cause: &str, scopes: &[Scope]) -> DisruptionGuard {
-        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Felt::Errors) }
+        DisruptionGuard { disruptions: self.clone(), window: self.open(cause, scopes, Severity::Errors) }
     }
 
     /// Declares that nodes fail or stop permanently from now on.
@@ -234,15 +234,15 @@ impl DisruptionLog {
         self.0.lock().stopped_at.get_or_insert(world().elapsed());
     }
 
-    fn open(&self, cause: &str, scopes: &[Scope], felt: Felt) -> usize {
+    fn open(&self, cause: &str, scopes: &[Scope], severity: Severity) -> usize {
         let mut state = self.0.lock();
         let parts: Vec<_> = scopes.iter().flat_map(|scope| affected_parts(scope, state.host_count)).collect();
         let is_aside = |part: &Part| matches!(part, Part::Store(_) | Part::Source);
         let effect = if !parts.is_empty() && parts.iter().all(is_aside) {
-            Effect::outage(parts, Felt::Not)
+            Effect::outage(parts, Severity::Unnoticed)
         } else {
             let is_rough = parts.is_empty() || parts.iter().any(|part| !matches!(part, Part::Link(..)));
-            Effect { is_rough, ..Effect::outage(parts, felt) }
+            Effect { is_rough, ..Effect::outage(parts, severity) }
         };
         state.windows.push(Window::new(cause.to_owned(), effect, world().elapsed()));
         state.windows.len() - 1
@@ -279,7 +279,7 @@ impl State {
     }
 
     fn nearest(&self, scope: &Scope, at: Duration) -> String {
-        let Some((part, span)) = self.courses.last_before(&self.sampled_scope(scope), at) else {
+        let Some((part, span)) = self.delay_histories.last_before(&self.sampled_scope(scope), at) else {
             return "no earlier disruption".to_owned();
         };
         let [from, to] = [span.start(), span.end()].map(Duration::as_secs_f64);

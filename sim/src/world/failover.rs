@@ -265,8 +265,8 @@ fn can_lose_one(tape: &Tape, brokers: usize, fault_log: &FaultLog) -> bool {
     let needed = failover::REPLICATION_FACTOR;
     let has_replicas =
         brokers >= usize::from(needed.unsigned_abs()) && tape.clients.replication_factor >= needed;
-    let founders = fault_log.newest.members().founders().len();
-    has_replicas && fault_log.newest.voters().len().min(founders) >= VOTERS_MIN
+    let initial_voters = fault_log.newest.members().initial_voters().len();
+    has_replicas && fault_log.newest.voters().len().min(initial_voters) >= VOTERS_MIN
 }
 
 /// Whether a move has left a partition on this broker alone, whose disk must then not be wiped.

@@ -169,7 +169,7 @@ pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync +
     let last = hosts.iter().map(|host| host.key).max().unwrap_or_default();
     sim::probes::add_observer(move |value| {
         if (first..=last).contains(&sim::node::current())
-            || (first == 0 && value.is::<operator::Refounded>())
+            || (first == 0 && value.is::<operator::Rebootstrapped>())
             || value.is::<sim::objects::Change>()
             || value.is::<sim::objects::RequestedChange>()
         {
@@ -198,8 +198,10 @@ async fn run_phases(
     let plan = Arc::new(plan(tape));
     let bootstrap = addresses(brokers.iter());
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
-    let mut drive =
-        task::spawn("workload", client_hosts::drive(workload.clone(), tape.timed_manners(), brokers.clone()));
+    let mut drive = task::spawn(
+        "workload",
+        client_hosts::drive(workload.clone(), tape.timed_misbehaviour(), brokers.clone()),
+    );
 
     clock::sleep(ms(phases.start_ms)).await;
     enter(Phase::Steady);
@@ -352,7 +354,7 @@ fn plan(tape: &Tape) -> Plan {
     Plan { default_append_time, ..tape.clients.clone() }
 }
 
-/// Examines the healed brokers once the clients have ended: their disks, their answers to the scenarios, their remaining resources,
+/// Examines the healed brokers once the clients have ended: their disks, their responses to the scenarios, their remaining resources,
 /// their stability meanwhile, and a failover. Returns the wait-for report if that failover does not end.
 async fn inspect(
     tape: &Tape,

@@ -30,10 +30,10 @@ mod tests {
                 let node = NodeId(1);
                 let log_id = TopicId::NONE.0;
                 let state = State::new();
-                let founders = [(node, log_id)].into();
+                let initial_voters = [(node, log_id)].into();
                 let voters = [(NodeId(2), log_id)].into();
                 let metadata =
-                    Some(MetadataCopy { recovery, founders, voters, last_term, last_index, state });
+                    Some(MetadataCopy { recovery, initial_voters, voters, last_term, last_index, state });
                 let cluster_id = "c".to_owned();
                 let problems = vec![];
                 let logs = vec![];

@@ -34,8 +34,10 @@ pub fn sasl(input: &[u8]) {
         };
         match step {
             Step::Serve => assert!(frame.starts_with(&API_VERSIONS)),
-            Step::Answer(answer) | Step::Reject { answer: Some(answer), .. } | Step::Close(Some(answer)) => {
-                assert_eq!(answer[..4], (answer.len() as u32 - 4).to_be_bytes());
+            Step::Respond(response)
+            | Step::Reject { response: Some(response), .. }
+            | Step::Close(Some(response)) => {
+                assert_eq!(response[..4], (response.len() as u32 - 4).to_be_bytes());
             }
             Step::Reject { .. } | Step::Close(_) => {}
             other => panic!("{other:?}"),

@@ -4,7 +4,7 @@ use norn_core::{
     producer::{Aborted, StoredProducers},
     tier::{
         groups::{OffsetSnapshot, SnapshotName},
-        restoring::{Receipt, Taken},
+        restoring::{OffsetsMarker, Taken},
         verify_chunks, BuiltObject, Footer, Lease, Manifest, ObjectBuilder, ObjectEntry, ObjectId,
         ObjectName, OwnerEpoch, Prefix, Salvage,
     },
@@ -46,8 +46,8 @@ pub fn tier_object(input: &[u8]) {
     if let Ok(taken) = Taken::decode(&sealed) {
         assert_eq!(taken.encode(), sealed);
     }
-    if let Ok(receipt) = Receipt::decode(&sealed) {
-        assert_eq!(receipt.encode(), sealed);
+    if let Ok(offsets_marker) = OffsetsMarker::decode(&sealed) {
+        assert_eq!(offsets_marker.encode(), sealed);
     }
     if let Ok(snapshot) = OffsetSnapshot::decode(&sealed) {
         assert_eq!(OffsetSnapshot::decode(&snapshot.encode()), Ok(snapshot));
@@ -158,7 +158,7 @@ mod tests {
         let topic_id = TopicId::NONE;
         let source = Source { cluster: "a".to_owned(), topic_id };
         let taken = Taken::new("t".to_owned(), source.clone(), topic_id.0, 1);
-        let receipt = Receipt::new(source, topic_id.0, 1, vec![Offset(7)]);
+        let offsets_marker = OffsetsMarker::new(source, topic_id.0, 1, vec![Offset(7)]);
         let key = CommittedKey { group: "g".into(), topic: "t".into(), partition: PartitionIndex(0) };
         let mut snapshot = OffsetSnapshot::default();
         snapshot
@@ -169,7 +169,7 @@ mod tests {
 
         let unsealed = |bytes: Bytes| bytes[..bytes.len() - 8].to_vec();
         let name = History::default().next_name(1, 2).within("a").into_bytes();
-        vec![name, unsealed(taken.encode()), unsealed(receipt.encode()), unsealed(snapshot.encode())]
+        vec![name, unsealed(taken.encode()), unsealed(offsets_marker.encode()), unsealed(snapshot.encode())]
     }
 
     proptest! {

@@ -8,7 +8,9 @@ use std::collections::BTreeSet;
 use crate::{source::Source, Violation};
 
 /// The forms of each private word or phrase, in lower case, and the term to use instead.
-const TERMS: &[(&[&str], &str)] = &[
+type Terms = &'static [(&'static [&'static str], &'static str)];
+
+const TERMS: Terms = &[
     (&["damage", "damages", "damaged"], "corruption, corrupt"),
     (&["misfit", "misfits"], "replay error"),
     (&["room", "rooms"], "space, capacity, or module"),
@@ -26,22 +28,59 @@ const TERMS: &[(&[&str], &str)] = &[
     (&["cut off", "cuts off"], "truncate, or disconnect"),
 ];
 
-/// Finds private words in names, comments and literals of the crates.
+/// Like [`TERMS`], for identifiers only: stored names, messages and plain sentences may use these words.
+const IDENTIFIER_TERMS: Terms = &[
+    (&["answer", "answers"], "response, respond"),
+    (&["asked"], "request, requested"),
+    (&["sighting", "sightings"], "observed"),
+    (&["ledger", "ledgers"], "manifest, or history"),
+    (&["annex"], "extension"),
+    (&["era", "eras"], "epoch range"),
+    (&["founding", "founded", "founds"], "bootstrap"),
+    (&["founder", "founders"], "initial voter"),
+    (&["stranger", "strangers"], "unknown peer"),
+    (&["greet", "greeted", "greeting", "greetings"], "handshake"),
+    (&["lane", "lanes"], "connection, or queue"),
+    (&["ticket"], "flush future, or id"),
+    (&["receipt", "receipts"], "transport ack"),
+    (&["survey", "surveyor"], "scan"),
+    (&["board"], "shared status"),
+    (&["trouble", "troubles"], "health issue, or degradation"),
+    (&["standing"], "status"),
+    (&["felt"], "severity"),
+    (&["testimony"], "coordinator state"),
+    (&["duty", "duties"], "watched task"),
+    (&["rescue"], "masked stall"),
+    (&["neglect", "neglected"], "missed wake-up"),
+    (&["manners"], "misbehaviour"),
+    (&["course", "courses"], "delay history"),
+    (&["loan", "loans", "lend", "lent"], "offloaded operation"),
+];
+
+/// Finds private words in the identifiers of the tree, and in the comments and literals of the crates.
 pub fn check(tree: &[Source]) -> Vec<Violation> {
-    let forms = TERMS.iter().flat_map(|(forms, _)| *forms);
+    let crates = tree.iter().filter(|source| source.is_in(&["crates/"]));
+    let mut found = find_terms(TERMS, crates.map(|source| (source, source.text.as_str())));
+    found.extend(find_terms(IDENTIFIER_TERMS, tree.iter().map(|source| (source, source.code.as_str()))));
+    found
+}
+
+/// Finds `terms` in the text that comes with each source.
+fn find_terms<'a>(terms: Terms, texts: impl Iterator<Item = (&'a Source, &'a str)>) -> Vec<Violation> {
+    let forms = terms.iter().flat_map(|(forms, _)| *forms);
     let first_words: BTreeSet<&str> = forms.filter_map(|form| form.split(' ').next()).collect();
 
     let mut found = vec![];
-    for source in tree.iter().filter(|source| source.is_in(&["crates/"])) {
-        let words = words(&source.text);
+    for (source, text) in texts {
+        let words = words(text);
         // Few words can begin a form, so one pass finds them for all forms.
         let may_begin = |index: &usize| first_words.contains(words[*index].1.to_ascii_lowercase().as_str());
         let starts: Vec<usize> = (0..words.len()).filter(may_begin).collect();
-        for (forms, instead) in TERMS {
+        for (forms, instead) in terms {
             for form in *forms {
                 let parts: Vec<&str> = form.split(' ').collect();
                 let windows = starts.iter().filter_map(|start| words.get(*start..start + parts.len()));
-                let matches = windows.filter(|window| is_phrase(&source.text, window, &parts));
+                let matches = windows.filter(|window| is_phrase(text, window, &parts));
                 let what = format!("{form}: better {instead}");
                 found.extend(matches.map(|window| Violation::new(source.at(window[0].0), what.clone())));
             }
@@ -102,6 +141,15 @@ mod tests {
         {
             assert_eq!(found("crates/a.rs", text).len(), 1, "{text}");
         }
+    }
+
+    #[test]
+    fn some_words_are_reported_only_in_identifiers() {
+        assert_eq!(
+            found("sim/src/a.rs", "let last_greeting = 1;"),
+            ["sim/src/a.rs:1: greeting: better handshake"]
+        );
+        assert_eq!(found("crates/a.rs", "send(\"greeting\"); // a greeting"), [""; 0]);
     }
 
     #[test]

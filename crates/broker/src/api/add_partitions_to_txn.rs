@@ -57,11 +57,11 @@ pub(super) async fn handle(
         return Reply::Pending(Box::pin(async move {
             let mut results = vec![];
             let mut yielder = Yielder::default();
-            for asked in request.transactions {
+            for requested in request.transactions {
                 yielder.tick().await;
-                let topics = add_or_verify(&transactions, &asked, deadline).await;
+                let topics = add_or_verify(&transactions, &requested, deadline).await;
                 let result =
-                    AddPartitionsToTxnResult::default().with_transactional_id(asked.transactional_id);
+                    AddPartitionsToTxnResult::default().with_transactional_id(requested.transactional_id);
                 results.push(result.with_topic_results(topics));
             }
             responder.respond(&response.with_results_by_transaction(results))
@@ -94,19 +94,19 @@ pub(super) async fn handle(
 
 async fn add_or_verify(
     transactions: &TxnCoordinators,
-    asked: &AddPartitionsToTxnTransaction,
+    requested: &AddPartitionsToTxnTransaction,
     deadline: Instant,
 ) -> Vec<TopicResult> {
-    let partitions = match existing(&transactions.controller.image(), &asked.topics, |_| false) {
+    let partitions = match existing(&transactions.controller.image(), &requested.topics, |_| false) {
         Ok(partitions) => partitions,
         Err(rejected) => return rejected,
     };
-    let id = shared_str(&asked.transactional_id);
-    let producer = producer(asked.producer_id, asked.producer_epoch);
-    if !asked.verify_only {
+    let id = shared_str(&requested.transactional_id);
+    let producer = producer(requested.producer_id, requested.producer_epoch);
+    if !requested.verify_only {
         let code =
             ask(transactions, id, Request::Add { producer, partitions, is_version_2: false }, deadline).await;
-        return results(&asked.topics, |_, _| code);
+        return results(&requested.topics, |_, _| code);
     }
 
     let mut codes = BTreeMap::new();
@@ -116,7 +116,7 @@ async fn add_or_verify(
         codes.insert(partition, code);
     }
     let unknown = ErrorCode::UnknownServerError.code();
-    results(&asked.topics, |name, index| codes.get(&(Arc::from(name), index)).copied().unwrap_or(unknown))
+    results(&requested.topics, |name, index| codes.get(&(Arc::from(name), index)).copied().unwrap_or(unknown))
 }
 
 async fn ask(transactions: &TxnCoordinators, id: Arc<str>, request: Request, deadline: Instant) -> i16 {

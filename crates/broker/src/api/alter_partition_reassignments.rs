@@ -52,9 +52,9 @@ pub(super) async fn handle(
                 .with_partition_index(requested.partition_index)
                 .with_error_message(None);
             match to_forward(&image, topic.name.as_str(), requested, may_change_factor) {
-                Ok(asked) => {
+                Ok(wanted) => {
                     places.push((topics.len(), partitions.len()));
-                    moves.push(asked);
+                    moves.push(wanted);
                 }
                 Err(error) => fail(&mut result, &error.into(), &mut messages),
             }
@@ -62,11 +62,11 @@ pub(super) async fn handle(
         }
         topics.push(ReassignableTopicResponse::default().with_name(topic.name).with_partitions(partitions));
     }
-    if moves.iter().any(|asked| asked.target.is_some() && image.is_tiered_topic(asked.topic)) {
+    if moves.iter().any(|wanted| wanted.target.is_some() && image.is_tiered_topic(wanted.topic)) {
         confirm_reach(controller, deadline).await;
     }
     for (moves, places) in moves.chunks(ITEMS_MAX).zip(places.chunks(ITEMS_MAX)) {
-        let changes: Vec<_> = moves.iter().map(|asked| change(&call, &image, asked)).collect();
+        let changes: Vec<_> = moves.iter().map(|wanted| change(&call, &image, wanted)).collect();
         let reassign = Request::Reassign { moves: moves.to_vec(), may_change_factor };
         let mut results = ItemResults::from(controller.request(reassign, deadline).await);
         for (&(topic, partition), change) in places.iter().zip(changes) {
@@ -91,18 +91,18 @@ fn to_forward(
         return Err(ReassignmentError::UnknownPartition(name.to_owned(), partition.0).into());
     }
     let target = requested.replicas.as_ref().map(|nodes| nodes.iter().map(|node| NodeId(node.0)).collect());
-    let asked = PartitionMove { topic: topic.id, partition, target };
+    let wanted = PartitionMove { topic: topic.id, partition, target };
     // Validate locally first, since an invalid target may be arbitrarily long.
-    if asked.target.is_some() {
-        asked.check(image, may_change_factor)?;
+    if wanted.target.is_some() {
+        wanted.check(image, may_change_factor)?;
     }
-    Ok(asked)
+    Ok(wanted)
 }
 
-fn change(call: &Call, image: &Image, asked: &PartitionMove) -> Change {
-    let topic = image.topic(asked.topic).map_or("", |topic| &*topic.name);
-    let index = asked.partition;
-    let what = match &asked.target {
+fn change(call: &Call, image: &Image, requested: &PartitionMove) -> Change {
+    let topic = image.topic(requested.topic).map_or("", |topic| &*topic.name);
+    let index = requested.partition;
+    let what = match &requested.target {
         Some(target) => format!("move {topic}-{index} to the brokers {}", listed(target.iter().copied())),
         None => format!("cancel the move of {topic}-{index}"),
     };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{
-    alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as AskedTopic,
+    alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as RequestedTopic,
     alter_share_group_offsets_response::{
         AlterShareGroupOffsetsResponsePartition as PartitionResult,
         AlterShareGroupOffsetsResponseTopic as TopicResult,
@@ -68,11 +68,11 @@ pub(super) async fn handle(
 
 /// Validates and authorizes the request. Returns the offsets to send to the coordinator, and results that hold the errors of all
 /// other partitions.
-async fn admit(call: &Call, asked: Vec<AskedTopic>, image: &Image) -> (Offsets, Vec<TopicResult>) {
+async fn admit(call: &Call, requested: Vec<RequestedTopic>, image: &Image) -> (Offsets, Vec<TopicResult>) {
     let mut offsets = Offsets::new();
     let mut results = vec![];
     let mut yielder = Yielder::default();
-    for AskedTopic { topic_name, partitions, .. } in asked {
+    for RequestedTopic { topic_name, partitions, .. } in requested {
         yielder.tick().await;
         let allowed = call.access.check(Operation::Read, Resource::topic(&topic_name)).await;
         let topic = allowed.ok().and_then(|()| image.topic_by_name(&topic_name));

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
+    acl::{Operation, Resource, OPERATIONS_NOT_REQUESTED},
     assignor::Assignment,
     group::{Coordinator, DescribedConsumer, DescribedConsumerGroup, Refusal},
     metadata::Image,
@@ -48,7 +48,7 @@ pub(super) async fn handle(
             let failed = |code: ErrorCode, message| {
                 let response =
                     DescribedGroup::default().with_group_id(id.clone()).with_error_code(code.code());
-                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_ASKED)
+                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_REQUESTED)
             };
             let described = async {
                 let found =

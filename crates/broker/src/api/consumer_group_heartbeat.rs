@@ -13,7 +13,7 @@ use norn_core::{
     acl::{Operation, Resource},
     assignor::{Assignment, Assignor, Pattern},
     controller::Failure,
-    group::{ConsumerHeartbeat, Describer, Event, HeartbeatAnswer, Refusal, Response},
+    group::{ConsumerHeartbeat, Describer, Event, HeartbeatReply, Refusal, Response},
 };
 use norn_env::{rand, task};
 use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
@@ -55,7 +55,7 @@ pub(super) async fn handle(
         call.received + COORDINATOR_TIMEOUT,
         |slot| Event::ConsumerHeartbeat { slot, request: heartbeat },
         move |response| match response {
-            Ok(Response::ConsumerHeartbeat(answer)) => encode(responder, answer),
+            Ok(Response::ConsumerHeartbeat(reply)) => encode(responder, reply),
             Ok(_) => encode(responder, Err(ErrorCode::UnknownServerError.into())),
             Err(error) => encode(responder, Err(error.into())),
         },
@@ -169,7 +169,7 @@ fn assignor(name: &str, protocols: &GroupProtocols) -> Result<Assignor, Refusal>
     })
 }
 
-fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> server::Response {
+fn encode(responder: Responder, reply: Result<HeartbeatReply, Refusal>) -> server::Response {
     let response = ConsumerGroupHeartbeatResponse::default();
     let assigned = |assignment: &Assignment| {
         let topics = assignment.iter().map(|(id, indexes)| {
@@ -178,12 +178,12 @@ fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> ser
         });
         Assigned::default().with_topic_partitions(topics.collect())
     };
-    let response = match answer {
-        Ok(answer) => response
-            .with_member_id(Some(str_bytes(&answer.member_id)))
-            .with_member_epoch(answer.member_epoch)
-            .with_heartbeat_interval_ms(i32::try_from(answer.interval.as_millis()).unwrap_or(i32::MAX))
-            .with_assignment(answer.assignment.as_deref().map(assigned)),
+    let response = match reply {
+        Ok(reply) => response
+            .with_member_id(Some(str_bytes(&reply.member_id)))
+            .with_member_epoch(reply.member_epoch)
+            .with_heartbeat_interval_ms(i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX))
+            .with_assignment(reply.assignment.as_deref().map(assigned)),
         Err(Refusal { code, message }) => {
             response.with_error_code(code.code()).with_error_message(message.map(StrBytes::from_string))
         }

@@ -99,7 +99,7 @@ pub(super) async fn handle(
 
 fn has_tiered(controller: &Controller, topics: &[PartitionsToCreate]) -> bool {
     let image = controller.image();
-    topics.iter().filter_map(|asked| image.topic_by_name(&asked.name)).any(|topic| topic.is_tiered())
+    topics.iter().filter_map(|requested| image.topic_by_name(&requested.name)).any(|topic| topic.is_tiered())
 }
 
 fn partitions_to_create(topic: &CreatePartitionsTopic) -> PartitionsToCreate {

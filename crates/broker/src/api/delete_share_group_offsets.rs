@@ -42,14 +42,15 @@ pub(super) async fn handle(
     let mut topics = BTreeSet::new();
     let mut results = vec![];
     let mut yielder = Yielder::default();
-    for asked in request.topics {
+    for requested in request.topics {
         yielder.tick().await;
-        let allowed = call.access.check(Operation::Read, Resource::topic(&asked.topic_name)).await;
+        let allowed = call.access.check(Operation::Read, Resource::topic(&requested.topic_name)).await;
         let found = allowed.map_err(denial).and_then(|()| {
-            let topic = image.topic_by_name(&asked.topic_name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
+            let topic =
+                image.topic_by_name(&requested.topic_name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
             Ok(topic.id)
         });
-        let result = TopicResult::default().with_topic_name(asked.topic_name);
+        let result = TopicResult::default().with_topic_name(requested.topic_name);
         results.push(match found.map_err(error_fields) {
             Ok(topic_id) => {
                 topics.insert(topic_id);

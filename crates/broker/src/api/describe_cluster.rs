@@ -18,7 +18,7 @@ use super::{
     common::{authorization::access::failure, request::strings::str_bytes},
     Call,
 };
-use crate::{health::Problems, server::Reply, CONTROLLERS_TAG, TROUBLES_TAG};
+use crate::{health::Problems, server::Reply, CONTROLLERS_TAG, HEALTH_ISSUES_TAG};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -49,7 +49,7 @@ pub(super) async fn handle(
 
     // As in Kafka, every client may list the brokers. Health issues need a permission, because they contain topic names and
     // paths.
-    if request.unknown_tagged_fields.contains_key(&TROUBLES_TAG) {
+    if request.unknown_tagged_fields.contains_key(&HEALTH_ISSUES_TAG) {
         if let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await {
             let response = DescribeClusterResponse::default().with_error_code(error.code());
             return call.ready(&response.with_error_message(Some(str_bytes(&failure(error).message))));
@@ -88,7 +88,7 @@ fn health_fields(
     controller: &Controller,
     problems: &Problems,
 ) -> BTreeMap<i32, Bytes> {
-    let Some(scope) = request.unknown_tagged_fields.get(&TROUBLES_TAG) else { return BTreeMap::new() };
+    let Some(scope) = request.unknown_tagged_fields.get(&HEALTH_ISSUES_TAG) else { return BTreeMap::new() };
     let mut issues = problems.all();
     issues.retain(|issue| match issue.subject.visibility() {
         Visibility::Node => true,
@@ -103,5 +103,5 @@ fn health_fields(
         .filter_map(|controller| Some((controller.node.0, controller.rpc.as_ref()?, controller.fenced)))
         .collect();
     let controllers = serde_json::to_vec(&controllers).expect("numbers and strings always serialize to JSON");
-    BTreeMap::from([(TROUBLES_TAG, lines.join("\n").into()), (CONTROLLERS_TAG, controllers.into())])
+    BTreeMap::from([(HEALTH_ISSUES_TAG, lines.join("\n").into()), (CONTROLLERS_TAG, controllers.into())])
 }

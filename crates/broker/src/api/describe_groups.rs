@@ -8,7 +8,7 @@ use kafka_protocol::messages::{
 };
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Resource, OPERATIONS_NOT_ASKED},
+    acl::{Resource, OPERATIONS_NOT_REQUESTED},
     group::{Coordinator, DescribedGroup as Described},
 };
 use norn_node::budgets::Budgets;
@@ -44,7 +44,7 @@ pub(super) async fn handle(
             let response = || {
                 DescribedGroup::default()
                     .with_group_id(id.clone())
-                    .with_authorized_operations(OPERATIONS_NOT_ASKED)
+                    .with_authorized_operations(OPERATIONS_NOT_REQUESTED)
             };
             let allowed = || access.operations(request.include_authorized_operations, Resource::group(id));
             let described = async {

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use kafka_protocol::messages::{
-    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as AskedTopic,
+    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as RequestedTopic,
     describe_share_group_offsets_response::{
         DescribeShareGroupOffsetsResponseGroup as GroupOffsets,
         DescribeShareGroupOffsetsResponsePartition as PartitionOffset,
@@ -40,11 +40,11 @@ use super::{
 };
 use crate::server::Reply;
 
-/// How long the share coordinators may take for one group. A partition without an answer then has an error.
+/// How long the share coordinators may take for one group. A partition without a response then has an error.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 const LAG_SINCE: i16 = 1;
-/// How long the leaders may take for one group. The lag of a partition without an answer stays unknown.
+/// How long the leaders may take for one group. The lag of a partition without a response stays unknown.
 const LAG_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of full share-partition states that are read concurrently. Each may be a megabyte.
 const STATES_AT_ONCE: usize = 16;
@@ -64,9 +64,9 @@ pub(super) async fn handle(
     let mut groups = Listing::new(responder, budgets);
     Reply::Pending(Box::pin(async move {
         let states = ShareStates::new(controller.clone());
-        for asked in request.groups {
-            let id = asked.group_id;
-            let topics = asked.topics;
+        for requested in request.groups {
+            let id = requested.group_id;
+            let topics = requested.topics;
             let response = || GroupOffsets::default().with_group_id(id.clone());
             let described = async {
                 let stored =
@@ -107,10 +107,10 @@ fn without_offset(index: i32) -> PartitionOffset {
 }
 
 /// Returns the requested topics, without offsets yet. A denied topic has no id. As in Kafka, a missing topic has no error.
-async fn named(asked: Vec<AskedTopic>, access: &Access, image: &Image) -> Vec<TopicOffsets> {
-    let mut topics = Vec::with_capacity(asked.len());
+async fn named(requested: Vec<RequestedTopic>, access: &Access, image: &Image) -> Vec<TopicOffsets> {
+    let mut topics = Vec::with_capacity(requested.len());
     let mut yielder = Yielder::default();
-    for AskedTopic { topic_name, partitions: indexes, .. } in asked {
+    for RequestedTopic { topic_name, partitions: indexes, .. } in requested {
         yielder.tick().await;
         let allowed = access.check(Operation::Describe, Resource::topic(&topic_name)).await;
         let topic_id = allowed
@@ -172,9 +172,9 @@ async fn fill(
         (ShareKey { group: group.clone(), topic_id, partition }, Request::Summarize)
     };
     let requests = outcomes.keys().map(summarize).collect();
-    let answers = states.ask_all(requests, deadline.min(clock::now() + READ_TIMEOUT)).await;
-    for (outcome, answer) in outcomes.values_mut().zip(answers) {
-        *outcome = answer;
+    let responses = states.ask_all(requests, deadline.min(clock::now() + READ_TIMEOUT)).await;
+    for (outcome, response) in outcomes.values_mut().zip(responses) {
+        *outcome = response;
     }
     for topic in topics {
         for partition in &mut topic.partitions {

@@ -15,7 +15,7 @@ use norn_core::{
     txn::TRANSACTION_STATE_TOPIC,
 };
 use norn_env::clock::Duration;
-use norn_node::{controller::Controller, status::Board};
+use norn_node::{controller::Controller, status::SharedStatus};
 use norn_protocol::{types::NodeId, ErrorCode};
 
 use super::{
@@ -38,7 +38,7 @@ pub(super) async fn handle(
     call: Call,
     request: FindCoordinatorRequest,
     controller: &Controller,
-    board: &Board,
+    shared_status: &SharedStatus,
     creator: &TopicCreator,
 ) -> Reply {
     let keys = if call.version >= 4 { request.coordinator_keys.clone() } else { vec![request.key.clone()] };
@@ -51,7 +51,7 @@ pub(super) async fn handle(
     };
     controller.await_elections().await;
 
-    let topic = topic.map(|name| (board.for_clients(controller.image()), name));
+    let topic = topic.map(|name| (shared_status.for_clients(controller.image()), name));
     let mut coordinators = coordinators(keys, topic, &call.client.listener).await;
     let message = StrBytes::from_string(denial.message);
     for coordinator in coordinators.iter_mut().filter(|coordinator| denied.contains(&coordinator.key)) {

@@ -99,19 +99,19 @@ struct Lookup {
 }
 
 /// An offset with the timestamp and leader epoch of its record. -1 stands for none.
-struct Found {
+struct ListedOffset {
     timestamp: i64,
     offset: i64,
     epoch: i32,
 }
 
-impl Found {
-    const NONE: Found = Found { timestamp: -1, offset: -1, epoch: -1 };
+impl ListedOffset {
+    const NONE: ListedOffset = ListedOffset { timestamp: -1, offset: -1, epoch: -1 };
 }
 
-impl From<TimestampedOffset> for Found {
+impl From<TimestampedOffset> for ListedOffset {
     fn from(found: TimestampedOffset) -> Self {
-        Found { timestamp: found.timestamp, offset: found.offset.0, epoch: found.leader_epoch.0 }
+        ListedOffset { timestamp: found.timestamp, offset: found.offset.0, epoch: found.leader_epoch.0 }
     }
 }
 
@@ -148,7 +148,7 @@ impl Lookup {
             let all = join_all(
                 searches
                     .iter()
-                    .map(|(.., name, asked)| self.partition_response(name.as_str(), asked, version)),
+                    .map(|(.., name, wanted)| self.partition_response(name.as_str(), wanted, version)),
             );
             for (found, (topic, partition, ..)) in all.await.into_iter().zip(searches) {
                 topics[*topic].partitions[*partition] = found;
@@ -182,13 +182,13 @@ impl Lookup {
         &self,
         partition: &Partition,
         requested: &ListOffsetsPartition,
-    ) -> Result<Found, ErrorCode> {
+    ) -> Result<ListedOffset, ErrorCode> {
         let view = &partition.view();
         if let Some(error) = view.unavailable {
             return Err(error);
         }
         check_epoch(view.epoch, LeaderEpoch(requested.current_leader_epoch))?;
-        let bound = |offset: i64, epoch: i32| Ok(Found { timestamp: -1, offset, epoch });
+        let bound = |offset: i64, epoch: i32| Ok(ListedOffset { timestamp: -1, offset, epoch });
         let local = |offset: Offset| bound(offset.0, view.log.epoch_at(offset).map_or(-1, |epoch| epoch.0));
         let is_lost = |first: Offset| view.is_lost(first);
         let remote = self.partitions.remote(partition, view);
@@ -201,11 +201,11 @@ impl Lookup {
             EARLIEST_LOCAL => local(view.log.start.max(view.log_start)),
             LATEST_TIERED => match view.tier.filter(|tier| tier.has_records()) {
                 Some(tier) => bound(tier.end.0 - 1, tier.end_epoch.0),
-                None => Ok(Found::NONE),
+                None => Ok(ListedOffset::NONE),
             },
             EARLIEST_PENDING_UPLOAD => match view.tier {
                 Some(tier) => local(tier.end.max(view.log_start)),
-                None => Ok(Found::NONE),
+                None => Ok(ListedOffset::NONE),
             },
             MAX_TIMESTAMP => {
                 let log = view.visible_log();
@@ -221,7 +221,7 @@ impl Lookup {
                 self.check_stable(&view)?;
                 let is_visible =
                     |found: &TimestampedOffset| !self.reads_committed || found.offset < view.last_stable;
-                Ok(found.filter(is_visible).map_or(Found::NONE, Found::from))
+                Ok(found.filter(is_visible).map_or(ListedOffset::NONE, ListedOffset::from))
             }
             timestamp if timestamp >= 0 => {
                 if let Some(remote) = remote {
@@ -237,7 +237,7 @@ impl Lookup {
                 match found.filter(|found| found.offset < self.end(view)) {
                     Some(found) => Ok(found.into()),
                     // A new leader may not know yet that the record is committed.
-                    None => self.latest(view).map(|_| Found::NONE),
+                    None => self.latest(view).map(|_| ListedOffset::NONE),
                 }
             }
             _ => Err(ErrorCode::UnsupportedVersion),
@@ -317,7 +317,11 @@ impl Lookup {
     }
 }
 
-fn response(index: i32, found: Result<Found, ErrorCode>, version: i16) -> ListOffsetsPartitionResponse {
+fn response(
+    index: i32,
+    found: Result<ListedOffset, ErrorCode>,
+    version: i16,
+) -> ListOffsetsPartitionResponse {
     let response = ListOffsetsPartitionResponse::default().with_partition_index(index);
     match found {
         Ok(found) => {

@@ -61,7 +61,7 @@ pub(super) async fn handle(
     config: &Config,
     cluster_id: &str,
 ) -> Reply {
-    let Replicas { controller, board, budgets, .. } = replicas;
+    let Replicas { controller, shared_status, budgets, .. } = replicas;
     let all = requests_all(&request, call.version);
     let requested = if all { vec![] } else { requested_topics(&request) };
     let may_create = config.topics.auto_create
@@ -89,7 +89,7 @@ pub(super) async fn handle(
         return Reply::Ready(Response::without_memory());
     }
 
-    let image = board.for_clients(controller.image());
+    let image = shared_status.for_clients(controller.image());
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let with_operations = |topic: MetadataResponseTopic| {
         if topic.error_code == ErrorCode::UnknownTopicId.code() {

@@ -177,7 +177,7 @@ handlers! {
     Metadata => metadata(replicas, topic_creator, mirrors, config, cluster_id) needs items,
     OffsetCommit => offset_commit(coordinators, controller) needs group(Read) and items,
     OffsetFetch => offset_fetch(coordinators, controller, budgets) needs items,
-    FindCoordinator => find_coordinator(controller, board, topic_creator) needs items,
+    FindCoordinator => find_coordinator(controller, shared_status, topic_creator) needs items,
     JoinGroup => join_group(coordinators, config) needs group(Read),
     Heartbeat => heartbeat(coordinators) needs group(Read),
     LeaveGroup => leave_group(coordinators) needs group(Read),

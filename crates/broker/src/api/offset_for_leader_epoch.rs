@@ -81,7 +81,7 @@ async fn end_offset(
     }
 }
 
-/// The answer for `epoch`, which may be one of a mirror's source. `current` is the leader epoch that the client knows.
+/// The response for `epoch`, which may be one of a mirror's source. `current` is the leader epoch that the client knows.
 async fn end_of_epoch(
     lookup: &PartitionLookup,
     topic: &str,

@@ -8,7 +8,7 @@ use norn_core::{
     acl::{self, Operation, Principal, Resource},
     controller::Failure,
     mirror,
-    nodes::{Answer, Command, DefaultFactor},
+    nodes::{Command, DefaultFactor, NodesResponse},
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{private, ErrorCode};
@@ -80,13 +80,13 @@ pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -
     }
     match command {
         AnyCommand::Mirror(command) => {
-            let answer = private_mirror::execute(command, client.clone(), ctx.mirrors.clone());
-            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &answer.await) }));
+            let response = private_mirror::execute(command, client.clone(), ctx.mirrors.clone());
+            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &response.await) }));
             recheck::at_its_turn(reply, access.take_grants(rules))
         }
         AnyCommand::Tier(command) => {
-            let answer = private_tier::execute(command, client.clone(), ctx.tier_admin.clone());
-            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &answer.await) }));
+            let response = private_tier::execute(command, client.clone(), ctx.tier_admin.clone());
+            let reply = Reply::Pending(Box::pin(async move { encode(correlation, &response.await) }));
             recheck::at_its_turn(reply, access.take_grants(rules))
         }
         AnyCommand::Nodes(command) => recheck::at_its_turn(
@@ -96,7 +96,7 @@ pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -
         AnyCommand::Acl(acl::Command::CheckAcl(question)) => match Principal::parse(&question.principal) {
             Some(principal) => {
                 let explanation = ctx.authorizer.explain(&principal, &question).await;
-                Reply::Ready(encode(correlation, &acl::Answer::Checked(explanation)))
+                Reply::Ready(encode(correlation, &acl::AclResponse::Checked(explanation)))
             }
             None => invalid(correlation, "a principal has the form User:NAME".to_owned()),
         },
@@ -164,11 +164,11 @@ fn invalid(correlation: i32, message: String) -> Reply {
     Reply::Ready(respond(correlation, Err(Failure { code: ErrorCode::InvalidRequest, message })))
 }
 
-fn respond(correlation: i32, outcome: Result<Answer, Failure>) -> Response {
-    encode(correlation, &outcome.unwrap_or_else(Answer::from))
+fn respond(correlation: i32, outcome: Result<NodesResponse, Failure>) -> Response {
+    encode(correlation, &outcome.unwrap_or_else(NodesResponse::from))
 }
 
-fn encode(correlation: i32, answer: &impl serde::Serialize) -> Response {
-    let body = serde_json::to_vec(answer).expect("an answer always serializes to JSON");
+fn encode(correlation: i32, response: &impl serde::Serialize) -> Response {
+    let body = serde_json::to_vec(response).expect("an answer always serializes to JSON");
     Response::bytes(private::encode_response(correlation, &body))
 }

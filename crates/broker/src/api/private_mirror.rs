@@ -95,8 +95,8 @@ fn described(command: &Command) -> Option<String> {
         ),
         Command::Delete { name, force: false } => format!("delete mirror {}", word(name)),
         Command::Delete { name, force: true } => format!("delete mirror {} by force", word(name)),
-        Command::Accept { name, differences } => {
-            format!("change mirror {}{}", word(name), clause("accepting", differences))
+        Command::Accept { name, incompatibilities } => {
+            format!("change mirror {}{}", word(name), clause("accepting", incompatibilities))
         }
         Command::Recopy { name, topics } => {
             format!("change mirror {}{}", word(name), clause("copying again", topics))

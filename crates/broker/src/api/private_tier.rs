@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_core::{
     acl::Operation,
-    tier::api::{Answer, Command, Restore},
+    tier::api::{Command, Restore, TierResponse},
 };
 use norn_tier::TierAdmin;
 use serde_json::Value;
@@ -19,7 +19,7 @@ pub(super) fn operation(command: &Command) -> Operation {
     match command {
         Command::Folders { .. }
         | Command::Describe { .. }
-        | Command::Claims { .. }
+        | Command::Leases { .. }
         | Command::Status { .. }
         | Command::Inspect { .. }
         | Command::Waiting { .. } => Operation::Describe,
@@ -35,18 +35,24 @@ pub(super) fn operation(command: &Command) -> Operation {
     }
 }
 
-pub(super) async fn execute(command: Command, client: Arc<Client>, admin: Arc<TierAdmin>) -> Answer<Value> {
+pub(super) async fn execute(
+    command: Command,
+    client: Arc<Client>,
+    admin: Arc<TierAdmin>,
+) -> TierResponse<Value> {
     let change = change(&client, &command);
     let outcome = admin.execute(command).await;
     match end_next(&mut change.into_iter(), outcome) {
-        Ok(result) => Answer { error_code: 0, error: String::new(), result: Some(result) },
-        Err(failure) => Answer { error_code: failure.code.code(), error: failure.message, result: None },
+        Ok(result) => TierResponse { error_code: 0, error: String::new(), result: Some(result) },
+        Err(failure) => {
+            TierResponse { error_code: failure.code.code(), error: failure.message, result: None }
+        }
     }
 }
 
 fn change(client: &Arc<Client>, command: &Command) -> Option<Change> {
     let what = match command {
-        Command::Restore(asked) | Command::RestoreTopic(asked) => return restore(client, asked),
+        Command::Restore(requested) | Command::RestoreTopic(requested) => return restore(client, requested),
         Command::RestoreGroups {} => "set the offsets of groups in restored topics".to_owned(),
         Command::Purge { source } => {
             format!("purge the deleted records of topic {}", source.topic_id)

@@ -22,8 +22,8 @@ use norn_protocol::{
 use super::{
     common::share::{
         acknowledge::{acknowledge_all, parse, PartitionAcks},
-        answers::{Answer, Answers, Unconfirmed},
         request::ShareRequest,
+        results::{PartitionResult, PartitionResults, Unconfirmed},
         session::ShareSessions,
         sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
@@ -76,16 +76,16 @@ async fn acknowledge(
     }
 
     let mut session = sessions::take(request, epoch).await?;
-    let mut answers = Answers::default();
-    acknowledge_all(request, &mut session, acks, &mut answers).await;
+    let mut responses = PartitionResults::default();
+    acknowledge_all(request, &mut session, acks, &mut responses).await;
     if epoch == FINAL_EPOCH {
         session.close();
     }
 
-    let (topics, endpoints) = answers.finish(request);
+    let (topics, endpoints) = responses.finish(request);
     let topics = topics.into_iter().map(|(id, partitions)| {
         let partitions =
-            partitions.into_iter().map(|(index, answer)| partition_data(index, answer)).collect();
+            partitions.into_iter().map(|(index, response)| partition_data(index, response)).collect();
         ShareAcknowledgeTopicResponse::default().with_topic_id(id.0).with_partitions(partitions)
     });
     let endpoints = endpoints.into_iter().map(|endpoint| {
@@ -101,8 +101,8 @@ async fn acknowledge(
         .with_node_endpoints(endpoints.collect()))
 }
 
-fn partition_data(index: i32, answer: Answer) -> PartitionData {
-    let Answer { unconfirmed, leader: (node, epoch), .. } = answer;
+fn partition_data(index: i32, response: PartitionResult) -> PartitionData {
+    let PartitionResult { unconfirmed, leader: (node, epoch), .. } = response;
     PartitionData::default()
         .with_partition_index(index)
         .with_error_code(error_code(unconfirmed.map(Unconfirmed::code)))

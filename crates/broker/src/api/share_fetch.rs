@@ -26,9 +26,9 @@ use super::{
         share::{
             acknowledge::{acknowledge_all, parse, PartitionAcks},
             acquire::LongPoll,
-            answers::{Answer, Answers, Unconfirmed},
             invariants,
             request::{invalid, ShareRequest},
+            results::{PartitionResult, PartitionResults, Unconfirmed},
             session::{Session, ShareSessions},
             sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
         },
@@ -176,28 +176,28 @@ fn acks_of(id: PartitionId, partition: &FetchPartition, is_renew_ack: bool) -> O
 impl Fetch {
     async fn run(&self, acks: Vec<PartitionAcks>) -> Result<ShareFetchResponse<File>, Failure> {
         let request = &self.request;
-        let mut answers = Answers::default();
+        let mut responses = PartitionResults::default();
         let mut session = self.session(!acks.is_empty()).await?;
-        acknowledge_all(request, &mut session, acks, &mut answers).await;
+        acknowledge_all(request, &mut session, acks, &mut responses).await;
         if self.epoch == FINAL_EPOCH {
             session.close();
-        } else if let Err(failure) = self.update(&mut session, &mut answers).await {
+        } else if let Err(failure) = self.update(&mut session, &mut responses).await {
             session.close();
             return Err(self.rejected(failure).await);
         } else {
-            let poll = LongPoll::new(request, &mut answers, &session, self.want, self.deadline);
+            let poll = LongPoll::new(request, &mut responses, &session, self.want, self.deadline);
             poll.run(&mut session, self.quota.as_ref()).await;
         }
 
-        let (topics, endpoints) = answers.finish(request);
+        let (topics, endpoints) = responses.finish(request);
         if cfg!(debug_assertions) {
             invariants::check_deliveries(&self.want, &topics);
         }
-        let partition = |(index, answer): (i32, Answer)| {
-            if answer.error.is_some() {
+        let partition = |(index, response): (i32, PartitionResult)| {
+            if response.error.is_some() {
                 request.replicas.metrics.fetch_failed();
             }
-            shared_partition(index, answer)
+            shared_partition(index, response)
         };
         Ok(ShareFetchResponse {
             error: None,
@@ -232,14 +232,14 @@ impl Fetch {
 
     /// Applies the added and forgotten partitions to the session. A client adds and forgets a partition in the same request if it
     /// only has acknowledgements for it. An error ends the session.
-    async fn update(&self, session: &mut Session, answers: &mut Answers) -> Result<(), Failure> {
+    async fn update(&self, session: &mut Session, responses: &mut PartitionResults) -> Result<(), Failure> {
         let mut yielder = Yielder::default();
         for id in &self.added {
             yielder.tick().await;
             session.add(*id, &self.request.sessions)?;
             // The first response lists every partition. Later responses list only those with something to report.
             if self.epoch == INITIAL_EPOCH {
-                answers.entry(*id);
+                responses.entry(*id);
             }
         }
         for id in &self.forgotten {
@@ -253,7 +253,7 @@ impl Fetch {
 
 fn shared_partition(
     index: i32,
-    Answer { unconfirmed, error, delivery, leader }: Answer,
+    PartitionResult { unconfirmed, error, delivery, leader }: PartitionResult,
 ) -> SharedPartition<File> {
     let acquired = delivery.acquired.into_iter().map(|(offsets, delivery_count)| AcquiredRecords {
         first: offsets.start,

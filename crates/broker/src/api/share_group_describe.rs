@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Operation, Resource, OPERATIONS_NOT_ASKED},
+    acl::{Operation, Resource, OPERATIONS_NOT_REQUESTED},
     group::{
         share::{DescribedShareGroup, DescribedShareMember, ASSIGNOR_NAME},
         Coordinator, Refusal,
@@ -47,7 +47,7 @@ pub(super) async fn handle(
             let failed = |code: ErrorCode, message| {
                 let response =
                     DescribedGroup::default().with_group_id(id.clone()).with_error_code(code.code());
-                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_ASKED)
+                response.with_error_message(message).with_authorized_operations(OPERATIONS_NOT_REQUESTED)
             };
             let described = async {
                 let found =

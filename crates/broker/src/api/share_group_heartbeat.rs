@@ -13,7 +13,7 @@ use norn_core::{
     assignor::Assignment,
     group::{
         share::{ShareEvent, ShareHeartbeat, ShareResponse},
-        Event, HeartbeatAnswer, Refusal, Response,
+        Event, HeartbeatReply, Refusal, Response,
     },
 };
 use norn_protocol::ErrorCode;
@@ -54,7 +54,7 @@ pub(super) async fn handle(
         call.received + COORDINATOR_TIMEOUT,
         |slot| Event::Share(ShareEvent::Heartbeat { slot, request: heartbeat }),
         move |response| match response {
-            Ok(Response::Share(ShareResponse::Heartbeat(answer))) => encode(responder, answer),
+            Ok(Response::Share(ShareResponse::Heartbeat(reply))) => encode(responder, reply),
             Ok(_) => encode(responder, Err(ErrorCode::UnknownServerError.into())),
             Err(error) => encode(responder, Err(error.into())),
         },
@@ -83,7 +83,7 @@ async fn admit(call: &Call, request: &ShareGroupHeartbeatRequest) -> Result<Shar
     heartbeat.validate().map(|()| heartbeat)
 }
 
-fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> server::Response {
+fn encode(responder: Responder, reply: Result<HeartbeatReply, Refusal>) -> server::Response {
     let response = ShareGroupHeartbeatResponse::default();
     let assigned = |assignment: &Assignment| {
         let topics = assignment.iter().map(|(id, indexes)| {
@@ -92,12 +92,12 @@ fn encode(responder: Responder, answer: Result<HeartbeatAnswer, Refusal>) -> ser
         });
         Assigned::default().with_topic_partitions(topics.collect())
     };
-    let response = match answer.map_err(error_fields) {
-        Ok(answer) => response
-            .with_member_id(Some(str_bytes(&answer.member_id)))
-            .with_member_epoch(answer.member_epoch)
-            .with_heartbeat_interval_ms(i32::try_from(answer.interval.as_millis()).unwrap_or(i32::MAX))
-            .with_assignment(answer.assignment.as_deref().map(assigned)),
+    let response = match reply.map_err(error_fields) {
+        Ok(reply) => response
+            .with_member_id(Some(str_bytes(&reply.member_id)))
+            .with_member_epoch(reply.member_epoch)
+            .with_heartbeat_interval_ms(i32::try_from(reply.interval.as_millis()).unwrap_or(i32::MAX))
+            .with_assignment(reply.assignment.as_deref().map(assigned)),
         Err((code, message)) => response.with_error_code(code).with_error_message(message),
     };
     responder.respond(&response)

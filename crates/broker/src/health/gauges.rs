@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fmt};
 
-use norn_core::health::{Subject, Trouble};
+use norn_core::health::{HealthIssue, Subject};
 use norn_node::metrics::encode_gauges;
 use norn_protocol::types::NodeId;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -58,7 +58,7 @@ const SUMS: [(Subject, &str, &str); 11] = [
     ),
 ];
 
-pub(super) fn encode(encoder: &mut DescriptorEncoder, own: NodeId, issues: &[Trouble]) -> fmt::Result {
+pub(super) fn encode(encoder: &mut DescriptorEncoder, own: NodeId, issues: &[HealthIssue]) -> fmt::Result {
     let sum = |subject: Subject| -> usize {
         issues.iter().filter(|issue| issue.subject == subject).map(|issue| issue.count).sum()
     };

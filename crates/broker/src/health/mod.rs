@@ -1,8 +1,8 @@
 //! The health of this node as a member of its cluster.
 //!
-//! - Connections record in `status` whether they are open. Partitions record stuck followers on the status board.
+//! - Connections record in `status` whether they are open. Partitions record stuck followers in the shared status.
 //! - The `watcher` checks whether the quorum responds, and which topics are `frozen`. It logs health issues, and publishes them
-//!   on the board. If the quorum is unreachable, it notifies the partitions, which may stop serving (`isolation`).
+//!   in the shared status. If the quorum is unreachable, it notifies the partitions, which may stop serving (`isolation`).
 //! - `problems` adds the issues of disks, partitions, keys and the metadata. Its list is the only source of `/healthz`, the
 //!   `gauges` and `norn cluster health`.
 //! - `stopping` finds out on request whether the node can be stopped safely.
@@ -34,10 +34,10 @@ pub use snapshot::NodeSnapshot;
 pub(crate) use stopping::Questions;
 pub(crate) use watcher::{start, Watched};
 
-/// A tagged field of DescribeCluster for health issues ("troubles"). Its tag is far above Kafka's, whose brokers ignore it. If
+/// A tagged field of DescribeCluster for health issues. Its tag is far above Kafka's, whose brokers ignore it. If
 /// the request has the field, the response lists the responding node's issues in it, as lines of UTF-8. If the request's field is
 /// not empty, the response has only node-local issues.
-pub const TROUBLES_TAG: i32 = 0x4E4F_524E;
+pub const HEALTH_ISSUES_TAG: i32 = 0x4E4F_524E;
 
 /// A further field of such a response: the dedicated controllers in JSON, each as `[id, {"host": …, "port": …}, is fenced]`.
-pub const CONTROLLERS_TAG: i32 = TROUBLES_TAG + 2;
+pub const CONTROLLERS_TAG: i32 = HEALTH_ISSUES_TAG + 2;

@@ -3,13 +3,13 @@
 use std::sync::{Arc, Weak};
 
 use norn_core::{
-    health::{Obstacle, Trouble},
+    health::{HealthIssue, Obstacle},
     metadata::Image,
 };
 use norn_node::{
     metrics::{ClusterSnapshot, Metrics},
     security::tls::{NodeTls, ReloadingTls},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{Members, Status};
@@ -28,7 +28,7 @@ pub struct Monitor {
     pub(crate) quorum: watch::Receiver<Status>,
     pub(crate) members: watch::Receiver<Members>,
     pub(crate) images: watch::Receiver<Arc<Image>>,
-    pub(crate) board: Arc<Board>,
+    pub(crate) shared_status: Arc<SharedStatus>,
     pub(crate) questions: Questions,
     pub(crate) load: Weak<Load>,
 }
@@ -82,7 +82,7 @@ impl Monitor {
 
     /// Returns `Ok` unless clients should use another node, since this one is fenced or isolated.
     pub fn readiness(&self) -> Result<(), String> {
-        match self.board.report().unready {
+        match self.shared_status.report().unready {
             Some(reason) => Err(reason.to_owned()),
             None => Ok(()),
         }
@@ -94,13 +94,13 @@ impl Monitor {
     }
 
     /// Returns all health issues.
-    pub fn problems(&self) -> Vec<Trouble> {
+    pub fn problems(&self) -> Vec<HealthIssue> {
         self.problems.all()
     }
 
     /// Returns whether tiered partitions reject records, since the object store has not answered after a restart of all brokers.
     pub fn awaits_store(&self) -> bool {
-        self.board.tier.awaits_store()
+        self.shared_status.tier.awaits_store()
     }
 
     /// Returns `Ok` if everything works, or else a list of the problems.

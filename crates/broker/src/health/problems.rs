@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use norn_config::Config;
 use norn_core::{
-    health::{Subject, Trouble},
+    health::{HealthIssue, Subject},
     metadata::{FeatureLevel, Image},
     mirror,
     nodes::InternalFactors,
@@ -13,7 +13,7 @@ use norn_env::descriptors;
 use norn_log::dir::Health;
 use norn_node::{
     controller::Controller, effective_config::OverruledRetention, levels::AWAITING_UPGRADE, metrics::Metrics,
-    security::tls::NodeTls, status::Board,
+    security::tls::NodeTls, status::SharedStatus,
 };
 use norn_partition::{
     data_dirs::{OpenDirs, UnavailableDirs},
@@ -35,7 +35,7 @@ pub(crate) struct Problems {
     objects: Objects,
     quorum: watch::Receiver<Status>,
     images: watch::Receiver<Arc<Image>>,
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     factors: InternalFactors,
     protocol_warning: Option<String>,
 }
@@ -46,7 +46,7 @@ impl Problems {
         dirs: &OpenDirs,
         controller: &Controller,
         metrics: Arc<Metrics>,
-        board: Arc<Board>,
+        shared_status: Arc<SharedStatus>,
         tls: Arc<NodeTls>,
         objects: Objects,
     ) -> Problems {
@@ -63,18 +63,18 @@ impl Problems {
             objects,
             quorum: controller.quorum_status(),
             images: controller.images(),
-            board,
+            shared_status,
             factors: config.internal_factors(),
             protocol_warning: peer_protocol_warning(config),
         }
     }
 
     /// Returns the current health issues, with causes before their effects.
-    pub fn all(&self) -> Vec<Trouble> {
+    pub fn all(&self) -> Vec<HealthIssue> {
         let image = self.images.borrow().clone();
         let mut issues = IssueList::default();
         self.add_components(&mut issues);
-        issues.0.extend_from_slice(&self.board.report().troubles);
+        issues.0.extend_from_slice(&self.shared_status.report().issues);
         issues.count(
             Subject::LostShareState,
             self.metrics.share_coordinators.corrupt.get(),
@@ -133,7 +133,7 @@ impl Problems {
         );
 
         issues.add(Subject::Uncleanable, metrics.cleaner.health_issue());
-        issues.add(Subject::TierFailure, self.board.tier.health_issue());
+        issues.add(Subject::TierFailure, self.shared_status.tier.health_issue());
         issues.add(Subject::StoreKeys, self.objects.health_issue());
         issues.add(Subject::OAuthKeys, metrics.jwks.health_issues());
         issues.add(Subject::DescriptorShortage, descriptors::shortage().map(|shortage| shortage.to_string()));
@@ -142,7 +142,7 @@ impl Problems {
 
     /// Adds the reasons why clients are rejected or mirrored records are missing, although this node's components work.
     fn add_clients(&self, issues: &mut IssueList, image: &Image) {
-        issues.add(Subject::RejectedClients, self.board.rejections.recent(image));
+        issues.add(Subject::RejectedClients, self.shared_status.rejections.recent(image));
         issues.count(
             Subject::UnderMinIsr,
             self.metrics.under_min_isr_partitions(),
@@ -150,14 +150,14 @@ impl Problems {
         );
 
         issues.add(Subject::Mirror, self.metrics.copying.health_issues());
-        let supervised = self.board.mirrors.borrow().clone();
+        let supervised = self.shared_status.mirrors.borrow().clone();
         for (name, health) in supervised {
             issues.add(Subject::Mirror, health.problems);
-            issues.add(Subject::Mirror, mirror::acceptance::problem(image, &name, &health.differences));
+            issues.add(Subject::Mirror, mirror::acceptance::problem(image, &name, &health.incompatibilities));
         }
         issues.add(Subject::RemoteReadFailure, self.metrics.remote_reads.health_issue());
 
-        let awaiting = self.board.awaiting_repair();
+        let awaiting = self.shared_status.awaiting_repair();
         if awaiting.count > 0 {
             let text = format!(
                 "idempotent producers of {awaiting} are rejected until corrupt records are repaired: the other replicas must run"
@@ -192,11 +192,11 @@ impl Problems {
 
 /// The health issues that have been collected so far.
 #[derive(Default)]
-struct IssueList(Vec<Trouble>);
+struct IssueList(Vec<HealthIssue>);
 
 impl IssueList {
     fn push(&mut self, subject: Subject, count: usize, text: String) {
-        self.0.push(Trouble { subject, count, text });
+        self.0.push(HealthIssue { subject, count, text });
     }
 
     /// Adds an issue for each text.

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use norn_core::health::Trouble;
+use norn_core::health::HealthIssue;
 use norn_node::metrics::ClusterSnapshot;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
@@ -12,7 +12,7 @@ use super::{gauges, LoadSnapshot};
 /// A node's health issues, its view of the cluster, and its load. `metrics.series.max` bounds the size of the load.
 #[derive(Debug, Default)]
 pub struct NodeSnapshot {
-    pub issues: Vec<Trouble>,
+    pub issues: Vec<HealthIssue>,
     pub cluster: ClusterSnapshot,
     /// `None` once the broker has ended.
     pub load: Option<LoadSnapshot>,

@@ -28,12 +28,12 @@ impl Questions {
 
     /// Returns the reasons why the node should not be stopped now. Each step of the check has a deadline.
     pub async fn obstacles(&self) -> Vec<Obstacle> {
-        let (question, answer) = oneshot::channel();
+        let (question, response) = oneshot::channel();
         if self.0.try_send(question).is_err() {
             return unknown("the broker has stopped, or has too many pending stop checks");
         }
-        let answer = task::wait(|| "whether this node can be stopped".into(), answer).await;
-        answer.unwrap_or_else(|_| unknown("the broker has stopped"))
+        let response = task::wait(|| "whether this node can be stopped".into(), response).await;
+        response.unwrap_or_else(|_| unknown("the broker has stopped"))
     }
 }
 
@@ -41,17 +41,17 @@ fn unknown(reason: &str) -> Vec<Obstacle> {
     vec![Obstacle { text: reason.to_owned(), is_permanent: false }]
 }
 
-pub(super) async fn answer_all(
+pub(super) async fn respond_to_all(
     mut questions: mpsc::Receiver<Question>,
     controller: &Controller,
     config: &EffectiveConfig,
 ) {
-    let mut asked = vec![];
+    let mut requested = vec![];
     let what = || "a question whether this node can be stopped".into();
-    while task::idle(what, questions.recv_many(&mut asked, QUESTIONS_MAX)).await > 0 {
+    while task::idle(what, questions.recv_many(&mut requested, QUESTIONS_MAX)).await > 0 {
         let obstacles = examine(controller, config).await;
         // The requester may have disconnected, so ignore send errors.
-        for question in asked.drain(..) {
+        for question in requested.drain(..) {
             let _ = question.send(obstacles.clone());
         }
     }
@@ -59,7 +59,7 @@ pub(super) async fn answer_all(
 
 /// Finds the obstacles to stopping. Asks the other nodes each time, since a rolling restart may just have stopped one of them.
 async fn examine(controller: &Controller, config: &EffectiveConfig) -> Vec<Obstacle> {
-    let answers = controller.metadata_log_ends().await;
+    let responses = controller.metadata_log_ends().await;
     let Ok(image) = controller.current_image(clock::now() + CONFIRM_TIMEOUT).await else {
         return unknown(
             "this node reaches no metadata quorum, so it cannot check whether stopping it is safe",
@@ -69,8 +69,8 @@ async fn examine(controller: &Controller, config: &EffectiveConfig) -> Vec<Obsta
     let voters = members
         .voters()
         .filter_map(|raft_id| members.get(raft_id))
-        .map(|voter| (NodeId(voter.node as i32), answers.contains_key(&(voter.node, voter.directory))));
-    let answered = answers.keys().map(|(node, _)| NodeId(*node as i32)).collect();
+        .map(|voter| (NodeId(voter.node as i32), responses.contains_key(&(voter.node, voter.directory))));
+    let answered = responses.keys().map(|(node, _)| NodeId(*node as i32)).collect();
     let peers = Peers { voters: voters.collect(), answered };
     task::compute(true, || {
         obstacles(&image, controller.node(), &peers, |topic| {

@@ -1,27 +1,27 @@
 //! The task that monitors this node's health as a cluster member.
 //!
-//! - It owns the [`Troubles`], which are the current health issues, and publishes them on the status board.
+//! - It owns the [`HealthIssues`], which are the current health issues, and publishes them in the shared status.
 //! - The HTTP server sends requests to it through a bounded queue. The task polls all other inputs twice a second.
 //! - It sends to the quorum, and to the control mailboxes of partitions.
-//! - It ends with the broker. The board keeps its last report.
+//! - It ends with the broker. The shared status keeps its last report.
 
 use std::sync::Arc;
 
 use norn_core::{
-    health::{Change, Facts, Subject, Trouble, Troubles},
+    health::{Change, Facts, HealthIssue, HealthIssues, Subject},
     metadata::Image,
     nodes::{InternalFactors, ShortTopic},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     select,
     task::{self, Handle},
+    watched_task::WatchedTask,
 };
 use norn_node::{
     controller::Controller,
     effective_config::EffectiveConfig,
-    status::{Board, Reachability, Report},
+    status::{Reachability, Report, SharedStatus},
 };
 use norn_partition::partition::PartitionTable;
 use norn_protocol::types::NodeId;
@@ -44,7 +44,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 const ISOLATED_AFTER_MIN: Duration = Duration::from_secs(3);
 
 /// The time without a quorum after which leaders hold back `acks=1`. A follower that does not vote keeps replicating for longer than
-/// this when its shutdown gets no answer. A voter does so for a second after the quorum has lost its leader.
+/// this when its shutdown gets no response. A voter does so for a second after the quorum has lost its leader.
 const HOLDS_ACKS_AFTER: Duration = Duration::from_secs(2);
 /// How long one check holds back `acks=1`. The next check renews that in time.
 const HOLDS_ACKS_FOR: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ const HOLDS_ACKS_FOR: Duration = Duration::from_secs(1);
 /// The components that the task monitors.
 pub(crate) struct Watched {
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,
     pub factors: InternalFactors,
@@ -64,13 +64,13 @@ pub(crate) struct Watched {
 
 /// Starts the task.
 pub(crate) fn start(watched: Watched) -> (Questions, Handle<()>) {
-    let (questions, asked) = Questions::new();
+    let (questions, requested) = Questions::new();
     let run = async move {
-        let answers = stopping::answer_all(asked, &watched.controller, &watched.effective_config);
+        let responses = stopping::respond_to_all(requested, &watched.controller, &watched.effective_config);
         let Some(reachability) = &watched.reachability else {
             select! {
                 () = watch_single_node(&watched) => {}
-                () = answers => {}
+                () = responses => {}
             }
             return;
         };
@@ -78,7 +78,7 @@ pub(crate) fn start(watched: Watched) -> (Questions, Handle<()>) {
         select! {
             () = probe_quorum(&watched.controller, confirm) => {}
             () = watch_cluster(&watched, reachability, confirmed) => {}
-            () = answers => {}
+            () = responses => {}
         }
     };
     (questions, task::spawn("health", run))
@@ -99,24 +99,24 @@ async fn probe_quorum(controller: &Controller, confirm: watch::Sender<Instant>) 
 /// Monitors a node without peers. Its only health issues are frozen topics and stalled share-partitions. It is fenced only during
 /// startup and shutdown, so the checks use an empty image.
 async fn watch_single_node(watched: &Watched) {
-    let mut troubles = Troubles::default();
+    let mut issues = HealthIssues::default();
     let mut frozen = FrozenTopics::default();
     let node = watched.controller.node();
     let mut images = watched.controller.images();
     let without_brokers = Image::default();
-    let board = &watched.board;
-    let mut shares = board.watch_stalled_shares();
+    let shared_status = &watched.shared_status;
+    let mut shares = shared_status.watch_stalled_shares();
     loop {
         let image = images.borrow_and_update().clone();
         let now = clock::now();
         let frozen = frozen.on(node, &image, &watched.effective_config);
         let facts = Facts {
             frozen,
-            stalled_shares: board.stalled_shares(),
+            stalled_shares: shared_status.stalled_shares(),
             ..Facts::of(node, &without_brokers, now)
         };
-        let report = Report { troubles: step(&mut troubles, &facts, now), ..Report::default() };
-        watched.board.publish(report);
+        let report = Report { issues: step(&mut issues, &facts, now), ..Report::default() };
+        watched.shared_status.publish(report);
 
         let next = async {
             clock::idle_for(TICK).await;
@@ -135,21 +135,21 @@ async fn watch_cluster(
     reachability: &Reachability,
     mut confirmed: watch::Receiver<Instant>,
 ) {
-    let mut troubles = Troubles::default();
+    let mut issues = HealthIssues::default();
     let mut isolation = Isolation::default();
     let mut frozen = FrozenTopics::default();
     let mut images = watched.controller.images();
     let mut short = vec![];
     let mut awaited = None;
-    let duty = Duty::new("health checks");
+    let watched_task = WatchedTask::new("health checks");
     loop {
-        duty.due_in(TICK);
+        watched_task.due_in(TICK);
         log_short_topics(&mut short, watched.factors.short_topics(&watched.controller.image()));
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
-        let report = watched.examine(reachability, quorum_at, &mut troubles, &mut isolation, &mut frozen);
+        let report = watched.examine(reachability, quorum_at, &mut issues, &mut isolation, &mut frozen);
         log_awaited_broker(&mut awaited, &watched.controller.image(), &report);
-        watched.board.publish(report);
+        watched.shared_status.publish(report);
         // Recheck as soon as a removal advances. Issues about a node must clear when the operator's command reports the node as
         // removed.
         let departed =
@@ -180,7 +180,7 @@ fn log_awaited_broker(logged: &mut Option<NodeId>, image: &Image, report: &Repor
         *logged = None;
         return;
     };
-    let is_reported = report.troubles.iter().any(|trouble| trouble.subject == Subject::Fenced(node));
+    let is_reported = report.issues.iter().any(|issue| issue.subject == Subject::Fenced(node));
     if (is_reported || image.is_alive(node)) && *logged != Some(node) {
         warn!("partitions have no leader, because other replicas may lack acknowledged records. {advice}");
         *logged = Some(node);
@@ -188,14 +188,14 @@ fn log_awaited_broker(logged: &mut Option<NodeId>, image: &Image, report: &Repor
 }
 
 /// Logs new and resolved health issues, and returns the issues to report.
-fn step(troubles: &mut Troubles, facts: &Facts<'_>, now: Instant) -> Vec<Trouble> {
-    for change in troubles.step(facts, now) {
+fn step(issues: &mut HealthIssues, facts: &Facts<'_>, now: Instant) -> Vec<HealthIssue> {
+    for change in issues.step(facts, now) {
         match change {
-            Change::Began(trouble) => warn!("{}", trouble.text),
+            Change::Began(issue) => warn!("{}", issue.text),
             Change::Ended(subject) => info!("{}", subject.ended()),
         }
     }
-    troubles.reported().to_vec()
+    issues.reported().to_vec()
 }
 
 impl Watched {
@@ -203,7 +203,7 @@ impl Watched {
         &self,
         reachability: &Reachability,
         quorum_at: Instant,
-        troubles: &mut Troubles,
+        issues: &mut HealthIssues,
         isolation: &mut Isolation,
         frozen: &mut FrozenTopics,
     ) -> Report {
@@ -237,16 +237,16 @@ impl Watched {
             voters: voters.map(|voter| NodeId(voter as i32)).collect(),
             quorum_at,
             unreachable: reachability.unreachable(),
-            stuck: self.board.stuck_by_node(),
+            stuck: self.shared_status.stuck_by_node(),
             isolated,
             frozen: frozen.on(node, &image, &self.effective_config),
-            blocked_removals: self.board.blocked_removals(),
-            stalled_shares: self.board.stalled_shares(),
+            blocked_removals: self.shared_status.blocked_removals(),
+            stalled_shares: self.shared_status.stalled_shares(),
             bootstraps_alone: self.effective_config.bootstraps_alone(),
             conflicts: reachability.conflicts.recent(),
         };
-        let report = Report { troubles: step(troubles, &facts, now), unready, redirected };
-        norn_env::rescue::inspect(|| {
+        let report = Report { issues: step(issues, &facts, now), unready, redirected };
+        norn_env::stall::inspect(|| {
             super::invariants::check_report(&report, &facts, is_isolated, &table, reachability)
         });
         report

@@ -18,7 +18,7 @@ use norn_env::{
 use norn_log::dir::Health;
 use norn_node::{
     component::Component, error::BrokerError, metrics::Metrics, rpc::Service, security::tls::NodeTls,
-    status::Board,
+    status::SharedStatus,
 };
 use norn_partition::{
     data_dirs::OpenDirs,
@@ -56,7 +56,7 @@ pub struct Broker {
 /// The tasks that watch the cluster's health, the balance of its leaders, changes of its nodes, and open transactions. They end when this is dropped.
 pub(crate) struct Oversight {
     pub table: watch::Receiver<Arc<PartitionTable>>,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub problems: Arc<Problems>,
     pub questions: Questions,
     pub load: Arc<Load>,
@@ -85,7 +85,7 @@ impl Broker {
             tls: self.tls.clone(),
             node: self.membership.controller.node(),
             quorum: self.membership.controller.quorum_status(),
-            board: self.oversight.board.clone(),
+            shared_status: self.oversight.shared_status.clone(),
             questions: self.oversight.questions.clone(),
             load: Arc::downgrade(&self.oversight.load),
         }

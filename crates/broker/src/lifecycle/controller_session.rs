@@ -11,8 +11,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_node::controller::{Controller, RequestError};
 use tokio::sync::watch;
@@ -37,9 +37,9 @@ pub(crate) async fn run(
     let mut completion = registration.completion(controller.broker_epoch());
     let mut completing: Option<BoxFuture<'static, ()>> = None;
     let mut heartbeat = clock::now();
-    let duty = Duty::new("heartbeats");
+    let watched_task = WatchedTask::new("heartbeats");
     loop {
-        duty.due_at(Some(heartbeat));
+        watched_task.due_at(Some(heartbeat));
         let registered = images
             .borrow_and_update()
             .broker(controller.node())

@@ -26,10 +26,10 @@ pub(super) fn check_joined(config: &Config, dirs: &[LogDir], membership: &Member
         "the settings in effect are those that clients are shown"
     );
     if config.derives_default_replicas() {
-        let founders = membership.quorum.members().borrow().first_founders();
+        let initial_voters = membership.quorum.members().borrow().first_voters();
         let replicas = usize::from(config.topics.default_replication_factor.unsigned_abs());
         assert!(
-            replicas >= founders.min(3),
+            replicas >= initial_voters.min(3),
             "a node that joins later has the same topic defaults as the initial voters"
         );
     }

@@ -147,7 +147,7 @@ async fn register(
         peers,
         can_serve,
     };
-    norn_env::rescue::inspect(|| super::invariants::check_joined(config, &open.dirs, &membership));
+    norn_env::stall::inspect(|| super::invariants::check_joined(config, &open.dirs, &membership));
     Ok((membership, logs))
 }
 

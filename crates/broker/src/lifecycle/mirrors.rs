@@ -21,11 +21,18 @@ pub(super) fn assemble(
     partitions: &Partitions,
     coordinators: &Arc<Coordinators>,
 ) -> Arc<Mirrors> {
-    let Partitions { service, board, metrics, .. } = partitions;
+    let Partitions { service, shared_status, metrics, .. } = partitions;
     let controller = service.controller.clone();
-    metrics.register_collector(MirrorGauges { board: board.clone(), images: controller.images() });
-    let creator =
-        Arc::new(TopicCreator::new(controller.clone(), service.tables.clone(), config, board.clone()));
+    metrics.register_collector(MirrorGauges {
+        shared_status: shared_status.clone(),
+        images: controller.images(),
+    });
+    let creator = Arc::new(TopicCreator::new(
+        controller.clone(),
+        service.tables.clone(),
+        config,
+        shared_status.clone(),
+    ));
     let for_shares = creator.clone();
     Arc::new(Mirrors {
         controller,
@@ -54,7 +61,7 @@ pub(super) fn assemble(
             .boxed()
         }),
         group_protocols: config.group_protocols.clone(),
-        board: board.clone(),
+        shared_status: shared_status.clone(),
         interval: config.mirror().sync_interval,
         mailboxes: Default::default(),
         reserved_log: Default::default(),

@@ -12,7 +12,7 @@ use norn_node::{
     controller::Controller,
     effective_config::EffectiveConfig,
     metrics::Metrics,
-    status::{Board, StateMetrics},
+    status::{SharedStatus, StateMetrics},
 };
 use norn_partition::{
     cleaner::{self, CleanerSetup},
@@ -34,7 +34,7 @@ use crate::{
 pub(super) struct Partitions {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub service: Arc<PartitionService>,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     pub metadata_dir_stalls: DirStalls,
@@ -60,8 +60,8 @@ pub(super) fn prepare(
     logs: LogsOnDisk,
 ) -> (Partitions, PreparedManager) {
     let metrics = Metrics::new(API_NAMES);
-    let board = Arc::new(Board::new(&MemoryPlan::of(config, dirs.dirs.len())));
-    metrics.register_collector(StateMetrics(board.clone()));
+    let shared_status = Arc::new(SharedStatus::new(&MemoryPlan::of(config, dirs.dirs.len())));
+    metrics.register_collector(StateMetrics(shared_status.clone()));
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
     let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();
@@ -73,7 +73,7 @@ pub(super) fn prepare(
         dirs: dirs.dirs.clone(),
         has_unopened_dirs: dirs.dirs.len() < config.storage.log_dirs.len(),
         controller: controller.clone(),
-        board: board.clone(),
+        shared_status: shared_status.clone(),
         effective_config: effective_config.clone(),
         metrics: metrics.clone(),
         stalls,
@@ -90,12 +90,17 @@ pub(super) fn prepare(
     let (manager, table) = PartitionManager::new(setup, identified);
 
     let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
-    let tier_context =
-        TierContext::new(config, service.clone(), effective_config.clone(), board.clone(), metrics.clone());
+    let tier_context = TierContext::new(
+        config,
+        service.clone(),
+        effective_config.clone(),
+        shared_status.clone(),
+        metrics.clone(),
+    );
     let partitions = Partitions {
         table,
         service,
-        board,
+        shared_status,
         effective_config,
         metrics,
         metadata_dir_stalls,

@@ -30,7 +30,7 @@ use norn_node::{
 use norn_partition::data_dirs::{find_logs, had_metadata, LogsOnDisk};
 use norn_protocol::types::{format_uuid, NodeId};
 use norn_quorum::{
-    founding::{Identity, LogAtStart},
+    bootstrap::{Identity, LogAtStart},
     recovery::Lineage,
     MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError,
 };
@@ -83,7 +83,7 @@ pub(super) async fn recover(
     let members = quorum.members().borrow().clone();
     let current = image.borrow().clone();
     identity::check_metadata(config, dirs, &current, &members).await?;
-    config.set_founders(members.first_founders());
+    config.set_initial_voters(members.first_voters());
 
     let node = NodeId(config.node_id);
     let context = peers.as_ref().map(|peers| peers.context.clone());
@@ -100,8 +100,8 @@ pub(super) async fn recover(
         remote,
     });
     let services = sender.serve();
-    let founders = peers.as_ref().map(|peers| peers.context.levels.for_founders(&quorum));
-    let level = OptionFuture::from(founders).await.unwrap_or(config.feature_level_max);
+    let initial_voters = peers.as_ref().map(|peers| peers.context.levels.for_initial_voters(&quorum));
+    let level = OptionFuture::from(initial_voters).await.unwrap_or(config.feature_level_max);
     let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, node);
@@ -249,7 +249,7 @@ async fn join_dirs(
 
 /// Initializes the metadata log of a single-node cluster.
 async fn begin_alone(log: &mut MetadataLog<MetadataMachine>, node: i32) -> Result<(), BrokerError> {
-    if let LogAtStart::Founded(members) = log.at_start() {
+    if let LogAtStart::Bootstrapped(members) = log.at_start() {
         let voters = members.voting_nodes();
         if voters.iter().any(|voter| *voter != node as u64) {
             return Err(BrokerError::OtherVoters { voters: voters.into_iter().collect() });

@@ -53,7 +53,7 @@ impl Broker {
         let began = clock::now();
         if self.membership.peers.is_some() {
             let table = self.oversight.table.borrow().clone();
-            handover::drain_for_shutdown(&self.oversight.board, &table).await;
+            handover::drain_for_shutdown(&self.oversight.shared_status, &table).await;
         }
 
         let deadline = clock::now() + MOVE_LEADERSHIP_TIMEOUT;

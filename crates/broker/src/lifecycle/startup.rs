@@ -144,7 +144,7 @@ async fn start_in_order(
     let service = controller.calls().serve::<TxnCall>(coordination.transactions.clone());
     let peers = membership.peers.as_ref().map(|peers| &peers.context);
     partitions.metrics.register_collector(peers.map(|peers| peers.repairs.clone()).unwrap_or_default());
-    partitions.metrics.register_collector(peers.map(|peers| peers.strangers.clone()).unwrap_or_default());
+    partitions.metrics.register_collector(peers.map(|peers| peers.unknown_peers.clone()).unwrap_or_default());
     let security = ClientSecurity { tls: tls.clone(), logins };
     let ctx = context(config, &dirs, &membership, &partitions, coordination, security, stopping);
     let ctx = Arc::new(Context { loggers, ..ctx });
@@ -259,7 +259,7 @@ fn start_oversight(
     let peers = membership.peers.as_ref();
     let watched = Watched {
         controller: controller.clone(),
-        board: ctx.board.clone(),
+        shared_status: ctx.shared_status.clone(),
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
         factors: config.internal_factors(),
@@ -278,7 +278,8 @@ fn start_oversight(
         max_timeout: config.transactions.max_timeout,
         suspected: partitions.suspected.clone(),
     };
-    let blocked = nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.board.clone());
+    let blocked =
+        nodes::report_blocked_removals(controller.clone(), ctx.meter.clone(), ctx.shared_status.clone());
     let mut tasks = vec![health, task::spawn("hanging transactions", hanging.run())];
     if let Some(interval) = interval {
         tasks.push(balance(interval));
@@ -300,7 +301,7 @@ fn start_oversight(
     }
     Oversight {
         table: partitions.table.clone(),
-        board: ctx.board.clone(),
+        shared_status: ctx.shared_status.clone(),
         problems: ctx.problems.clone(),
         questions,
         load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
@@ -358,21 +359,27 @@ fn context(
         arrivals: Default::default(),
         tables: partitions.table.clone(),
         controller: controller.clone(),
-        board: partitions.board.clone(),
+        shared_status: partitions.shared_status.clone(),
         metrics: partitions.metrics.clone(),
         budgets: budgets.clone(),
         stopping: stopping.clone(),
     };
     let data_dirs = Arc::new(DataDirs::new(&config.storage.log_dirs, &dirs.dirs));
-    let shares =
-        Arc::new(Shares::new(&config, &controller, partitions.board.clone(), &budgets, remote, metrics));
+    let shares = Arc::new(Shares::new(
+        &config,
+        &controller,
+        partitions.shared_status.clone(),
+        &budgets,
+        remote,
+        metrics,
+    ));
     let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
     let problems = Problems::new(
         &config,
         dirs,
         &controller,
         partitions.metrics.clone(),
-        partitions.board.clone(),
+        partitions.shared_status.clone(),
         tls.clone(),
         objects.clone(),
     );
@@ -382,7 +389,7 @@ fn context(
             controller.clone(),
             partitions.table.clone(),
             &config,
-            partitions.board.clone(),
+            partitions.shared_status.clone(),
         ),
         problems: Arc::new(problems),
         replicas: Arc::new(replicas),
@@ -402,7 +409,7 @@ fn context(
         loggers: None,
         can_serve: membership.can_serve.subscribe(),
         controller,
-        board: partitions.board.clone(),
+        shared_status: partitions.shared_status.clone(),
         metrics: partitions.metrics.clone(),
         metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
         budgets,

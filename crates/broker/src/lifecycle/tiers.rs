@@ -15,9 +15,9 @@ pub(super) fn assemble(
     partitions: &Partitions,
     coordinators: &Arc<Coordinators>,
 ) -> Arc<TierAdmin> {
-    let Partitions { service, board, tier_context, .. } = partitions;
+    let Partitions { service, shared_status, tier_context, .. } = partitions;
     let creator =
-        TopicCreator::new(service.controller.clone(), service.tables.clone(), config, board.clone());
+        TopicCreator::new(service.controller.clone(), service.tables.clone(), config, shared_status.clone());
     let for_offsets = Arc::new(creator);
     let for_shares = for_offsets.clone();
     Arc::new(TierAdmin::new(TierGroups {

@@ -21,7 +21,7 @@ use norn_log::{LogId, RenameReason};
 use norn_node::{peers, security::tls::PeerTransport};
 use norn_partition::data_dirs::{self, OpenDirs};
 use norn_quorum::{
-    founding::{Hello, HelloLog, Identity},
+    bootstrap::{Hello, HelloLog, Identity},
     recovery::{self, Lineage},
     Members, QuorumConfig,
 };
@@ -113,7 +113,7 @@ impl Survivor {
             if reports.iter().any(|report| report.node == now.node && !plan.is_based_on(report, now)) {
                 return Err(RecoveryError::ReportOutdated { node: now.node });
             }
-            match running.iter().find(|(_, recovery)| plan.refounding.is_some() && *recovery < plan.recovery)
+            match running.iter().find(|(_, recovery)| plan.rebootstrap.is_some() && *recovery < plan.recovery)
             {
                 Some((node, _)) => Err(RecoveryError::NodeRuns { node: *node }),
                 None => Ok(plan),
@@ -141,13 +141,14 @@ impl Survivor {
         let cluster_id = Some(report.cluster_id.clone());
         let from =
             Identity::of_this_build(report.node.0 as u64, report.log_id, incarnation, cluster_id.clone());
-        let hello = Hello { from, raft_id: None, log: HelloLog::Founded(members.clone()) };
-        let of_cluster = |answer: Hello| {
-            let theirs = answer.members()?;
-            let is_ours = answer.from.cluster_id == cluster_id || theirs.founders() == members.founders();
-            is_ours.then_some((answer.from.node, theirs.recovery()))
+        let hello = Hello { from, raft_id: None, log: HelloLog::Bootstrapped(members.clone()) };
+        let of_cluster = |response: Hello| {
+            let theirs = response.members()?;
+            let is_ours =
+                response.from.cluster_id == cluster_id || theirs.initial_voters() == members.initial_voters();
+            is_ours.then_some((response.from.node, theirs.recovery()))
         };
-        peers::greet_once(&self.transport, hello, own, others)
+        peers::handshake_once(&self.transport, hello, own, others)
             .await
             .into_iter()
             .filter_map(of_cluster)
@@ -175,20 +176,20 @@ impl Survivor {
                 }
             }
 
-            let founders =
-                u8::try_from(members.as_ref().map_or(0, Members::first_founders)).unwrap_or(u8::MAX);
-            let id = Lineage { recovery: plan.recovery, founders }.draw_id();
+            let initial_voters =
+                u8::try_from(members.as_ref().map_or(0, Members::first_voters)).unwrap_or(u8::MAX);
+            let id = Lineage { recovery: plan.recovery, initial_voters }.draw_id();
             let first = &mut self.open.dirs[0];
             let dir = first.prepare_metadata_log(id).await?;
-            let founding = plan.refounding.as_ref().filter(|founding| founding.node == report.node);
-            if let Some(founding) = founding {
+            let bootstrap = plan.rebootstrap.as_ref().filter(|bootstrap| bootstrap.node == report.node);
+            if let Some(bootstrap) = bootstrap {
                 let config = QuorumConfig { dir, ..QuorumConfig::new(report.node.0 as u64, id) };
-                let last = (founding.last_term, founding.last_index);
-                let chunks = founding.state.snapshot(CHUNK_BYTES);
+                let last = (bootstrap.last_term, bootstrap.last_index);
+                let chunks = bootstrap.state.snapshot(CHUNK_BYTES);
                 recovery::begin_log(&config, &first.disk().clone().private(), last, chunks).await?;
             }
 
-            let former = first.switch_metadata_log(id, founding.is_some()).await?;
+            let former = first.switch_metadata_log(id, bootstrap.is_some()).await?;
             let former_log = former.map(|name| first.disk().root().join(name).display().to_string());
             Ok(Some(CarriedOut { former_log }))
         }

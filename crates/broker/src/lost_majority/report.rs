@@ -100,7 +100,11 @@ async fn read_metadata(disk: &Disk) -> Result<Option<(MetadataCopy, Members)>, S
     let voters = members.voters().filter_map(|raft_id| members.get(raft_id));
     let copy = MetadataCopy {
         recovery: members.recovery(),
-        founders: members.founders().iter().map(|(node, id)| (NodeId(*node as i32), *id)).collect(),
+        initial_voters: members
+            .initial_voters()
+            .iter()
+            .map(|(node, id)| (NodeId(*node as i32), *id))
+            .collect(),
         voters: voters.map(|voter| (NodeId(voter.node as i32), voter.directory)).collect(),
         last_term: stored.last_term(),
         last_index: stored.last(),

@@ -1,4 +1,4 @@
-//! The task that reports blocked node removals on the health board.
+//! The task that reports blocked node removals in the shared status.
 //!
 //! Every node runs the task, but it is active only on the active broker with the lowest id. It cannot run on the controller,
 //! because `norn cluster health` cannot query a dedicated controller. The task receives no messages, asks the brokers for their
@@ -11,14 +11,18 @@ use norn_env::{
     clock::{self, Duration},
     task,
 };
-use norn_node::{controller::Controller, status::Board};
+use norn_node::{controller::Controller, status::SharedStatus};
 
 use super::{roster, Meter};
 
 /// The time between two checks. Each costs a report from every broker, and a plan.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<Meter>, board: Arc<Board>) {
+pub(crate) async fn report_blocked_removals(
+    controller: Controller,
+    meter: Arc<Meter>,
+    shared_status: Arc<SharedStatus>,
+) {
     let mut images = controller.images();
     let node = controller.node();
     let is_due = |image: &Image| {
@@ -26,7 +30,7 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
     };
     loop {
         if !is_due(&controller.image()) {
-            board.set_blocked_removals(BTreeMap::new());
+            shared_status.set_blocked_removals(BTreeMap::new());
             let due = async { images.wait_for(|image| is_due(image)).await.is_ok() };
             if !task::idle(|| "a removal to check".into(), due).await {
                 return;
@@ -37,6 +41,6 @@ pub(crate) async fn report_blocked_removals(controller: Controller, meter: Arc<M
         let image = controller.image();
         let roster = roster(&controller);
         let blocked = task::compute(true, || nodes::blocked_removals(&image, &roster, &usage));
-        board.set_blocked_removals(blocked);
+        shared_status.set_blocked_removals(blocked);
     }
 }

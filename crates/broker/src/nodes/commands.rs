@@ -2,7 +2,7 @@
 
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
-    nodes::{self, Answer, Command, DefaultFactor, Layout},
+    nodes::{self, Command, DefaultFactor, Layout, NodesResponse},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -24,7 +24,7 @@ pub(crate) async fn execute(
     factors: &[DefaultFactor],
     listener: &str,
     deadline: Instant,
-) -> Result<Answer, Failure> {
+) -> Result<NodesResponse, Failure> {
     let image = controller.current_image(deadline).await?;
     if matches!(command, Command::Remove { .. } | Command::Balance {} | Command::PlanBalance {}) {
         confirm_reach(controller, deadline).await;
@@ -52,7 +52,7 @@ pub(crate) async fn execute(
     let image = controller.image();
     let roster = roster(controller);
     let usage = meter.usage(controller).await;
-    let mut answer = task::compute(true, || match command {
+    let mut response = task::compute(true, || match command {
         Command::PlanBalance {} => {
             let layout = Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
             nodes::describe_plan_for(&layout, &image, &roster, &usage, listener)
@@ -62,8 +62,8 @@ pub(crate) async fn execute(
     if matches!(command, Command::Add { .. }) {
         warnings.extend(meter.internal_factors.short_topics(&image).iter().map(ToString::to_string));
     }
-    answer.warnings.extend(warnings);
-    Ok(answer)
+    response.warnings.extend(warnings);
+    Ok(response)
 }
 
 async fn record(controller: &Controller, request: NodeRequest, deadline: Instant) -> Result<(), Failure> {

@@ -12,7 +12,7 @@ use norn_env::{
 };
 use norn_node::{
     controller::Controller,
-    rpc::{Answer, Handler, UsageRequest, UsageResponse},
+    rpc::{CallResult, Handler, UsageRequest, UsageResponse},
 };
 use norn_partition::{data_dirs::DataDirs, partition::PartitionTable};
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ pub(crate) struct Meter {
     dirs: Arc<DataDirs>,
     /// `log.dir.min.free.bytes`
     min_free_bytes: u64,
-    founds_alone: bool,
+    bootstraps_alone: bool,
     /// The replication factors of the internal topics, which each plan needs in addition to the usage.
     pub(super) internal_factors: InternalFactors,
 }
@@ -39,7 +39,7 @@ impl Meter {
             tables,
             dirs,
             min_free_bytes: config.storage.min_free_bytes,
-            founds_alone: config.quorum.is_some() && config.bootstraps_alone(),
+            bootstraps_alone: config.quorum.is_some() && config.bootstraps_alone(),
             internal_factors: config.internal_factors(),
         }
     }
@@ -50,7 +50,7 @@ impl Meter {
         let logs = task::compute(true, || {
             table.iter().map(|partition| (partition.id(), partition.view().log.size())).collect()
         });
-        UsageReport { space, logs, founds_alone: self.founds_alone }
+        UsageReport { space, logs, bootstraps_alone: self.bootstraps_alone }
     }
 
     async fn space(&self) -> Option<Space> {
@@ -82,7 +82,7 @@ impl Meter {
 }
 
 impl Handler<UsageRequest> for Meter {
-    async fn handle(&self, _: UsageRequest, _: Instant) -> Answer<UsageRequest> {
+    async fn handle(&self, _: UsageRequest, _: Instant) -> CallResult<UsageRequest> {
         Ok(UsageResponse::new(self.report().await))
     }
 }

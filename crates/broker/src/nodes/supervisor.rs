@@ -14,8 +14,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_node::controller::Controller;
 use norn_partition::handover;
@@ -75,9 +75,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
     let mut images = controller.images();
     let mut obstacles = Warnings::default();
     let mut failures = Warnings::default();
-    let duty = Duty::new("node changes");
+    let watched_task = WatchedTask::new("node changes");
     loop {
-        duty.due_in(TICK);
+        watched_task.due_in(TICK);
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
@@ -122,9 +122,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
 async fn end_nodes(controller: &Controller) {
     let mut failures = Warnings::default();
     let mut images = controller.images();
-    let duty = Duty::new("node changes");
+    let watched_task = WatchedTask::new("node changes");
     loop {
-        duty.due_in(TICK);
+        watched_task.due_in(TICK);
         images.mark_unchanged();
         let due = || nodes::next_steps(&controller.image(), &roster(controller));
         let mut failed = vec![];

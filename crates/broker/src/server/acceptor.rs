@@ -111,14 +111,14 @@ impl Acceptor {
                 Err(error) => {
                     ctx.logins.displace_stalled();
                     failures.log(&error);
-                    ctx.board
+                    ctx.shared_status
                         .rejections
                         .note(Rejected::Accept, format!("connections cannot be accepted: {error}"));
                     clock::sleep(ACCEPT_PAUSE).await;
                     continue;
                 }
             };
-            ctx.board.rejections.end(Rejected::Accept);
+            ctx.shared_status.rejections.end(Rejected::Accept);
 
             let limits = ctx.effective_config.connection_limits(&ctx.controller.image());
             let permit = match open.admit(peer.ip(), limits) {
@@ -126,7 +126,7 @@ impl Acceptor {
                 Err(setting) => {
                     warn!(%peer, "connection rejected: the limit {setting} is reached: raise it, or close idle clients");
                     let text = format!("connections are rejected, since {setting} is reached: raise it, or close idle clients");
-                    ctx.board.rejections.note(Rejected::Connection, text);
+                    ctx.shared_status.rejections.note(Rejected::Connection, text);
                     ctx.logins.displace_stalled();
                     continue;
                 }

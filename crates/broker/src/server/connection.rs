@@ -287,12 +287,12 @@ async fn handle(
     client: &Arc<Client>,
     ctx: &Context,
 ) -> (Option<Dispatched>, Option<ReadEnd>) {
-    let ready = |answer| Dispatched::from(Reply::Ready(Response::bytes(answer)));
+    let ready = |response| Dispatched::from(Reply::Ready(Response::bytes(response)));
     if let Some(sasl) = sasl {
         match sasl.take(&frame, None).await {
             Verdict::Serve => client.set_session_end(sasl.session_ends()),
-            Verdict::Answer(answer) => return (Some(ready(answer)), None),
-            Verdict::Fail(answer) => return (answer.map(ready), Some(ReadEnd::RenewalFailed)),
+            Verdict::Respond(response) => return (Some(ready(response)), None),
+            Verdict::Fail(response) => return (response.map(ready), Some(ReadEnd::RenewalFailed)),
             Verdict::Expire => return (None, Some(ReadEnd::SessionExpired)),
         }
     }

@@ -145,9 +145,9 @@ impl Exchange<'_> {
                     Some(self.ctx.metrics.request_started(frame.get(..2))),
                     api_versions(frame, self.peer, self.listener, self.ctx).await,
                 ),
-                Verdict::Answer(answer) => (None, Reply::Ready(Response::bytes(answer))),
-                Verdict::Fail(Some(answer)) => {
-                    send_one(wr, Reply::Ready(Response::bytes(answer)), SEND_TIMEOUT, budget).await?;
+                Verdict::Respond(response) => (None, Reply::Ready(Response::bytes(response))),
+                Verdict::Fail(Some(response)) => {
+                    send_one(wr, Reply::Ready(Response::bytes(response)), SEND_TIMEOUT, budget).await?;
                     return Err(LoginEnd::Failed);
                 }
                 Verdict::Fail(None) | Verdict::Expire => return Err(LoginEnd::Failed),

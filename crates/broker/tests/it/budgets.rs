@@ -174,8 +174,8 @@ fn a_hanging_disk_delays_only_its_own_producers() {
         // disconnected. Then their memory is released.
         let mut timed_out = 0;
         for producer in producers {
-            let answer = producer.await.unwrap();
-            timed_out += i32::from(answer.is_ok_and(|answer| error_of(&answer) == REQUEST_TIMED_OUT));
+            let response = producer.await.unwrap();
+            timed_out += i32::from(response.is_ok_and(|response| error_of(&response) == REQUEST_TIMED_OUT));
         }
         assert!(timed_out >= 7, "{timed_out} got a timeout");
         disk.go_on();

@@ -158,16 +158,16 @@ fn records_are_replicated_and_survive_the_end_of_any_node() {
     });
 }
 
-/// Asks until the answer `is_expected`. A node answers from its own image, which may be behind, and on a busy machine the quorum may
+/// Asks until the response `is_expected`. A node answers from its own image, which may be behind, and on a busy machine the quorum may
 /// have an election at any time.
 pub async fn eventually<T: Debug>(mut ask: impl AsyncFnMut() -> T, is_expected: impl Fn(&T) -> bool) {
     let deadline = clock::now() + TIMEOUT;
     loop {
-        let answer = ask().await;
-        if is_expected(&answer) {
+        let response = ask().await;
+        if is_expected(&response) {
             return;
         }
-        assert!(clock::now() < deadline, "{answer:?}");
+        assert!(clock::now() < deadline, "{response:?}");
         clock::sleep(clock::Duration::from_millis(20)).await;
     }
 }
@@ -355,7 +355,7 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
 }
 
 #[test]
-fn a_node_with_an_empty_disk_follows_again_and_founds_no_other_cluster() {
+fn a_node_with_an_empty_disk_follows_again_and_bootstraps_no_other_cluster() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let voters = voters();

@@ -59,14 +59,14 @@ async fn commit(client: &mut Client, group: &str, topic: &str, commits: &[(i32, 
 async fn fetch(
     client: &mut Client,
     group: &str,
-    asked: Option<(&str, Vec<i32>)>,
+    requested: Option<(&str, Vec<i32>)>,
 ) -> OffsetFetchResponseGroup {
-    let topics = asked.map(|(topic, indexes)| {
+    let topics = requested.map(|(topic, indexes)| {
         vec![OffsetFetchRequestTopics::default().with_name(topic_name(topic)).with_partition_indexes(indexes)]
     });
-    let asked =
+    let requested =
         OffsetFetchRequestGroup::default().with_group_id(GroupId(str_bytes(group))).with_topics(topics);
-    let request = OffsetFetchRequest::default().with_groups(vec![asked]);
+    let request = OffsetFetchRequest::default().with_groups(vec![requested]);
     let deadline = clock::now() + TIMEOUT;
     loop {
         let mut response = client.ask(8, &request).await;
@@ -227,8 +227,8 @@ fn fetch_of_each(groups: &[&str]) -> OffsetFetchRequest {
     let topic = OffsetFetchRequestTopics::default().with_name(topic_name("t"));
     let topics = vec![topic.with_partition_indexes(vec![0])];
     let of_group = |group: &&str| {
-        let asked = OffsetFetchRequestGroup::default().with_group_id(GroupId(str_bytes(group)));
-        asked.with_topics(Some(topics.clone()))
+        let requested = OffsetFetchRequestGroup::default().with_group_id(GroupId(str_bytes(group)));
+        requested.with_topics(Some(topics.clone()))
     };
     OffsetFetchRequest::default().with_groups(groups.iter().map(of_group).collect())
 }
@@ -268,11 +268,11 @@ fn offsets_are_read_when_the_response_can_be_sent() {
         client.produce("idle", 0, batch(&["v"])).await;
         waiting.receive::<FetchRequest>(12).await.unwrap();
 
-        let answer = waiting.receive::<OffsetFetchRequest>(8).await.unwrap();
-        assert_eq!(offsets_in(&answer), [0, 0], "the offsets were read before the long poll ended");
+        let response = waiting.receive::<OffsetFetchRequest>(8).await.unwrap();
+        assert_eq!(offsets_in(&response), [0, 0], "the offsets were read before the long poll ended");
         for _ in groups {
-            let answer = waiting.receive::<OffsetCommitRequest>(8).await.unwrap();
-            assert_eq!(answer.topics[0].partitions[0].error_code, 0);
+            let response = waiting.receive::<OffsetCommitRequest>(8).await.unwrap();
+            assert_eq!(response.topics[0].partitions[0].error_code, 0);
         }
         node.stop().await;
     });
@@ -293,8 +293,8 @@ fn a_fetch_sees_the_commit_that_was_sent_before_it() {
         client.send(8, &commit_of_one("g")).await;
         client.send(7, &fetch).await;
         client.receive::<OffsetCommitRequest>(8).await.unwrap();
-        let answer = client.receive::<OffsetFetchRequest>(7).await.unwrap();
-        assert_eq!(answer.topics[0].partitions[0].committed_offset, 0);
+        let response = client.receive::<OffsetFetchRequest>(7).await.unwrap();
+        assert_eq!(response.topics[0].partitions[0].committed_offset, 0);
         node.stop().await;
     });
 }

@@ -74,8 +74,8 @@ fn a_topic_on_a_hanging_disk_can_be_deleted() {
         let topic = DeleteTopicState::default().with_name(Some(topic_name("t")));
         let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
         assert_eq!(client.ask(6, &delete).await.responses[0].error_code, 0);
-        let answer = producer.receive::<ProduceRequest>(9).await.unwrap();
-        assert_eq!(answer.responses[0].partition_responses[0].error_code, 6, "NOT_LEADER_OR_FOLLOWER");
+        let response = producer.receive::<ProduceRequest>(9).await.unwrap();
+        assert_eq!(response.responses[0].partition_responses[0].error_code, 6, "NOT_LEADER_OR_FOLLOWER");
         assert!(clock::now() - before < Duration::from_secs(1));
         disk.go_on();
         node.stop().await;

@@ -134,13 +134,13 @@ async fn metadata(run: &mut Run) {
         }
 
         let name = format!("auto-{version}");
-        let mut asked = vec![topic(TOPIC), topic(&name), topic("not a name"), topic("")];
+        let mut requested = vec![topic(TOPIC), topic(&name), topic("not a name"), topic("")];
         if version >= 10 {
-            asked.push(MetadataRequestTopic::default().with_name(None).with_topic_id(run.topic_id));
-            asked.push(MetadataRequestTopic::default().with_name(None).with_topic_id(Uuid::from_u128(7)));
+            requested.push(MetadataRequestTopic::default().with_name(None).with_topic_id(run.topic_id));
+            requested.push(MetadataRequestTopic::default().with_name(None).with_topic_id(Uuid::from_u128(7)));
         }
 
-        let request = MetadataRequest::default().with_topics(Some(asked));
+        let request = MetadataRequest::default().with_topics(Some(requested));
         let response = run.ask(version, "some", request).await;
         let created = response.and_then(|r| r.topics.into_iter().find(|t| t.name == Some(topic_name(&name))));
         assert_eq!(created.map(|topic| topic.error_code), Some(0), "version {version} creates the topic");

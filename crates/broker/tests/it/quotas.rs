@@ -171,11 +171,11 @@ fn an_address_gets_no_more_connections_than_its_rate() {
         let entries = vec![entry("ip", "connection_creation_rate", Some(1.0))];
         assert_eq!(alter(&mut node.connect().await, entries).await, [None]);
         let began = clock::now();
-        let mut answers = vec![];
+        let mut responses = vec![];
         for _ in 0..20 {
-            answers.push(node.connect().await.ask_or_be_closed(3, ApiVersionsRequest::default()));
+            responses.push(node.connect().await.ask_or_be_closed(3, ApiVersionsRequest::default()));
         }
-        let served = futures::future::join_all(answers).await.iter().flatten().count() as u64;
+        let served = futures::future::join_all(responses).await.iter().flatten().count() as u64;
         assert!((1..=2 + (clock::now() - began).as_secs()).contains(&served), "{served}");
         node.stop().await;
     });

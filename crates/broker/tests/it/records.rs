@@ -61,9 +61,9 @@ fn with_node<F: std::future::Future<Output = ()> + Send + 'static>(
     });
 }
 
-fn errors(answer: &PartitionProduceResponse) -> Vec<(i32, String)> {
+fn errors(response: &PartitionProduceResponse) -> Vec<(i32, String)> {
     let message = |text: &Option<kafka_protocol::protocol::StrBytes>| text.as_ref().unwrap().to_string();
-    answer.record_errors.iter().map(|e| (e.batch_index, message(&e.batch_index_error_message))).collect()
+    response.record_errors.iter().map(|e| (e.batch_index, message(&e.batch_index_error_message))).collect()
 }
 
 #[test]
@@ -77,15 +77,15 @@ fn the_limits_of_timestamps_apply_to_each_record() {
             assert_eq!(produce(&mut client, "limited", stamped(&[now], codec).bytes).await.error_code, 0);
             for wrong in [now - 200_000, now + 200_000] {
                 let records = stamped(&[now, wrong, now], codec).with_create_time(now);
-                let answer = produce(&mut client, "limited", records.bytes).await;
-                assert_eq!(answer.error_code, INVALID_TIMESTAMP, "{codec:?} {}", wrong - now);
-                let message = answer.error_message.as_deref();
+                let response = produce(&mut client, "limited", records.bytes).await;
+                assert_eq!(response.error_code, INVALID_TIMESTAMP, "{codec:?} {}", wrong - now);
+                let message = response.error_message.as_deref();
                 assert_eq!(message, Some("One or more records have been rejected due to invalid timestamp"));
-                let [(1, text)] = &errors(&answer)[..] else { panic!("{answer:?}") };
+                let [(1, text)] = &errors(&response)[..] else { panic!("{response:?}") };
                 assert!(
                     text.starts_with(&format!("Timestamp {wrong} of message with offset 1 is out of range."))
                 );
-                assert_eq!((answer.base_offset, answer.log_start_offset), (-1, 0));
+                assert_eq!((response.base_offset, response.log_start_offset), (-1, 0));
             }
         }
     });
@@ -103,8 +103,8 @@ fn an_error_contains_the_log_start_in_the_same_cases_as_in_kafka() {
         for (records, code, log_start) in
             [(large, MESSAGE_TOO_LARGE, -1), (two, INVALID_RECORD, -1), (truncated, INVALID_RECORD, 0)]
         {
-            let answer = produce(&mut client, "t", records).await;
-            assert_eq!((answer.error_code, answer.log_start_offset), (code, log_start));
+            let response = produce(&mut client, "t", records).await;
+            assert_eq!((response.error_code, response.log_start_offset), (code, log_start));
         }
     });
 }
@@ -121,21 +121,25 @@ fn a_compacted_topic_rejects_and_lists_records_without_a_key() {
         for compression in Compression::ALL {
             let records = [record(Some("k")), record(None), record(Some("k")), record(None)];
             let options = BatchOptions { compression, ..BatchOptions::default() };
-            let answer = produce(&mut client, "compacted", build_batch(&records, options).unwrap()).await;
-            assert_eq!((answer.error_code, answer.log_start_offset), (INVALID_RECORD, 0), "{compression:?}");
+            let response = produce(&mut client, "compacted", build_batch(&records, options).unwrap()).await;
+            assert_eq!(
+                (response.error_code, response.log_start_offset),
+                (INVALID_RECORD, 0),
+                "{compression:?}"
+            );
             let message = "Compacted topic cannot accept message without key in topic partition compacted-0."
                 .to_owned();
-            assert_eq!(errors(&answer), [(1, message.clone()), (3, message)]);
+            assert_eq!(errors(&response), [(1, message.clone()), (3, message)]);
             let keyed = build_batch(&records[..1], options).unwrap();
             assert_eq!(produce(&mut client, "compacted", keyed).await.error_code, 0);
         }
 
         // The list is limited. Otherwise a request of a few kilobytes could get a response of megabytes.
         let options = BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() };
-        let answer =
+        let response =
             produce(&mut client, "compacted", build_batch(&vec![record(None); 5000], options).unwrap()).await;
-        assert_eq!((answer.error_code, answer.record_errors.len()), (INVALID_RECORD, 1000));
-        assert!(answer.error_message.unwrap().contains("5000 record errors in total"));
+        assert_eq!((response.error_code, response.record_errors.len()), (INVALID_RECORD, 1000));
+        assert!(response.error_message.unwrap().contains("5000 record errors in total"));
     });
 }
 
@@ -188,10 +192,10 @@ fn a_batch_with_a_wrong_record_count_is_rejected() {
                 bytes[57..61].copy_from_slice(&count.to_be_bytes());
                 let crc = crc32c::crc32c(&bytes[21..]);
                 bytes[17..21].copy_from_slice(&crc.to_be_bytes());
-                let answer = produce(&mut client, "t", bytes.into()).await;
-                assert_eq!(answer.error_code, code, "{codec:?} as {count}");
-                assert_eq!(answer.log_start_offset, 0);
-                let named: Vec<i32> = answer.record_errors.iter().map(|e| e.batch_index).collect();
+                let response = produce(&mut client, "t", bytes.into()).await;
+                assert_eq!(response.error_code, code, "{codec:?} as {count}");
+                assert_eq!(response.log_start_offset, 0);
+                let named: Vec<i32> = response.record_errors.iter().map(|e| e.batch_index).collect();
                 assert_eq!(named, if count == 4 { vec![3] } else { vec![] });
             }
         }
@@ -217,9 +221,9 @@ fn a_batch_with_the_append_time_of_another_cluster_gets_create_time() {
                 "the append time is removed"
             );
 
-            let answer = produce(&mut client, "stamped", relayed).await;
-            let indexes: Vec<i32> = answer.record_errors.iter().map(|e| e.batch_index).collect();
-            assert_eq!((answer.error_code, indexes), (INVALID_TIMESTAMP, vec![0, 1]), "{codec:?}");
+            let response = produce(&mut client, "stamped", relayed).await;
+            let indexes: Vec<i32> = response.record_errors.iter().map(|e| e.batch_index).collect();
+            assert_eq!((response.error_code, indexes), (INVALID_TIMESTAMP, vec![0, 1]), "{codec:?}");
         }
     });
 }

@@ -183,8 +183,8 @@ fn a_client_that_stops_within_a_large_request_is_disconnected_if_others_need_its
         clock::sleep(Duration::from_secs(6)).await;
         stopping.send_bytes(whole.slice(100..)).await;
 
-        let answer = stopping.receive::<ProduceRequest>(9).await;
-        assert!(answer.is_ok(), "no other request waited for its memory");
+        let reply = stopping.receive::<ProduceRequest>(9).await;
+        assert!(reply.is_ok(), "no other request waited for its memory");
         stopping.send_bytes(whole.slice(..100)).await;
         clock::sleep(Duration::from_millis(500)).await;
         let response = other.produce("t", 0, batch(&[large.as_str()])).await;
@@ -203,13 +203,13 @@ fn the_response_to_a_rejected_batch_contains_the_reason_since_version_8() {
         for (records, code, reason) in [(large, 10, "max.message.bytes"), (truncated, 87, "and has 65")] {
             for version in [7, 8, 9] {
                 let response = client.ask(version, &produce_request("t", 0, -1, records.clone())).await;
-                let answer = &response.responses[0].partition_responses[0];
-                assert_eq!(answer.error_code, code);
-                let message = answer.error_message.as_ref().map(|text| text.to_string());
+                let reply = &response.responses[0].partition_responses[0];
+                assert_eq!(reply.error_code, code);
+                let message = reply.error_message.as_ref().map(|text| text.to_string());
                 assert_eq!(
                     message.is_some_and(|text| text.contains(reason)),
                     version >= 8,
-                    "{version}: {answer:?}"
+                    "{version}: {reply:?}"
                 );
             }
         }

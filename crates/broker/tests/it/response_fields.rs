@@ -28,15 +28,15 @@ const UNKNOWN_TOPIC_ID: i16 = 100;
 const MISMATCHED_ENDPOINT_TYPE: i16 = 114;
 const UNSUPPORTED_ENDPOINT_TYPE: i16 = 115;
 
-const NOT_ASKED: i32 = i32::MIN;
+const NOT_REQUESTED: i32 = i32::MIN;
 const OFFSETS: &str = "__consumer_offsets";
 
 /// Waits until the coordinator is ready, and describes a group that does not exist.
-async fn describe_missing_group(client: &mut Client, version: i16, asked: bool) -> DescribedGroup {
+async fn describe_missing_group(client: &mut Client, version: i16, requested: bool) -> DescribedGroup {
     let find = FindCoordinatorRequest::default().with_coordinator_keys(vec![str_bytes("g")]);
     let describe = DescribeGroupsRequest::default()
         .with_groups(vec![GroupId(str_bytes("g"))])
-        .with_include_authorized_operations(asked);
+        .with_include_authorized_operations(requested);
     let deadline = clock::now() + TIMEOUT;
     loop {
         client.ask(4, &find).await;
@@ -58,13 +58,13 @@ fn authorized_operations_are_complete_and_only_returned_if_requested() {
         client.create_topic("t", 1, &[]).await;
         let named = |name| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
         let unknown = MetadataRequestTopic::default().with_name(None).with_topic_id(uuid::Uuid::from_u128(9));
-        for asked in [false, true] {
-            let expected = |all| if asked { all } else { NOT_ASKED };
+        for requested in [false, true] {
+            let expected = |all| if requested { all } else { NOT_REQUESTED };
             let metadata = MetadataRequest::default()
                 .with_topics(Some(vec![named("t"), named("no such")]))
                 .with_allow_auto_topic_creation(false)
-                .with_include_topic_authorized_operations(asked);
-            let with_cluster = metadata.clone().with_include_cluster_authorized_operations(asked);
+                .with_include_topic_authorized_operations(requested);
+            let with_cluster = metadata.clone().with_include_cluster_authorized_operations(requested);
             let response = client.ask(8, &with_cluster).await;
             assert_eq!(response.cluster_authorized_operations, expected(8096));
             let of_topics: Vec<i32> =
@@ -72,15 +72,19 @@ fn authorized_operations_are_complete_and_only_returned_if_requested() {
             assert_eq!(of_topics, [expected(3576), expected(3576)]);
             let response = client.ask(12, &metadata.with_topics(Some(vec![unknown.clone()]))).await;
             let topic = &response.topics[0];
-            assert_eq!((topic.error_code, topic.topic_authorized_operations), (UNKNOWN_TOPIC_ID, NOT_ASKED));
+            assert_eq!(
+                (topic.error_code, topic.topic_authorized_operations),
+                (UNKNOWN_TOPIC_ID, NOT_REQUESTED)
+            );
 
-            let cluster = DescribeClusterRequest::default().with_include_cluster_authorized_operations(asked);
+            let cluster =
+                DescribeClusterRequest::default().with_include_cluster_authorized_operations(requested);
             assert_eq!(client.ask(1, &cluster).await.cluster_authorized_operations, expected(8096));
 
-            let group = describe_missing_group(&mut client, 5, asked).await;
+            let group = describe_missing_group(&mut client, 5, requested).await;
             assert_eq!((group.error_code, group.authorized_operations), (0, expected(3400)));
-            let group = describe_missing_group(&mut client, 6, asked).await;
-            assert_eq!((group.error_code, group.authorized_operations), (GROUP_ID_NOT_FOUND, NOT_ASKED));
+            let group = describe_missing_group(&mut client, 6, requested).await;
+            assert_eq!((group.error_code, group.authorized_operations), (GROUP_ID_NOT_FOUND, NOT_REQUESTED));
         }
         node.stop().await;
     });
@@ -173,16 +177,16 @@ fn clients_cannot_delete_grow_or_expire_internal_topics() {
         };
         let topic = DeleteTopicState::default().with_name(Some(topic_name(OFFSETS)));
         let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-        let answer = &client.ask(6, &delete).await.responses[0];
-        assert_rejected(answer.error_code, answer.error_message.as_deref());
+        let response = &client.ask(6, &delete).await.responses[0];
+        assert_rejected(response.error_code, response.error_message.as_deref());
 
         let topic = CreatePartitionsTopic::default()
             .with_name(topic_name(OFFSETS))
             .with_count(9)
             .with_assignments(None);
         let grow = CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-        let answer = &client.ask(3, &grow).await.results[0];
-        assert_rejected(answer.error_code, answer.error_message.as_deref());
+        let response = &client.ask(3, &grow).await.results[0];
+        assert_rejected(response.error_code, response.error_message.as_deref());
 
         let alter = |name, value| {
             let config =
@@ -193,10 +197,10 @@ fn clients_cannot_delete_grow_or_expire_internal_topics() {
                 .with_configs(vec![config]);
             IncrementalAlterConfigsRequest::default().with_resources(vec![resource])
         };
-        let answer = &client.ask(1, &alter("cleanup.policy", "delete")).await.responses[0];
-        assert_rejected(answer.error_code, answer.error_message.as_deref());
-        let answer = &client.ask(1, &alter("segment.bytes", "2000000")).await.responses[0];
-        assert_eq!(answer.error_code, 0, "{:?}", answer.error_message);
+        let response = &client.ask(1, &alter("cleanup.policy", "delete")).await.responses[0];
+        assert_rejected(response.error_code, response.error_message.as_deref());
+        let response = &client.ask(1, &alter("segment.bytes", "2000000")).await.responses[0];
+        assert_eq!(response.error_code, 0, "{:?}", response.error_message);
         node.stop().await;
     });
 }

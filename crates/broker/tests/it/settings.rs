@@ -18,10 +18,10 @@ const INVALID_REQUEST: i16 = 42;
 const UNKNOWN_TOPIC_OR_PARTITION: i16 = 3;
 
 /// Error code and message of one resource.
-type Answer = (i16, Option<String>);
+type ResourceResult = (i16, Option<String>);
 
 /// Sets one setting with IncrementalAlterConfigs.
-async fn set(client: &mut Client, kind: i8, name: &str, key: &str, value: &str) -> Answer {
+async fn set(client: &mut Client, kind: i8, name: &str, key: &str, value: &str) -> ResourceResult {
     let entry =
         incremental::AlterableConfig::default().with_name(str_bytes(key)).with_value(Some(str_bytes(value)));
     let resource = incremental::AlterConfigsResource::default()
@@ -34,7 +34,12 @@ async fn set(client: &mut Client, kind: i8, name: &str, key: &str, value: &str) 
 }
 
 /// Replaces all settings with AlterConfigs.
-async fn replace(client: &mut Client, kind: i8, name: &str, entries: &[(&str, Option<&str>)]) -> Answer {
+async fn replace(
+    client: &mut Client,
+    kind: i8,
+    name: &str,
+    entries: &[(&str, Option<&str>)],
+) -> ResourceResult {
     let entry = |(key, value): &(&str, Option<&str>)| {
         let entry = alter_configs_request::AlterableConfig::default().with_name(str_bytes(key));
         entry.with_value(value.map(str_bytes))
@@ -161,7 +166,7 @@ fn the_limits_of_connections_can_change_while_the_broker_runs() {
         let mut client = node.connect().await;
         let connect = async || {
             let request = ApiVersionsRequest::default();
-            node.connect().await.ask_or_be_closed(0, request).await.map(|answer| answer.error_code)
+            node.connect().await.ask_or_be_closed(0, request).await.map(|response| response.error_code)
         };
         for name in ["max.connections", "max.connections.per.ip"] {
             assert_eq!(set(&mut client, BROKER, "1", name, "1").await, (0, None));

@@ -53,11 +53,12 @@ impl<'a> Node<'a> {
             }
             PROTOCOL_MAP => {
                 let open = self.config.listeners.iter().chain(self.peer_port());
-                let mut asked = open.filter_map(|listener| Some((listener, self.asked_of(&listener.name)?)));
-                asked.all(|(listener, protocol)| self.protects(listener, protocol))
+                let mut requested =
+                    open.filter_map(|listener| Some((listener, self.requested_protocol(&listener.name)?)));
+                requested.all(|(listener, protocol)| self.protects(listener, protocol))
             }
             "security.inter.broker.protocol" => self.protects_peers(SecurityProtocol::parse(value)),
-            "inter.broker.listener.name" => self.protects_peers(self.asked_of(value)),
+            "inter.broker.listener.name" => self.protects_peers(self.requested_protocol(value)),
             "authorizer.class.name" => self.config.acl.enabled && value.starts_with("org.apache.kafka."),
             _ => self.target(None).gives(name, value) || self.each_listener_gives(name, value),
         }
@@ -111,32 +112,32 @@ impl<'a> Node<'a> {
     }
 
     /// Returns the protocol that the variables give to a listener's name.
-    fn asked_of(&self, name: &str) -> Option<SecurityProtocol> {
+    fn requested_protocol(&self, name: &str) -> Option<SecurityProtocol> {
         let entries = list(self.unread.get(PROTOCOL_MAP).copied().unwrap_or_default());
         let mut map = entries.into_iter().filter_map(parse_protocol_map).flatten();
         let mapped = map.find(|(known, _)| known.eq_ignore_ascii_case(name)).map(|(_, protocol)| protocol);
         mapped.or_else(|| self.config.values().protocol_of(name)).or_else(|| SecurityProtocol::parse(name))
     }
 
-    /// Returns whether the listener is at least as secure as the protocol `asked`. On the peer port, certificates replace SASL
+    /// Returns whether the listener is at least as secure as the protocol `requested`. On the peer port, certificates replace SASL
     /// authentication.
-    fn protects(&self, listener: &Listener, asked: SecurityProtocol) -> bool {
+    fn protects(&self, listener: &Listener, requested: SecurityProtocol) -> bool {
         let given = self.protocol(listener);
         if self.peer_port() == Some(listener) {
-            return asked == SecurityProtocol::Plaintext || given.has_tls();
+            return requested == SecurityProtocol::Plaintext || given.has_tls();
         }
-        (given.has_tls() || !asked.has_tls()) && (given.has_sasl() || !asked.has_sasl())
+        (given.has_tls() || !requested.has_tls()) && (given.has_sasl() || !requested.has_sasl())
     }
 
-    fn protects_peers(&self, asked: Option<SecurityProtocol>) -> bool {
-        self.peer_port().zip(asked).is_none_or(|(listener, asked)| self.protects(listener, asked))
+    fn protects_peers(&self, requested: Option<SecurityProtocol>) -> bool {
+        self.peer_port().zip(requested).is_none_or(|(listener, requested)| self.protects(listener, requested))
     }
 
     /// Returns whether the node's listener with the name or port of `entry` (`NAME://host:port`) is as secure as requested. If no
     /// listener matches, all client listeners are checked instead.
     fn gives_listener(&self, entry: &str) -> bool {
         let name = entry.split(':').next().unwrap_or_default();
-        let Some(asked) = self.asked_of(name) else { return true };
+        let Some(requested) = self.requested_protocol(name) else { return true };
         let port = parse_list(entry).and_then(|parsed| Some(parsed.first()?.endpoint.port));
         let all = self.config.listeners.iter().chain(self.peer_port());
         let mut same: Vec<_> =
@@ -148,7 +149,7 @@ impl<'a> Node<'a> {
         } else if same.is_empty() {
             same.extend(&self.config.listeners);
         }
-        same.into_iter().all(|own| self.protects(own, asked))
+        same.into_iter().all(|own| self.protects(own, requested))
     }
 }
 
@@ -159,17 +160,17 @@ impl Target {
 
     /// Returns whether these listeners already provide all the security that the setting requests. Their keys and users may
     /// differ from those in the setting.
-    pub fn gives(&self, name: &str, asked: &str) -> bool {
+    pub fn gives(&self, name: &str, requested: &str) -> bool {
         let given = self.values.value(name).unwrap_or_default();
-        let is = |word: &str| asked.eq_ignore_ascii_case(word);
+        let is = |word: &str| requested.eq_ignore_ascii_case(word);
         let is_within = || {
             !given.is_empty()
                 && list(given)
                     .iter()
-                    .all(|entry| list(asked).iter().any(|wanted| wanted.eq_ignore_ascii_case(entry)))
+                    .all(|entry| list(requested).iter().any(|wanted| wanted.eq_ignore_ascii_case(entry)))
         };
         match name {
-            _ if same_value(asked, given) => true,
+            _ if same_value(requested, given) => true,
             "ssl.keystore.location" | "ssl.keystore.key" | "ssl.keystore.certificate.chain" => self.has_tls,
             "ssl.truststore.location" | "ssl.truststore.certificates" => {
                 let has_store =
@@ -199,10 +200,14 @@ impl Target {
             | "sasl.oauthbearer.jwks.endpoint.url" => self.has_login,
             "sasl.oauthbearer.expected.audience" => given.is_empty() || is_within(),
             "sasl.oauthbearer.expected.issuer" => given.is_empty(),
-            "sasl.server.callback.handler.class" => self.has_login && asked.starts_with("org.apache.kafka."),
+            "sasl.server.callback.handler.class" => {
+                self.has_login && requested.starts_with("org.apache.kafka.")
+            }
             "connections.max.reauth.ms" => {
                 let given = self.values.number(name).unwrap_or(0);
-                !asked.parse::<i64>().is_ok_and(|asked| asked > 0 && !(1..=asked).contains(&given))
+                !requested
+                    .parse::<i64>()
+                    .is_ok_and(|requested| requested > 0 && !(1..=requested).contains(&given))
             }
             // Different rules produce different user names, which existing deny ACLs would not match.
             "ssl.principal.mapping.rules" => !self.has_tls || self.values.stated(name).is_some(),

@@ -15,12 +15,12 @@ use norn_core::{
     producer::{Predecessor, ProduceError},
     replica::LogStatus,
 };
-use norn_env::{clock, duty::Duty, log_limit::LogLimit, pending::PendingWork, select, task};
+use norn_env::{clock, log_limit::LogLimit, pending::PendingWork, select, task, watched_task::WatchedTask};
 use norn_node::{
     controller::Controller,
     metrics::GaugeShare,
     observation::{CoordinatorObservation, CoordinatorQueried, GroupObservation, Observation},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_partition::partition::{
     Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet,
@@ -52,7 +52,7 @@ pub(crate) struct Setup<M: Machine> {
     pub incarnation: CoordinatorIncarnation,
     pub context: M::Context,
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     /// `log.dir.stall.timeout.ms`.
     pub stall_timeout: Duration,
     pub queue: mpsc::Receiver<Message<M>>,
@@ -99,7 +99,7 @@ struct Actor<M: Machine> {
     deadline_order: DeadlineOrder,
     /// The topics and partition counts that were last reported to the state machine.
     shapes: TopicShapes,
-    shown: PendingWork,
+    pending_work: PendingWork,
     size_warnings: LogLimit,
 }
 
@@ -117,7 +117,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
         load::StallGuard { controller: actor.setup.controller.clone(), timeout: actor.setup.stall_timeout };
     let mut loading =
         load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, guard, loader).boxed();
-    let duty = Duty::about("coordinator loads and timers", || partition.id());
+    let watched_task = WatchedTask::about("coordinator loads and timers", || partition.id());
     let end = loop {
         actor.show_pending();
         let view = partition.view();
@@ -130,7 +130,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
 
         let deadline = actor.state.as_ref().and_then(M::deadline);
         if actor.state.is_some() {
-            duty.due_at(deadline);
+            watched_task.due_at(deadline);
         }
         let is_due = deadline.is_some_and(|at| at <= clock::now());
         let deadline_is_next = actor.deadline_order.deadline_is_next(is_due, actor.setup.queue.len());
@@ -182,7 +182,7 @@ impl<M: Machine> Actor<M> {
         let shapes = setup.shapes.borrow().clone();
         Actor {
             shapes,
-            shown: PendingWork::of(format_args!("the coordinator of {}-{index}", M::TOPIC)),
+            pending_work: PendingWork::of(format_args!("the coordinator of {}-{index}", M::TOPIC)),
             setup,
             seat,
             state: None,
@@ -200,13 +200,13 @@ impl<M: Machine> Actor<M> {
     fn serve(&mut self, state: M) {
         M::probe(Milestone::Loaded);
         info!(partition = self.seat.index.0, epoch = %self.seat.epoch, "{} coordinator loaded", M::KIND);
-        self.memory = Some(self.setup.board.coordinator_state.share(state.state_bytes()));
+        self.memory = Some(self.setup.shared_status.coordinator_state.share(state.state_bytes()));
         self.state = Some(state);
         self.setup.loaded.send_replace(true);
     }
 
     fn show_pending(&self) {
-        self.shown.show(|| {
+        self.pending_work.show(|| {
             [
                 ("loads", usize::from(self.state.is_none())),
                 ("unanswered requests", self.pending.len()),
@@ -287,14 +287,14 @@ impl<M: Machine> Actor<M> {
         let (Some(state), Some(memory)) = (&mut self.state, &mut self.memory) else { return };
         let image = self.setup.controller.image();
         state.set_batch_limit(self.setup.partition.view().record_rules.batch_bytes_max);
-        state.set_capacity(self.setup.board.coordinator_state.capacity());
-        if self.setup.board.admits_coordinator_state(state.state_growth(&event)) {
+        state.set_capacity(self.setup.shared_status.coordinator_state.capacity());
+        if self.setup.shared_status.admits_coordinator_state(state.state_growth(&event)) {
             state.handle(event, &self.seat, &image, &mut self.actions);
         } else {
             state.handle_without_memory(event, &image, &mut self.actions);
         }
         if state.has_lacked_capacity() {
-            self.setup.board.report_full_coordinator_state();
+            self.setup.shared_status.report_full_coordinator_state();
         }
         memory.set(state.state_bytes());
     }

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, sync::Arc};
 use norn_core::group::{self, Slot};
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task::{self, Shutdown},
 };
 use norn_node::{
     controller::Controller,
     queue::{self, SendError},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_protocol::{
     types::{LeaderEpoch, PartitionIndex},
@@ -57,7 +57,7 @@ pub(crate) type CoordinatorTable<M> = BTreeMap<i32, CoordinatorHandle<M>>;
 pub struct Coordinators<M: Machine = group::Coordinator> {
     pub(super) table: watch::Receiver<Arc<CoordinatorTable<M>>>,
     pub(super) controller: Controller,
-    pub(super) board: Arc<Board>,
+    pub(super) shared_status: Arc<SharedStatus>,
     pub(super) stopping: Shutdown,
 }
 
@@ -81,7 +81,7 @@ impl<M: Machine> Coordinators<M> {
             return Ok(running.clone());
         }
         // An isolated broker must not report that it is loading its groups, or their heartbeats would succeed forever.
-        let image = self.board.for_clients(self.controller.image());
+        let image = self.shared_status.for_clients(self.controller.image());
         let topic = image.topic_by_name(M::TOPIC).ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let led_here = topic.partition(index).map(|p| p.leader) == Some(Some(self.controller.node()));
         Err(if led_here { ErrorCode::CoordinatorLoadInProgress } else { ErrorCode::NotCoordinator })

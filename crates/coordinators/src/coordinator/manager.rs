@@ -11,7 +11,7 @@ use norn_env::{
     select,
     task::{self, Shutdown, Tasks},
 };
-use norn_node::{controller::Controller, status::Board};
+use norn_node::{controller::Controller, status::SharedStatus};
 use norn_partition::partition::{
     CoordinatorIncarnation, Partition, PartitionService, PartitionTable, ReadySet,
 };
@@ -37,7 +37,7 @@ const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
 pub struct CoordinatorManager<M: Machine> {
     partitions: watch::Receiver<Arc<PartitionTable>>,
     controller: Controller,
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     /// `log.dir.stall.timeout.ms`.
     stall_timeout: Duration,
     context: M::Context,
@@ -61,7 +61,7 @@ impl<M: Machine> CoordinatorManager<M> {
     /// `stopping` is signaled when the broker stops serving clients.
     pub fn new(
         service: &PartitionService,
-        board: &Arc<Board>,
+        shared_status: &Arc<SharedStatus>,
         stopping: &Shutdown,
         stall_timeout: Duration,
         context: M::Context,
@@ -71,7 +71,7 @@ impl<M: Machine> CoordinatorManager<M> {
         let manager = CoordinatorManager {
             partitions: tables.clone(),
             controller: controller.clone(),
-            board: board.clone(),
+            shared_status: shared_status.clone(),
             stall_timeout,
             context,
             table,
@@ -85,21 +85,21 @@ impl<M: Machine> CoordinatorManager<M> {
             watched: BTreeMap::new(),
         };
         let controller = controller.clone();
-        let board = board.clone();
+        let shared_status = shared_status.clone();
         let stopping = stopping.clone();
-        (manager, Coordinators { table: published, controller, board, stopping })
+        (manager, Coordinators { table: published, controller, shared_status, stopping })
     }
 
     pub async fn run(mut self, mut shutdown: Shutdown) {
         let mut images = self.controller.images();
-        let shown =
+        let pending_work =
             norn_env::pending::PendingWork::of(format_args!("the manager of {} coordinators", M::KIND));
         loop {
             let image = images.borrow_and_update().clone();
             self.report_changed_topics(image);
             self.start_missing();
             self.check_invariants();
-            shown.show(|| [("coordinators to start again", self.not_before.len())]);
+            pending_work.show(|| [("coordinators to start again", self.not_before.len())]);
             let retry = self.not_before.values().min().copied();
             select! {
                 _ = shutdown.signaled() => return,
@@ -178,7 +178,7 @@ impl<M: Machine> CoordinatorManager<M> {
                 incarnation: CoordinatorIncarnation(self.started),
                 context: self.context.clone(),
                 controller: self.controller.clone(),
-                board: self.board.clone(),
+                shared_status: self.shared_status.clone(),
                 queue,
                 loaded,
                 shapes: self.shapes.subscribe(),

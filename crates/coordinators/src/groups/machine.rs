@@ -206,7 +206,7 @@ impl Machine for Coordinator {
             Action::Reply { slot, response } => {
                 probe(&response);
                 let has_changed = has_changed(&response);
-                Self::observe(seat, GroupObservation::Answers { request: slot.0, has_changed });
+                Self::observe(seat, GroupObservation::Responds { request: slot.0, has_changed });
                 Effect::Reply { slot, response }
             }
             Action::Append { token, records, transaction: Some(write) } => {

@@ -13,15 +13,18 @@ use std::sync::Arc;
 
 use norn_core::{
     metadata::GroupSettings,
-    share::{count, AckType, Acks, Change, Claim, Holder, Outcome, Restriction, SharePartition, Writes},
+    share::{
+        count, AckType, Acks, AcquireRequest, Change, Holder, Outcome, Restriction, SharePartition, Writes,
+    },
     share_state::Version,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     pending::PendingWork,
-    rescue::{self, Neglect, Work},
-    select, task,
+    select,
+    stall::{self, MissedWakeupDetector, Work},
+    task,
+    watched_task::WatchedTask,
 };
 use norn_node::observation::ShareObservation;
 use norn_partition::partition::{awaits_partition, ReadySet, View};
@@ -33,7 +36,7 @@ use super::{
     context::Led,
     members::Members,
     message::{Acquire, Delivery, Message, Offer},
-    reader::Found,
+    reader::LocatedBatches,
     reads::Reads,
     store::{Store, Stored, RETRY_PAUSE},
 };
@@ -98,9 +101,9 @@ impl Actor {
         let changes = Arc::new(ReadySet::default());
         partition.watch(&changes, 0);
         let pending = PendingWork::of(format_args!("share-partition {}", self.led.name()));
-        let mut neglect = Neglect::default();
+        let mut wakeup_detector = MissedWakeupDetector::default();
         let mut digest = None;
-        let duty = Duty::about("share lock expiry", || partition.id());
+        let watched_task = WatchedTask::about("share lock expiry", || partition.id());
         loop {
             changes.take();
             let now = clock::now();
@@ -108,9 +111,9 @@ impl Actor {
                 break;
             }
             pending.show(|| [("acknowledgements", self.confirmations.len())]);
-            rescue::inspect(|| {
+            stall::inspect(|| {
                 let work = Work::new("wake the members of a share group", awaits_partition(partition.id()));
-                neglect.note(work, self.members.has_starved && self.has_records());
+                wakeup_detector.note(work, self.members.has_starved && self.has_records());
             });
 
             let timer = self.next_timer(now);
@@ -118,7 +121,7 @@ impl Actor {
                 self.check_timer(timer, now);
                 self.check_stored(&mut digest, now);
             }
-            duty.due_at(timer);
+            watched_task.due_at(timer);
             select! {
                 () = partition.stopped() => break,
                 stored = self.store.next() => self.on_stored(stored),
@@ -129,7 +132,7 @@ impl Actor {
                 () = sleep_until(timer) => {}
             }
         }
-        duty.due_at(None);
+        watched_task.due_at(None);
         drop(messages);
         self.finish().await;
     }
@@ -252,7 +255,9 @@ impl Actor {
     /// Answers a request for records, or begins its read.
     fn serve(&mut self, request: Acquire, view: &Arc<View>, now: Instant) {
         let holder = request.holder;
-        let Some((admission, asked)) = self.members.asked(holder, request.want.received, now) else { return };
+        let Some((admission, requested)) = self.members.requested(holder, request.want.received, now) else {
+            return;
+        };
         let offer = match &self.state {
             State::Refused { error, .. } => Err(*error),
             State::Loading => Ok(Offer::Postponed),
@@ -263,7 +268,7 @@ impl Actor {
                     &self.settings,
                 ) {
                     None => Ok(Offer::Nothing),
-                    Some(_) if !self.writes.permits_delivery(admission, asked) => Ok(Offer::Postponed),
+                    Some(_) if !self.writes.permits_delivery(admission, requested) => Ok(Offer::Postponed),
                     Some(plan) => {
                         self.members.set_postponed(holder, None);
                         self.supply_of_read = self.supply;
@@ -273,13 +278,13 @@ impl Actor {
                 }
             }
         };
-        self.members.set_postponed(holder, matches!(offer, Ok(Offer::Postponed)).then_some(asked));
+        self.members.set_postponed(holder, matches!(offer, Ok(Offer::Postponed)).then_some(requested));
         self.members.set_waiting(holder);
         self.members.has_starved |= matches!(offer, Ok(Offer::Nothing));
         let _ = request.reply.send(offer);
     }
 
-    fn on_read(&mut self, request: Acquire, found: Result<Found, ErrorCode>) {
+    fn on_read(&mut self, request: Acquire, found: Result<LocatedBatches, ErrorCode>) {
         if !request.reply.is_closed() && self.members.contains(request.holder) {
             let offer = found.map(|found| {
                 let offer = self.offer(&request, &found);
@@ -293,7 +298,7 @@ impl Actor {
     }
 
     /// Locks the records that a read has found for the member, and returns the reply.
-    fn offer(&mut self, request: &Acquire, found: &Found) -> Offer {
+    fn offer(&mut self, request: &Acquire, found: &LocatedBatches) -> Offer {
         let Acquire { holder, want, .. } = request;
         let State::Loaded { records, .. } = &mut self.state else {
             unreachable!("an unload cancels the read")
@@ -307,10 +312,14 @@ impl Actor {
             return if found.is_uncached { Offer::Uncached } else { Offer::Short(found.bytes) };
         }
 
-        let claim = Claim { holder: *holder, is_first: want.at_least_one_batch, batch_size: want.batch_size };
+        let acquire = AcquireRequest {
+            holder: *holder,
+            is_first: want.at_least_one_batch,
+            batch_size: want.batch_size,
+        };
         let limit = if want.is_record_limit { want.records_max } else { usize::MAX };
         let (acquisition, restriction) =
-            records.claim_at_most(limit, claim, &found.spans, &self.settings, clock::now());
+            records.lock_at_most(limit, acquire, &found.spans, &self.settings, clock::now());
         if acquisition.ranges.is_empty() {
             return match restriction {
                 Restriction::Apart => Offer::Apart,

@@ -8,7 +8,7 @@ use norn_node::{
     controller::Controller,
     metrics::Metrics,
     observation::{Observation, ShareObservation},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_partition::{
     partition::{Partition, View},
@@ -19,7 +19,7 @@ use norn_protocol::types::LeaderEpoch;
 /// The services that the tasks of all share-partitions use.
 pub(super) struct ShareContext {
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub defaults: GroupDefaults,
     pub budgets: Budgets,
     pub remote: Arc<RemoteCache>,

@@ -60,7 +60,12 @@ impl Members {
 
     /// Returns the write that admits a member, and the time since which its request, which arrived at `received`, has been asking
     /// for records.
-    pub fn asked(&self, holder: Holder, received: Instant, now: Instant) -> Option<(WriteNumber, Instant)> {
+    pub fn requested(
+        &self,
+        holder: Holder,
+        received: Instant,
+        now: Instant,
+    ) -> Option<(WriteNumber, Instant)> {
         let member = self.members.get(&holder)?;
         Some((member.admission, member.postponed_at.map_or(now, |at| at.max(received))))
     }

@@ -44,7 +44,7 @@ enum Home {
 /// A range of bytes within one read.
 #[derive(Clone, Copy)]
 struct ByteRange {
-    /// The index of the read in `Found::homes`.
+    /// The index of the read in `LocatedBatches::homes`.
     read: usize,
     pos: u64,
     len: u64,
@@ -52,7 +52,7 @@ struct ByteRange {
 
 /// The batches that were found within the planned offset ranges.
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct LocatedBatches {
     pub spans: Vec<Span>,
     /// Where the batch of each span is.
     places: Vec<ByteRange>,
@@ -66,7 +66,7 @@ pub(super) struct Found {
     pub is_uncached: bool,
 }
 
-impl Found {
+impl LocatedBatches {
     /// The batches of these spans.
     pub fn parts(&self, spans: &[usize]) -> Vec<Part<File>> {
         let mut ranges: Vec<ByteRange> = vec![];
@@ -103,8 +103,8 @@ pub(super) struct Reader {
 impl Reader {
     /// Finds the batches of the plan. If some batches were already found, an error only ends the search, and the next request
     /// gets that error.
-    pub async fn find(self) -> Result<Found, ErrorCode> {
-        let mut found = Found::default();
+    pub async fn find(self) -> Result<LocatedBatches, ErrorCode> {
+        let mut found = LocatedBatches::default();
         let mut scanned = 0;
         let mut from = Offset::ZERO;
         while let Some(offset) = self.ranges_from(from).first().map(|range| range.start.max(from)) {
@@ -133,7 +133,7 @@ impl Reader {
     async fn read(
         &self,
         offset: Offset,
-        found: &mut Found,
+        found: &mut LocatedBatches,
         scanned: &mut u64,
     ) -> Result<Option<Offset>, ErrorCode> {
         let partition = &self.led.partition;
@@ -179,7 +179,7 @@ impl Reader {
         &self,
         offset: Offset,
         end: Offset,
-        found: &mut Found,
+        found: &mut LocatedBatches,
         scanned: &mut u64,
     ) -> Result<Option<Offset>, ErrorCode> {
         let log = self.led.remote(&self.view);
@@ -208,7 +208,7 @@ impl Reader {
         Ok(next)
     }
 
-    /// Adds the batches within `readable` that the plan covers. `bytes` start at `pos` in the last entry of `Found::homes`.
+    /// Adds the batches within `readable` that the plan covers. `bytes` start at `pos` in the last entry of `LocatedBatches::homes`.
     /// Returns the offset after them, unless the search is over.
     fn take(
         &self,
@@ -216,7 +216,7 @@ impl Reader {
         mut pos: u64,
         bytes: &[u8],
         aborted: &Aborted,
-        found: &mut Found,
+        found: &mut LocatedBatches,
     ) -> Option<Offset> {
         debug_assert!(
             self.want.settings.share_read_committed || self.ranges_from(readable.end).is_empty(),

@@ -15,7 +15,7 @@ use norn_protocol::ErrorCode;
 use super::{
     context::Led,
     message::{Acquire, Waker},
-    reader::{Found, Reader},
+    reader::{LocatedBatches, Reader},
 };
 
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -23,7 +23,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// The estimated record size before the first read.
 const BYTES_PER_RECORD: u64 = 128;
 
-type Read = BoxFuture<'static, Result<Found, ErrorCode>>;
+type Read = BoxFuture<'static, Result<LocatedBatches, ErrorCode>>;
 
 pub(super) struct Reads {
     /// The requests that wait for a read. Each belongs to a session that still waits, which bounds their number.
@@ -72,7 +72,7 @@ impl Reads {
     }
 
     /// Waits for the current read to complete. Cancellation safe.
-    pub async fn next(&mut self) -> (Acquire, Result<Found, ErrorCode>) {
+    pub async fn next(&mut self) -> (Acquire, Result<LocatedBatches, ErrorCode>) {
         let Some((_, read)) = &mut self.current else { return std::future::pending().await };
         let found = task::unless_named(|| "a read for a share group".into(), read).await;
         if let Some(bytes) =

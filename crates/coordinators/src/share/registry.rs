@@ -18,7 +18,7 @@ use norn_node::{
     budgets::Budgets,
     controller::Controller,
     metrics::{Metrics, ShareGauges},
-    status::{Board, Rejected},
+    status::{Rejected, SharedStatus},
 };
 use norn_partition::{partition::Partition, remote::RemoteCache};
 use norn_protocol::{
@@ -64,7 +64,7 @@ impl Shares {
     pub fn new(
         config: &Config,
         controller: &Controller,
-        board: Arc<Board>,
+        shared_status: Arc<SharedStatus>,
         budgets: &Budgets,
         remote: Arc<RemoteCache>,
         metrics: &Arc<Metrics>,
@@ -81,7 +81,7 @@ impl Shares {
 
         let context = ShareContext {
             controller: controller.clone(),
-            board,
+            shared_status,
             defaults: settings.defaults,
             budgets: budgets.clone(),
             remote,
@@ -135,7 +135,7 @@ impl Shares {
                 tasks.has_warned = true;
                 warn!("{text}");
             }
-            self.context.board.rejections.note(Rejected::SharePartition, text);
+            self.context.shared_status.rejections.note(Rejected::SharePartition, text);
             return Err(LinkError::Failed(ErrorCode::UnknownServerError));
         };
         if tasks.by_key.len() >= tasks.prune_at {

@@ -73,8 +73,8 @@ async fn list(
             )
         };
         let response = coordinator.query(deadline, read).await?;
-        let answer = await_response(response, deadline).await?;
-        let (groups, last) = answer?;
+        let reply = await_response(response, deadline).await?;
+        let (groups, last) = reply?;
         for (stored, group) in groups {
             for (&topic_id, partitions) in &stored.initialized {
                 if requests.len() + partitions.len() > most {

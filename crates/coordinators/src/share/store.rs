@@ -10,7 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task,
 };
 use norn_node::observation::ShareStep;
@@ -205,7 +205,7 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
     loop {
         match attempt(clock::now() + ATTEMPT_TIMEOUT).await {
             Err(StateError::Unavailable) => {}
-            answer => return answer,
+            response => return response,
         }
         if clock::now() >= began + ATTEMPT_TIMEOUT {
             stalled.get_or_insert_with(|| Stalled::report(led));
@@ -219,13 +219,13 @@ struct Stalled<'a>(&'a Led);
 
 impl<'a> Stalled<'a> {
     fn report(led: &'a Led) -> Self {
-        led.context.board.set_stalled_share(led.name(), true);
+        led.context.shared_status.set_stalled_share(led.name(), true);
         Stalled(led)
     }
 }
 
 impl Drop for Stalled<'_> {
     fn drop(&mut self) {
-        self.0.context.board.set_stalled_share(self.0.name(), false);
+        self.0.context.shared_status.set_stalled_share(self.0.name(), false);
     }
 }

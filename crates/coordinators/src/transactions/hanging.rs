@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use norn_core::producer::{Cause, Ending, Fate, Suspect, Suspicion};
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_node::{controller::Controller, metrics::Metrics};
 use norn_partition::partition::{LeaderQuestion, Partition, PartitionTable};
@@ -50,7 +50,7 @@ pub async fn end_locally(
 
 /// The oldest open transaction of a partition, when a scan first found it.
 #[derive(Clone, Copy)]
-struct Sighting {
+struct ObservedTransaction {
     first: Offset,
     at: Instant,
     /// The open transactions that begin below this offset are at least as old.
@@ -73,16 +73,16 @@ pub struct HangingTransactions {
 impl HangingTransactions {
     pub async fn run(self) {
         let interval = (self.max_timeout / 4).clamp(SCAN_INTERVAL_MIN, SCAN_INTERVAL_MAX);
-        let mut sightings = BTreeMap::new();
+        let mut observations = BTreeMap::new();
         let mut pause = interval;
-        let duty = Duty::new("scans for hanging transactions");
+        let watched_task = WatchedTask::new("scans for hanging transactions");
         loop {
-            duty.due_in(pause);
+            watched_task.due_in(pause);
             select! {
                 () = self.suspected.notified() => {}
                 () = task::idle(|| "the next scan of open transactions".into(), clock::idle_for(pause)) => {}
             }
-            let mut overdue = self.scan(&mut sightings);
+            let mut overdue = self.scan(&mut observations);
             let has_suspects = overdue.iter().any(|(partition, _)| partition.view().has_suspects);
             pause = if has_suspects { SCAN_INTERVAL_MIN } else { interval };
 
@@ -102,13 +102,16 @@ impl HangingTransactions {
         }
     }
 
-    /// Updates the sightings and gauges. Returns the partitions that this broker leads and that have suspect transactions, each
-    /// with the offset below which overdue transactions begin. Followers keep sightings too, so that a leader change does not
+    /// Updates the observations and gauges. Returns the partitions that this broker leads and that have suspect transactions, each
+    /// with the offset below which overdue transactions begin. Followers keep observations too, so that a leader change does not
     /// restart the wait.
-    fn scan(&self, sightings: &mut BTreeMap<PartitionId, Sighting>) -> Vec<(Arc<Partition>, Offset)> {
+    fn scan(
+        &self,
+        observations: &mut BTreeMap<PartitionId, ObservedTransaction>,
+    ) -> Vec<(Arc<Partition>, Offset)> {
         let table = self.partitions.borrow().clone();
         let now = clock::now();
-        let earlier = std::mem::take(sightings);
+        let earlier = std::mem::take(observations);
         let mut overdue = vec![];
         let mut late = 0;
         let mut lag_max = 0;
@@ -121,21 +124,25 @@ impl HangingTransactions {
             producer_ids += view.producer_count as i64;
             let Some(first) = view.oldest_open else { continue };
             let known = earlier.get(&key).copied().filter(|known| known.first == first);
-            let mut sighting =
-                known.unwrap_or(Sighting { first, at: now, log_end: view.log_end, is_reported: false });
+            let mut observed = known.unwrap_or(ObservedTransaction {
+                first,
+                at: now,
+                log_end: view.log_end,
+                is_reported: false,
+            });
             if view.unavailable.is_none() {
                 lag_max = lag_max.max(view.high_watermark.0 - view.last_stable.0);
-                let age = now - sighting.at;
+                let age = now - observed.at;
                 if age >= self.max_timeout {
-                    overdue.push((partition.clone(), sighting.log_end));
+                    overdue.push((partition.clone(), observed.log_end));
                 } else if view.has_suspects {
                     overdue.push((partition.clone(), Offset::ZERO));
                 }
 
                 let is_late = age >= self.max_timeout + LATE_AFTER;
                 late += i64::from(is_late);
-                if is_late && !sighting.is_reported {
-                    sighting.is_reported = true;
+                if is_late && !observed.is_reported {
+                    observed.is_reported = true;
                     warn!(
                         topic = %partition.topic(), partition = partition.index(), %first,
                         "a transaction is open for longer than transaction.max.timeout.ms, and read_committed consumers wait for it: \
@@ -143,7 +150,7 @@ impl HangingTransactions {
                     );
                 }
             }
-            sightings.insert(key, sighting);
+            observations.insert(key, observed);
         }
 
         let gauges = &self.metrics.transactions;
@@ -173,7 +180,7 @@ impl HangingTransactions {
         resolved
     }
 
-    /// Asks the coordinators; see [`search::testimony`].
+    /// Asks the coordinators; see [`search::coordinator_state`].
     async fn fate(
         &self,
         partition: &Partition,
@@ -183,9 +190,15 @@ impl HangingTransactions {
     ) -> Result<Fate, ErrorCode> {
         let topic = partition.topic().clone();
         let index = PartitionIndex(partition.index());
-        let asked =
-            search::testimony(&self.controller, suspect.producer_id, topic, index, abort_epoch, deadline);
-        Ok(suspect.fate(&asked.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?))
+        let requested = search::coordinator_state(
+            &self.controller,
+            suspect.producer_id,
+            topic,
+            index,
+            abort_epoch,
+            deadline,
+        );
+        Ok(suspect.fate(&requested.await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?))
     }
 
     async fn resolve(

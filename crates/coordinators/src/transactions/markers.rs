@@ -14,9 +14,10 @@ use norn_core::{
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration},
-    duty::Duty,
-    rescue::{Awaited, Retries},
-    select, task,
+    select,
+    stall::{Awaited, Retries},
+    task,
+    watched_task::WatchedTask,
 };
 use norn_node::{
     controller::Controller,
@@ -55,7 +56,7 @@ pub(crate) async fn write_markers(
     marker: Marker,
     partitions: BTreeSet<TopicPartition>,
 ) {
-    let _duty = Duty::new("transaction markers");
+    let _watched_task = WatchedTask::new("transaction markers");
     let mut delivery =
         Delivery { controller, marker, left: partitions, last_error: ErrorCode::LeaderNotAvailable };
     let overdue_at = clock::now() + OVERDUE_AFTER;
@@ -168,8 +169,9 @@ async fn call<'a>(
     }
     let markers = WriteMarkers::new(marker, targets.iter().map(|(_, target)| target.clone()).collect());
     let deadline = clock::now() + CALL_TIMEOUT;
-    let answer = Question::WriteMarkers(markers).ask(controller.calls(), node, deadline).await;
-    let outcome = |index| answer.as_ref().map_err(|error| *error).and_then(|answer| answer.outcome(index));
+    let response = Question::WriteMarkers(markers).ask(controller.calls(), node, deadline).await;
+    let outcome =
+        |index| response.as_ref().map_err(|error| *error).and_then(|response| response.outcome(index));
     targets.iter().enumerate().map(|(index, (partition, _))| (partition, outcome(index))).collect()
 }
 

@@ -10,7 +10,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task::{self, Handle},
 };
 use norn_node::{controller::Controller, queue};

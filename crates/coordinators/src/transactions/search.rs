@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures::{stream::FuturesUnordered, StreamExt};
-use norn_core::txn::{Testimony, TRANSACTION_STATE_TOPIC};
+use norn_core::txn::{TxnCoordinatorState, TRANSACTION_STATE_TOPIC};
 use norn_env::clock::Instant;
 use norn_node::{
     controller::Controller,
@@ -17,18 +17,20 @@ use norn_protocol::{
 /// Asks what the producer's coordinator knows of its transactions in the partition. The producer counts as unknown only if each
 /// coordinator has proved that it still led after this call began. With `abort_epoch`, the coordinator first aborts an ongoing
 /// transaction of that epoch.
-pub(super) async fn testimony(
+pub(super) async fn coordinator_state(
     controller: &Controller,
     producer_id: ProducerId,
     topic: Arc<str>,
     partition: PartitionIndex,
     abort_epoch: Option<ProducerEpoch>,
     deadline: Instant,
-) -> Result<Testimony, ErrorCode> {
+) -> Result<TxnCoordinatorState, ErrorCode> {
     let image = controller.current_image(deadline).await.map_err(|_| ErrorCode::CoordinatorNotAvailable)?;
-    let Some(states) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else { return Ok(Testimony::default()) };
+    let Some(states) = image.topic_by_name(TRANSACTION_STATE_TOPIC) else {
+        return Ok(TxnCoordinatorState::default());
+    };
     let mut by_leader: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
-    let mut fallback = Ok(Testimony::default());
+    let mut fallback = Ok(TxnCoordinatorState::default());
     for (index, state) in states.partitions() {
         match state.leader {
             Some(leader) => by_leader.entry(leader).or_default().push(index.0),
@@ -50,12 +52,12 @@ pub(super) async fn testimony(
         calls.push(Question::FindOpen(question).ask(controller.calls(), node, deadline));
     }
 
-    while let Some(answer) = calls.next().await {
-        match answer.and_then(|answer| answer.testimony()) {
-            Ok(found) if found == Testimony::default() => {}
+    while let Some(response) = calls.next().await {
+        match response.and_then(|response| response.coordinator_state()) {
+            Ok(found) if found == TxnCoordinatorState::default() => {}
             Ok(found) => {
                 let aborted_until = if is_complete { found.aborted_until } else { None };
-                return Ok(Testimony { aborted_until, ..found });
+                return Ok(TxnCoordinatorState { aborted_until, ..found });
             }
             Err(error) => fallback = Err(error),
         }

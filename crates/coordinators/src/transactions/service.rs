@@ -4,11 +4,15 @@
 use std::sync::Arc;
 
 use futures::{future::join_all, stream::FuturesUnordered, StreamExt};
-use norn_core::txn::{Answer, Event, Marker, Producer, Request, Response, Testimony, TopicPartition};
+use norn_core::txn::{
+    Event, Marker, Producer, Request, Response, TopicPartition, TxnCoordinatorState, TxnReply,
+};
 use norn_env::clock::Instant;
 use norn_node::{
     controller::Controller,
-    rpc::{self, topic_id, FindOpen, Handler, Question, Target, TxnAnswer, TxnCall, Verify, WriteMarkers},
+    rpc::{
+        self, topic_id, FindOpen, Handler, Question, Target, TxnCall, TxnCallResponse, Verify, WriteMarkers,
+    },
 };
 use norn_partition::partition::{LeaderQuestion, Partition, PartitionTable};
 use norn_protocol::{
@@ -42,10 +46,10 @@ pub struct Submitted {
 impl Submitted {
     /// The producer that owns the transactional id after the request.
     pub async fn owner(self) -> Result<Producer, ErrorCode> {
-        let answer = await_response(self.response, self.deadline).await?;
-        match answer? {
-            Answer::Owner(producer) => Ok(producer),
-            Answer::IsOpen(_) => Err(ErrorCode::UnknownServerError),
+        let response = await_response(self.response, self.deadline).await?;
+        match response? {
+            TxnReply::Owner(producer) => Ok(producer),
+            TxnReply::IsOpen(_) => Err(ErrorCode::UnknownServerError),
         }
     }
 }
@@ -71,35 +75,40 @@ impl TxnCoordinators {
         Ok(Submitted { response, coordinator_epoch: coordinator.epoch(), deadline })
     }
 
-    async fn verify(&self, asked: Verify, deadline: Instant) -> Result<LeaderEpoch, ErrorCode> {
-        let asked = asked.verification().ok_or(ErrorCode::InvalidRequest)?;
+    async fn verify(&self, requested: Verify, deadline: Instant) -> Result<LeaderEpoch, ErrorCode> {
+        let requested = requested.verification().ok_or(ErrorCode::InvalidRequest)?;
         // Markers are routed by topic name in this node's image, so the image must have this topic id and not an earlier topic of
         // the same name.
-        if self.controller.image().topic(asked.topic_id).is_none() {
+        if self.controller.image().topic(requested.topic_id).is_none() {
             return Err(ErrorCode::UnknownTopicId);
         }
 
-        let producer = Producer { id: asked.producer_id, epoch: asked.producer_epoch };
-        let partition = (asked.topic, asked.partition);
-        let request = if asked.adds {
+        let producer = Producer { id: requested.producer_id, epoch: requested.producer_epoch };
+        let partition = (requested.topic, requested.partition);
+        let request = if requested.adds {
             Request::Add { producer, partitions: vec![partition], is_version_2: true }
         } else {
             Request::Verify { producer, partition }
         };
-        let submitted = self.submit(asked.transactional_id, request, deadline).await?;
+        let submitted = self.submit(requested.transactional_id, request, deadline).await?;
         let coordinator_epoch = submitted.coordinator_epoch;
         submitted.owner().await.map(|_| coordinator_epoch)
     }
 
     /// Returns the producer's state from the coordinator that has it. The producer counts as unknown only if all coordinators
     /// have answered.
-    async fn find_open(&self, asked: FindOpen, deadline: Instant) -> Result<Testimony, ErrorCode> {
-        let producer_id = ProducerId(asked.producer_id);
-        let partition: TopicPartition = (asked.topic.into(), PartitionIndex(asked.partition));
-        let abort_epoch = asked.abort_epoch.and_then(|epoch| i16::try_from(epoch).ok()).map(ProducerEpoch);
+    async fn find_open(
+        &self,
+        requested: FindOpen,
+        deadline: Instant,
+    ) -> Result<TxnCoordinatorState, ErrorCode> {
+        let producer_id = ProducerId(requested.producer_id);
+        let partition: TopicPartition = (requested.topic.into(), PartitionIndex(requested.partition));
+        let abort_epoch =
+            requested.abort_epoch.and_then(|epoch| i16::try_from(epoch).ok()).map(ProducerEpoch);
         let mut calls = FuturesUnordered::new();
-        for index in asked.coordinators {
-            calls.push(self.testify(
+        for index in requested.coordinators {
+            calls.push(self.report_state(
                 PartitionIndex(index),
                 producer_id,
                 partition.clone(),
@@ -108,10 +117,10 @@ impl TxnCoordinators {
             ));
         }
 
-        let mut fallback = Ok(Testimony::default());
-        while let Some(answer) = calls.next().await {
-            match answer {
-                Ok(Some(testimony)) => return Ok(testimony),
+        let mut fallback = Ok(TxnCoordinatorState::default());
+        while let Some(response) = calls.next().await {
+            match response {
+                Ok(Some(coordinator_state)) => return Ok(coordinator_state),
                 Ok(None) => {}
                 Err(error) => fallback = Err(error),
             }
@@ -119,14 +128,14 @@ impl TxnCoordinators {
         fallback
     }
 
-    async fn testify(
+    async fn report_state(
         &self,
         index: PartitionIndex,
         producer_id: ProducerId,
         partition: TopicPartition,
         abort_epoch: Option<ProducerEpoch>,
         deadline: Instant,
-    ) -> Result<Option<Testimony>, ErrorCode> {
+    ) -> Result<Option<TxnCoordinatorState>, ErrorCode> {
         let coordinator = self.coordinators.at(index)?;
         if let Some(epoch) = abort_epoch {
             abort_ongoing(&coordinator, Producer { id: producer_id, epoch }, &partition, deadline).await?;
@@ -138,7 +147,7 @@ impl TxnCoordinators {
         let proved = await_response(response, deadline).await?;
         proved?;
 
-        let read = move |state: &TxnMachine| state.core.testimony(producer_id, &partition);
+        let read = move |state: &TxnMachine| state.core.coordinator_state(producer_id, &partition);
         let response = coordinator.query(deadline, read).await?;
         await_response(response, deadline).await?
     }
@@ -154,13 +163,15 @@ impl TxnCoordinators {
         self.partitions.borrow().resolve(None, topic_id, target.partition)
     }
 
-    async fn write_markers(&self, asked: WriteMarkers, deadline: Instant) -> TxnAnswer {
-        let Some(marker) = asked.marker() else { return TxnAnswer::new([Some(ErrorCode::InvalidRequest)]) };
-        let mut writes = Vec::with_capacity(asked.targets.len());
-        for target in asked.targets {
+    async fn write_markers(&self, requested: WriteMarkers, deadline: Instant) -> TxnCallResponse {
+        let Some(marker) = requested.marker() else {
+            return TxnCallResponse::new([Some(ErrorCode::InvalidRequest)]);
+        };
+        let mut writes = Vec::with_capacity(requested.targets.len());
+        for target in requested.targets {
             writes.push(self.write_marker(marker, target, deadline));
         }
-        TxnAnswer::new(join_all(writes).await.into_iter().map(Result::err))
+        TxnCallResponse::new(join_all(writes).await.into_iter().map(Result::err))
     }
 
     async fn write_marker(&self, marker: Marker, target: Target, deadline: Instant) -> Result<(), ErrorCode> {
@@ -202,22 +213,24 @@ async fn abort_ongoing(
 }
 
 impl Handler<TxnCall> for TxnCoordinators {
-    async fn handle(&self, call: TxnCall, deadline: Instant) -> rpc::Answer<TxnCall> {
+    async fn handle(&self, call: TxnCall, deadline: Instant) -> rpc::CallResult<TxnCall> {
         Ok(match call.question.ok_or_else(|| Status::unimplemented("an unknown request"))? {
-            Question::Verify(asked) => {
-                let verified = self.verify(asked, deadline).await;
-                let mut answer = TxnAnswer::new([verified.err()]);
-                answer.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
-                answer
+            Question::Verify(requested) => {
+                let verified = self.verify(requested, deadline).await;
+                let mut response = TxnCallResponse::new([verified.err()]);
+                response.coordinator_epoch = verified.unwrap_or(LeaderEpoch::NONE).0;
+                response
             }
-            Question::FindOpen(asked) => TxnAnswer::from_search(self.find_open(asked, deadline).await),
+            Question::FindOpen(requested) => {
+                TxnCallResponse::from_search(self.find_open(requested, deadline).await)
+            }
             Question::ActiveFrom(target) => {
                 let found = self.active_from(target, deadline).await;
-                let mut answer = TxnAnswer::new([found.err()]);
-                answer.active_from = found.ok().map(|offset| offset.0);
-                answer
+                let mut response = TxnCallResponse::new([found.err()]);
+                response.active_from = found.ok().map(|offset| offset.0);
+                response
             }
-            Question::WriteMarkers(asked) => self.write_markers(asked, deadline).await,
+            Question::WriteMarkers(requested) => self.write_markers(requested, deadline).await,
         })
     }
 }

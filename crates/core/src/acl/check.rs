@@ -27,10 +27,10 @@ pub struct Question {
     pub name: String,
 }
 
-/// The answer to a command. A failure has the form of [`nodes::Answer`](crate::nodes::Answer) instead.
+/// The response to a command. A failure has the form of [`NodesResponse`](crate::nodes::NodesResponse) instead.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Answer {
+pub enum AclResponse {
     Checked(Explanation),
 }
 

@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 /// The authorized operations in responses to clients that have not requested them (KIP-430).
-pub const OPERATIONS_NOT_ASKED: i32 = i32::MIN;
+pub const OPERATIONS_NOT_REQUESTED: i32 = i32::MIN;
 
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident { $($variant:ident = $code:literal, $name:literal;)* })*) => {$(

@@ -16,9 +16,9 @@ mod tests;
 
 pub use agreement::{Agreement, Authorization, RegisteredAuthorization};
 pub use binding::{Acl, InvalidAcl, Resource, CLUSTER_NAME, TEXT_BYTES_MAX, WILDCARD};
-pub use check::{Answer, Command, Explanation, Question, Reason};
+pub use check::{AclResponse, Command, Explanation, Question, Reason};
 pub use filter::{Filter, PatternFilter};
 pub use index::{Acls, ACLS_MAX};
-pub use kinds::{Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_ASKED};
+pub use kinds::{Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_REQUESTED};
 pub use policy::{Caller, Decision, Mode, Policy, MODE_SETTING};
 pub use principal::Principal;

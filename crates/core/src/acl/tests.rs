@@ -180,7 +180,7 @@ fn the_operations_of_each_type_are_kafkas() {
 }
 
 #[test]
-fn a_check_reads_back_and_its_answer_is_one_line() {
+fn a_check_reads_back_and_its_response_is_one_line() {
     let principal = "User:a".to_owned();
     let name = "t".to_owned();
     let host = IpAddr::from([10, 0, 0, 1]);

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_level_that_there_is_can_be_asked_for() {
+    fn only_the_level_that_there_is_can_be_requested() {
         for upgrade_type in [UPGRADE, SAFE_DOWNGRADE, UNSAFE_DOWNGRADE] {
             assert_eq!(check_one(METADATA_VERSION, 25, upgrade_type), Ok(()));
         }

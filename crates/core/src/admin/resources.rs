@@ -35,15 +35,15 @@ impl ConfigResourceType {
 
 /// The kinds of resources that a request names, or else all. Version 0 knows client metrics only. Fails with UNSUPPORTED_VERSION
 /// for a kind that the version does not know.
-pub fn config_resource_types(version: i16, asked: &[i8]) -> Result<Vec<ConfigResourceType>, ErrorCode> {
+pub fn config_resource_types(version: i16, requested: &[i8]) -> Result<Vec<ConfigResourceType>, ErrorCode> {
     let known = match version {
         0 => &[ConfigResourceType::ClientMetrics][..],
         _ => &ConfigResourceType::ALL,
     };
-    if asked.iter().any(|code| !known.iter().any(|kind| kind.code() == *code)) {
+    if requested.iter().any(|code| !known.iter().any(|kind| kind.code() == *code)) {
         return Err(ErrorCode::UnsupportedVersion);
     }
-    let wanted = known.iter().filter(|kind| asked.is_empty() || asked.contains(&kind.code()));
+    let wanted = known.iter().filter(|kind| requested.is_empty() || requested.contains(&kind.code()));
     Ok(wanted.copied().collect())
 }
 

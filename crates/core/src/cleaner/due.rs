@@ -66,7 +66,7 @@ pub struct LogFacts<'a> {
 
 /// The state of a log's compaction.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Survey {
+pub struct CompactionScan {
     /// The work that is due, if any.
     pub plan: Option<Plan>,
     /// The active segment has records that another replica needs cleaned.
@@ -111,7 +111,7 @@ impl Plan {
 }
 
 /// Computes the compaction state of a log, and plans the work that is due.
-pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
+pub fn scan(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> CompactionScan {
     let first_dirty = log.cleaned.max(log.closed.first().unwrap_or(&log.active).base);
     let clean_count = log.closed.partition_point(|segment| segment.next <= first_dirty);
     let (clean, rest) = log.closed.split_at(clean_count);
@@ -132,7 +132,7 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let is_wanted = first_dirty < log.wanted && log.wanted <= log.stable;
     let everywhere = log.cleaned_everywhere.min(log.cleaned);
     let noted = log.passed.last().map_or(Offset::ZERO, |(offset, _)| *offset);
-    let mut survey = Survey {
+    let mut scan = CompactionScan {
         plan: None,
         should_roll: is_wanted && log.active.base < log.wanted,
         is_active_overdue: uncleanable.is_empty() && delay(log.first_active_timestamp) > 0,
@@ -151,13 +151,13 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
     let horizon = expired_below.min(log.cleaned).min(last_record);
 
     let is_forced = is_wanted || delay_ms > 0 || first_dirty < log.reach;
-    let is_due = is_forced || survey.dirty_ratio > rules.min_dirty_ratio;
+    let is_due = is_forced || scan.dirty_ratio > rules.min_dirty_ratio;
     let last_due = if is_due { dirty.last() } else { None };
-    survey.plan = if noted < everywhere && is_removable_below(everywhere) {
+    scan.plan = if noted < everywhere && is_removable_below(everywhere) {
         let work = Work::Note(with_passed(log.passed, everywhere, now, rules.delete_retention_ms));
         Some(Plan { end: Offset::ZERO, work, urgency: u64::MAX })
     } else if let Some(last) = last_due {
-        let weight = if is_forced { 1.0 + survey.dirty_ratio } else { survey.dirty_ratio };
+        let weight = if is_forced { 1.0 + scan.dirty_ratio } else { scan.dirty_ratio };
         let urgency = (weight * URGENCY_OF_RATIO as f64) as u64;
         Some(Plan {
             end: last.next,
@@ -175,9 +175,9 @@ pub fn survey(log: &LogFacts<'_>, rules: &Rules, now: Millis) -> Survey {
         can_remove.then_some(Plan { end, work, urgency: 0 })
     };
     if cfg!(debug_assertions) {
-        survey.check_invariants(log, rules, now);
+        scan.check_invariants(log, rules, now);
     }
-    survey
+    scan
 }
 
 #[cfg(test)]
@@ -213,7 +213,7 @@ mod tests {
     }
 
     fn end(log: LogFacts<'_>, rules: Rules) -> Option<i64> {
-        survey(&log, &rules, NOW).plan.map(|plan| plan.end.0)
+        scan(&log, &rules, NOW).plan.map(|plan| plan.end.0)
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn the_active_segment_rolls_for_the_maximum_lag_and_for_other_replicas() {
-        let found = |log, max_lag_ms| survey(&log, &Rules { max_lag_ms, ..RULES }, NOW);
+        let found = |log, max_lag_ms| scan(&log, &Rules { max_lag_ms, ..RULES }, NOW);
         let idle = LogFacts { first_active_timestamp: Some(Millis(410)), ..log(40) };
         assert_eq!([590, 589].map(|lag| found(idle, lag).is_active_overdue), [false, true]);
         let held_back = LogFacts { first_active_timestamp: Some(Millis(410)), stable: Offset(35), ..log(30) };
@@ -251,10 +251,10 @@ mod tests {
     fn tombstones_wait_for_all_replicas_and_then_for_their_retention() {
         let waiting =
             LogFacts { first_removable: Some(Offset(15)), cleaned_everywhere: Offset(10), ..log(30) };
-        let found = survey(&waiting, &RULES, NOW);
+        let found = scan(&waiting, &RULES, NOW);
         assert_eq!((found.plan, found.waits_for_replicas), (None, true));
         let passed = LogFacts { cleaned_everywhere: Offset(90), ..waiting };
-        let work = |log, now| survey(&log, &RULES, Millis(now)).plan.map(|plan| plan.work);
+        let work = |log, now| scan(&log, &RULES, Millis(now)).plan.map(|plan| plan.work);
         let times = [(Offset(30), 1000)];
         assert_eq!(work(passed, 1000), Some(Work::Note(times.to_vec())));
 
@@ -272,7 +272,7 @@ mod tests {
             let first_removable = Some(Offset(first_removable));
             let passed = &[(Offset(40), 0)];
             let log = LogFacts { first_removable, passed, stable: Offset(stable), ..log(40) };
-            survey(&log, &RULES, NOW).plan.map(|plan| match plan.work {
+            scan(&log, &RULES, NOW).plan.map(|plan| match plan.work {
                 Work::Clean { horizon, .. } => horizon.0,
                 Work::Note(_) => panic!("all is noted"),
             })

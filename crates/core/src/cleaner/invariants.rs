@@ -2,10 +2,10 @@
 
 use norn_protocol::types::Offset;
 
-use super::due::{LogFacts, Plan, Rules, SegmentFacts, Survey, Work};
+use super::due::{CompactionScan, LogFacts, Plan, Rules, SegmentFacts, Work};
 use crate::Millis;
 
-impl Survey {
+impl CompactionScan {
     pub(super) fn check_invariants(&self, log: &LogFacts<'_>, rules: &Rules, now: Millis) {
         assert!(
             !self.should_roll || log.active.base < log.wanted,
@@ -74,7 +74,7 @@ fn check_horizon(log: &LogFacts<'_>, rules: &Rules, now: Millis, horizon: Offset
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cleaner::survey;
+    use crate::cleaner::scan;
 
     #[test]
     #[should_panic = "within min.compaction.lag.ms"]
@@ -96,6 +96,6 @@ mod tests {
         };
         let rules =
             Rules { min_dirty_ratio: 0.5, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
-        survey(&log, &rules, now).check_invariants(&log, &Rules { min_lag_ms: 1, ..rules }, now);
+        scan(&log, &rules, now).check_invariants(&log, &Rules { min_lag_ms: 1, ..rules }, now);
     }
 }

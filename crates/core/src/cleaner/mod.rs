@@ -1,6 +1,6 @@
 //! Compaction: when a log is due, and what a pass keeps of each batch.
 //!
-//! [`survey`] plans a pass. The pass shows the log's batches to a [`Mapper`], which notes the last offset of each key in the dirty
+//! [`scan`] plans a pass. The pass shows the log's batches to a [`Mapper`], which notes the last offset of each key in the dirty
 //! range, and then to the resulting [`Filter`], oldest first. The rules are those of Kafka's `LogCleaner`, with three differences:
 //!
 //! - Offsets have no gaps: an empty batch takes the place of removed ones.
@@ -18,7 +18,7 @@ mod producers;
 #[cfg(test)]
 mod tests;
 
-pub use due::{survey, LogFacts, Plan, Rules, SegmentFacts, Survey, Work};
+pub use due::{scan, CompactionScan, LogFacts, Plan, Rules, SegmentFacts, Work};
 pub use filter::{Filter, Filtered};
 pub use horizon::Passed;
 pub use key_map::KeyMap;

@@ -96,9 +96,9 @@ pub(super) fn check_mode_change(node: Option<NodeId>) -> Result<(), ControllerEr
 }
 
 /// Rejects the registration of a broker without an authorizer, if the cluster enforces its ACLs.
-pub(super) fn check_registration(image: &Image, asked: &Registration) -> Result<(), ControllerError> {
-    if asked.lacks_authorizer && needs_authorizer(image, asked.node) {
-        return Err(AclError::NoAuthorizer { node: asked.node }.into());
+pub(super) fn check_registration(image: &Image, requested: &Registration) -> Result<(), ControllerError> {
+    if requested.lacks_authorizer && needs_authorizer(image, requested.node) {
+        return Err(AclError::NoAuthorizer { node: requested.node }.into());
     }
     Ok(())
 }

@@ -52,20 +52,20 @@ pub(super) fn check_cluster_id(cluster_id: &str) -> Result<(), ControllerError> 
 }
 
 /// Checks the lengths of the texts in a registration. The number of brokers is not limited.
-pub(super) fn check_registration(asked: &Registration) -> Result<(), ControllerError> {
-    let endpoints = asked.endpoints.values().chain(&asked.replication).chain(&asked.rpc);
+pub(super) fn check_registration(requested: &Registration) -> Result<(), ControllerError> {
+    let endpoints = requested.endpoints.values().chain(&requested.replication).chain(&requested.rpc);
     for endpoint in endpoints {
         check_text("the advertised host", &endpoint.host, HOST_BYTES_MAX)?;
     }
-    for name in asked.endpoints.keys() {
+    for name in requested.endpoints.keys() {
         check_text("a listener's name", name, TEXT_BYTES_MAX)?;
     }
-    check_text("broker.rack", asked.rack.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
-    if let Some(authorization) = &asked.authorization {
+    check_text("broker.rack", requested.rack.as_deref().unwrap_or_default(), TEXT_BYTES_MAX)?;
+    if let Some(authorization) = &requested.authorization {
         check_authorization(authorization)?;
     }
-    check_count("the list of listeners", asked.endpoints.len(), LISTENERS_MAX)?;
-    check_directories(&asked.directories)
+    check_count("the list of listeners", requested.endpoints.len(), LISTENERS_MAX)?;
+    check_directories(&requested.directories)
 }
 
 /// Checks the length of a broker's `super.users`.

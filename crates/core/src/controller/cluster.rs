@@ -52,61 +52,61 @@ pub(super) fn form(
 /// The previous incarnation loses its leaderships and its ISR memberships, so two incarnations never lead in the same leader
 /// epoch. Replicas also leave the ELR if their data directory is gone, or if a power loss may have cost them records. The
 /// registration record is written last, so that a retry completes the rest if the controller fails over in between.
-pub(super) fn register(draft: &mut Draft<'_>, asked: Registration) -> Result<Response, ControllerError> {
+pub(super) fn register(draft: &mut Draft<'_>, requested: Registration) -> Result<Response, ControllerError> {
     let image = draft.image();
-    let present = image.broker(asked.node);
-    if let Some(same) = present.filter(|present| present.incarnation == asked.incarnation) {
+    let present = image.broker(requested.node);
+    if let Some(same) = present.filter(|present| present.incarnation == requested.incarnation) {
         return Ok(Response::BrokerRegistered { epoch: same.epoch });
     }
 
     let current = present.map(|present| present.epoch);
     let former = present.cloned();
-    if current != asked.previous_epoch {
-        return Err(ControllerError::StaleRegistration { node: asked.node });
+    if current != requested.previous_epoch {
+        return Err(ControllerError::StaleRegistration { node: requested.node });
     }
-    bounds::check_registration(&asked)?;
-    acls::check_registration(image, &asked)?;
-    if image.is_stopping(asked.node) {
-        return Err(NodeError::Leaving { node: asked.node }.into());
+    bounds::check_registration(&requested)?;
+    acls::check_registration(image, &requested)?;
+    if image.is_stopping(requested.node) {
+        return Err(NodeError::Leaving { node: requested.node }.into());
     }
     let level = image.feature_level().0;
-    if !asked.features.supports(level) {
-        return Err(ControllerError::UnsupportedFeatureLevel { node: asked.node, level });
+    if !requested.features.supports(level) {
+        return Err(ControllerError::UnsupportedFeatureLevel { node: requested.node, level });
     }
     let epoch = BrokerEpoch(image.last_broker_epoch().0 + 1);
-    let min_insync_replicas = asked.min_insync_replicas;
-    let replicas = image.replicas_on(asked.node).all;
-    if !asked.is_broker() && replicas > 0 {
-        return Err(ControllerError::ControllerWithReplicas { node: asked.node, replicas });
+    let min_insync_replicas = requested.min_insync_replicas;
+    let replicas = image.replicas_on(requested.node).all;
+    if !requested.is_broker() && replicas > 0 {
+        return Err(ControllerError::ControllerWithReplicas { node: requested.node, replicas });
     }
 
-    if asked.is_broker() && lowers_min_insync_replicas(image, asked.node, min_insync_replicas) {
+    if requested.is_broker() && lowers_min_insync_replicas(image, requested.node, min_insync_replicas) {
         clear_eligible(draft, ConfigResource::ClusterDefault);
     }
     let former_authorization = former.as_ref().and_then(|former| former.authorization.as_ref());
-    let settings = asked.authorization.as_deref().cloned();
+    let settings = requested.authorization.as_deref().cloned();
     let authorization =
         settings.map(|settings| RegisteredAuthorization::new(settings, epoch, former_authorization));
     match former {
-        Some(former) => end_incarnation(draft, &former, &asked),
+        Some(former) => end_incarnation(draft, &former, &requested),
         // Norn 0.3 left a node's settings behind when it removed the node.
-        None => clear_settings(draft, asked.node),
+        None => clear_settings(draft, requested.node),
     }
 
     draft.write_splitting(&Record::RegisterBroker(Broker {
-        node: asked.node,
+        node: requested.node,
         epoch,
-        incarnation: asked.incarnation,
-        directories: asked.directories,
-        endpoints: asked.endpoints,
-        replication: asked.replication,
-        rpc: asked.rpc,
-        rack: asked.rack,
-        features: asked.features,
-        logs_max: asked.logs_max,
+        incarnation: requested.incarnation,
+        directories: requested.directories,
+        endpoints: requested.endpoints,
+        replication: requested.replication,
+        rpc: requested.rpc,
+        rack: requested.rack,
+        features: requested.features,
+        logs_max: requested.logs_max,
         min_insync_replicas,
         authorization,
-        retention: asked.retention.map(|retention| *retention),
+        retention: requested.retention.map(|retention| *retention),
         fenced: true,
         shutting_down: false,
     }));

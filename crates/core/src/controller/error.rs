@@ -100,10 +100,12 @@ pub enum ControllerError {
     UnknownTopic,
     #[error("Number of partitions was set to an invalid non-positive value.")]
     NoPartitions,
-    #[error("Excessively large number of partitions per request: {asked}, the maximum is {PARTITIONS_MAX}.")]
-    TooManyPartitions { asked: usize },
-    #[error("The topic {name} currently has {current} partition(s); {asked} would not be an increase.")]
-    NoIncrease { name: String, current: usize, asked: i32 },
+    #[error(
+        "Excessively large number of partitions per request: {requested}, the maximum is {PARTITIONS_MAX}."
+    )]
+    TooManyPartitions { requested: usize },
+    #[error("The topic {name} currently has {current} partition(s); {requested} would not be an increase.")]
+    NoIncrease { name: String, current: usize, requested: i32 },
     #[error("Replication factor was set to an invalid non-positive value.")]
     NoReplicas,
     #[error(

@@ -37,7 +37,7 @@ pub enum Event {
     /// This node is no longer the Raft leader, or one of its proposals in this term was dropped.
     Deposed,
     /// A request arrived.
-    Requested(Asked),
+    Requested(IncomingRequest),
     /// The batch of this number is committed, and applied on this node.
     Committed { batch: u64 },
     /// At least [`SESSION_TICK`](super::SESSION_TICK) has passed. A late tick still counts as a single tick.
@@ -69,15 +69,15 @@ pub enum Action {
     /// Propose a Raft entry, only in this term and after all entries of earlier actions.
     Propose { term: u64, batch: u64, entry: Bytes },
     /// Answer a request.
-    Answer {
-        ticket: Ticket,
+    Respond {
+        correlation_id: CorrelationId,
         response: Response,
         /// Set if the request wrote nothing. A new ReadIndex must then confirm the leadership before the response is sent.
         confirm: bool,
     },
     /// Answer that this node is not the controller. If the request was proposed, whether it is executed is unknown; its
     /// sender may send it again under the same id.
-    NotController { ticket: Ticket },
+    NotController { correlation_id: CorrelationId },
     /// Connect to a broker after a pause, and report the result: a refused connection, or a Hello.
     Dial { node: NodeId, broker_epoch: BrokerEpoch, pause: Duration },
     /// Ask a broker over its stream whether this incarnation is alive, and report whether it answers within [`PROBE_TIMEOUT`].
@@ -88,7 +88,7 @@ impl Event {
     /// Whether the decision may take longer than a millisecond: the event names many items, or concerns all partitions.
     pub fn is_long(&self) -> bool {
         match self {
-            Event::Requested(asked) => asked.request.is_long(),
+            Event::Requested(requested) => requested.request.is_long(),
             Event::Session { event, .. } => !matches!(event, SessionEvent::Heard),
             Event::Committed { .. } => false,
             Event::Elected { .. } | Event::Deposed | Event::Tick => true,
@@ -154,12 +154,12 @@ const ITEMS_AT_ONCE: usize = 32;
 
 /// A correlation id that identifies a request until it is answered. The caller chooses the number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct Ticket(pub u64);
+pub struct CorrelationId(pub u64);
 
 /// An incoming request, with its correlation id and its sender's header.
 #[derive(Clone, Debug)]
-pub struct Asked {
-    pub ticket: Ticket,
+pub struct IncomingRequest {
+    pub correlation_id: CorrelationId,
     /// Identifies retries; `None` for requests that are harmless to repeat, such as a registration.
     pub header: Option<RequestHeader>,
     pub request: Request,
@@ -416,7 +416,7 @@ impl Registration {
     }
 }
 
-/// The answer to a request.
+/// The response to a request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Response {
     /// The request was executed, or had been before.

@@ -107,9 +107,9 @@ fn update_topic(
                 return Ok(());
             }
             require_active_broker(draft.image())?;
-            let asked = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
+            let requested = PartitionsToCreate { name: topic.name.to_string(), total, assignments: None };
             let mut placement = Placement::new(draft.image());
-            topics::grow(config, draft, &mut placement, &asked)?;
+            topics::grow(config, draft, &mut placement, &requested)?;
         }
         TopicChange::Configure { id, configs } => {
             configure(config, draft, id, edits(configs, unset), copied)?

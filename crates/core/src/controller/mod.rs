@@ -48,8 +48,8 @@ pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
-    Action, Asked, CreatedTopic, DiskReport, Event, Failure, IsrChange, Registration, Request, RequestHeader,
-    Response, SessionEvent, Ticket, ITEMS_MAX, PROBE_TIMEOUT,
+    Action, CorrelationId, CreatedTopic, DiskReport, Event, Failure, IncomingRequest, IsrChange,
+    Registration, Request, RequestHeader, Response, SessionEvent, ITEMS_MAX, PROBE_TIMEOUT,
 };
 pub use mirror_notes::NoteChange;
 pub(crate) use mirror_topics::rehearse_updates;
@@ -142,12 +142,12 @@ struct Leadership {
 struct InFlight {
     batch: u64,
     /// Answers that may be sent once the batch is committed.
-    answers: Vec<Answer>,
+    responses: Vec<PendingResponse>,
 }
 
 #[derive(Debug)]
-struct Answer {
-    ticket: Ticket,
+struct PendingResponse {
+    correlation_id: CorrelationId,
     response: Response,
     confirm: bool,
 }
@@ -183,7 +183,7 @@ impl Controller {
                 self.elected(term, state, actions);
             }
             Event::Deposed => self.depose(actions),
-            Event::Requested(asked) => self.request(asked, actions),
+            Event::Requested(requested) => self.request(requested, actions),
             Event::Committed { batch } => self.committed(batch, actions),
             Event::Tick => {
                 if let Some(leadership) = &mut self.leadership {
@@ -226,10 +226,11 @@ impl Controller {
 
     fn depose(&mut self, actions: &mut Vec<Action>) {
         let Some(Leadership { in_flight, sessions, .. }) = self.leadership.take() else { return };
-        let answers = in_flight.into_iter().flat_map(|in_flight| in_flight.answers);
-        let tickets = answers.map(|answer| answer.ticket);
-        let tickets = tickets.chain(sessions.into_successors().map(|asked| asked.ticket));
-        actions.extend(tickets.map(|ticket| Action::NotController { ticket }));
+        let responses = in_flight.into_iter().flat_map(|in_flight| in_flight.responses);
+        let correlation_ids = responses.map(|response| response.correlation_id);
+        let correlation_ids =
+            correlation_ids.chain(sessions.into_successors().map(|requested| requested.correlation_id));
+        actions.extend(correlation_ids.map(|correlation_id| Action::NotController { correlation_id }));
     }
 
     fn committed(&mut self, batch: u64, actions: &mut Vec<Action>) {
@@ -238,27 +239,27 @@ impl Controller {
             panic!("batch {batch} is committed, but no batch is in flight")
         };
         assert_eq!(oldest.batch, batch, "batches are committed in their order");
-        actions.extend(oldest.answers.into_iter().map(Answer::into_action));
+        actions.extend(oldest.responses.into_iter().map(PendingResponse::into_action));
     }
 
-    fn request(&mut self, asked: Asked, actions: &mut Vec<Action>) {
+    fn request(&mut self, request: IncomingRequest, actions: &mut Vec<Action>) {
         let Some(leadership) = &mut self.leadership else {
-            actions.push(Action::NotController { ticket: asked.ticket });
+            actions.push(Action::NotController { correlation_id: request.correlation_id });
             return;
         };
-        if let Some(RequestHeader { id, .. }) = asked.header {
+        if let Some(RequestHeader { id, .. }) = request.header {
             leadership.sessions.heard(leadership.state.image(), id.node, id.broker_epoch);
         }
-        if !leadership.waits_for_predecessor(&asked, actions) {
-            leadership.execute(&self.config, asked, actions);
+        if !leadership.waits_for_predecessor(&request, actions) {
+            leadership.execute(&self.config, request, actions);
         }
     }
 }
 
 impl Leadership {
-    /// Decides a request and proposes its records. The answer is sent once they are committed.
-    fn execute(&mut self, config: &ControllerConfig, asked: Asked, actions: &mut Vec<Action>) {
-        let Asked { ticket, header, request } = asked;
+    /// Decides a request and proposes its records. The response is sent once they are committed.
+    fn execute(&mut self, config: &ControllerConfig, requested: IncomingRequest, actions: &mut Vec<Action>) {
+        let IncomingRequest { correlation_id, header, request } = requested;
         let registers = match &request {
             Request::RegisterBroker(registration) => Some(registration.node),
             _ => None,
@@ -267,7 +268,7 @@ impl Leadership {
         // harmless, so it needs no header.
         let header = if registers.is_some() { None } else { header };
         if let Some(response) = header.and_then(|header| self.known(&header)) {
-            self.answer(Answer { ticket, response, confirm: true }, actions);
+            self.respond(PendingResponse { correlation_id, response, confirm: true }, actions);
             return;
         }
 
@@ -289,7 +290,7 @@ impl Leadership {
         // The sender treats a rejection as final. So an earlier copy of the request that arrives late must be rejected too.
         let may_have_overtaken = header.is_some_and(|header| header.is_retry);
         if is_validation || (draft.is_empty() && !may_have_overtaken) {
-            self.answer(Answer { ticket, response, confirm: true }, actions);
+            self.respond(PendingResponse { correlation_id, response, confirm: true }, actions);
             return;
         }
 
@@ -307,7 +308,7 @@ impl Leadership {
         if let (Some(node), Response::BrokerRegistered { epoch }) = (registers, &response) {
             self.registered(node, *epoch, actions);
         }
-        self.answer(Answer { ticket, response, confirm: false }, actions);
+        self.respond(PendingResponse { correlation_id, response, confirm: false }, actions);
     }
 
     /// Returns the response to a request that must not be executed, because it is a duplicate or its sender's incarnation has
@@ -344,22 +345,26 @@ impl Leadership {
     fn propose(&mut self, entry: bytes::Bytes, actions: &mut Vec<Action>) {
         let batch = self.next_batch;
         self.next_batch += 1;
-        self.in_flight.push_back(InFlight { batch, answers: vec![] });
+        self.in_flight.push_back(InFlight { batch, responses: vec![] });
         actions.push(Action::Propose { term: self.term, batch, entry });
     }
 
-    /// Sends an answer once all batches in flight are committed, since it was decided on an image that contains them.
-    fn answer(&mut self, answer: Answer, actions: &mut Vec<Action>) {
+    /// Sends a response once all batches in flight are committed, since it was decided on an image that contains them.
+    fn respond(&mut self, response: PendingResponse, actions: &mut Vec<Action>) {
         match self.in_flight.back_mut() {
-            Some(newest) => newest.answers.push(answer),
-            None => actions.push(answer.into_action()),
+            Some(newest) => newest.responses.push(response),
+            None => actions.push(response.into_action()),
         }
     }
 }
 
-impl Answer {
+impl PendingResponse {
     fn into_action(self) -> Action {
-        Action::Answer { ticket: self.ticket, response: self.response, confirm: self.confirm }
+        Action::Respond {
+            correlation_id: self.correlation_id,
+            response: self.response,
+            confirm: self.confirm,
+        }
     }
 }
 

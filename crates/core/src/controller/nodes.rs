@@ -255,9 +255,9 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
         let evacuates = from.iter().any(|node| image.is_leaving(*node) && !to.contains(node));
         let balances = changes.balance == Balance::Running && present.reassignment.is_none();
         if present.target() == from && (evacuates || balances) {
-            let asked = PartitionMove { topic, partition: index, target: Some(to.clone()) };
+            let requested = PartitionMove { topic, partition: index, target: Some(to.clone()) };
             let may_change_factor = to.len() > from.len();
-            let records = records_of_move(image, &mut placement, &asked, may_change_factor)?;
+            let records = records_of_move(image, &mut placement, &requested, may_change_factor)?;
             draft.write(&records)?;
             changes.moves.insert((topic, index), to);
         }

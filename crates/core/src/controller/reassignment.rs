@@ -112,8 +112,8 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
 /// Handles AlterPartitionReassignments.
 pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_change_factor: bool) -> Response {
     let mut placement = Placement::new(draft.image());
-    let begin = |asked: &PartitionMove| -> Result<(), Failure> {
-        let records = records_of_move(draft.image(), &mut placement, asked, may_change_factor)?;
+    let begin = |requested: &PartitionMove| -> Result<(), Failure> {
+        let records = records_of_move(draft.image(), &mut placement, requested, may_change_factor)?;
         Ok(draft.write(&records)?)
     };
     Response::Items(moves.iter().map(begin).collect())
@@ -123,19 +123,20 @@ pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_chang
 pub(super) fn records_of_move(
     image: &Image,
     placement: &mut Placement,
-    asked: &PartitionMove,
+    requested: &PartitionMove,
     may_change_factor: bool,
 ) -> Result<Vec<Record>, Failure> {
-    let Some(target) = asked.check(image, may_change_factor)? else { return Ok(vec![]) };
-    let id = (asked.topic, asked.partition);
+    let Some(target) = requested.check(image, may_change_factor)? else { return Ok(vec![]) };
+    let id = (requested.topic, requested.partition);
     let present = partition(image, id.0, id.1)?;
-    if asked.target.is_some() {
-        reach::check_move(image, asked.topic, present, &target)?;
+    if requested.target.is_some() {
+        reach::check_move(image, requested.topic, present, &target)?;
     }
     let added: Vec<NodeId> = target.iter().copied().filter(|node| !present.replicas.contains(node)).collect();
     bounds::check_replicas(image, added.len())?;
     check_capacity(image, &[added])?;
-    let place = |node: NodeId| placement.place_moved(image, asked.topic, node, target.first() == Some(&node));
+    let place =
+        |node: NodeId| placement.place_moved(image, requested.topic, node, target.first() == Some(&node));
     let next = present.moving_to(&target, place);
     let (topic, index) = id;
     Ok(vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))])

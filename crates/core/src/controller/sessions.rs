@@ -36,8 +36,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, Top
 use super::cluster;
 use super::eligible::{overdue_elections, Evidence};
 use super::error::ControllerError;
-use super::message::{Action, Asked, Registration, Request, Response, SessionEvent};
-use super::{Answer, ControllerConfig, Leadership};
+use super::message::{Action, IncomingRequest, Registration, Request, Response, SessionEvent};
+use super::{ControllerConfig, Leadership, PendingResponse};
 use crate::metadata::Image;
 
 /// The interval of [`Event::Tick`](super::Event::Tick). A session ends at most this long after its timeout.
@@ -79,8 +79,8 @@ struct Session {
     silent_ticks: u32,
     /// Set while the controller dials the broker, because its stream has ended.
     suspicion: Option<Suspicion>,
-    /// The registration of another incarnation, which waits for the answer of this one to a probe.
-    successor: Option<Asked>,
+    /// The registration of another incarnation, which waits for the response of this one to a probe.
+    successor: Option<IncomingRequest>,
     /// Replicas that have resigned because their logs are offline. The image does not show this, since their data directory
     /// works.
     offline: BTreeMap<PartitionId, OfflineLog>,
@@ -217,7 +217,7 @@ impl Sessions {
     }
 
     /// The requests that wait for a session to end.
-    pub fn into_successors(self) -> impl Iterator<Item = Asked> {
+    pub fn into_successors(self) -> impl Iterator<Item = IncomingRequest> {
         self.sessions.into_values().filter_map(|session| session.successor)
     }
 }
@@ -285,9 +285,9 @@ impl Leadership {
                 self.sessions.heard(self.state.image(), node, epoch);
                 let successor =
                     self.sessions.session_mut(node, epoch).and_then(|session| session.successor.take());
-                if let Some(Asked { ticket, .. }) = successor {
+                if let Some(IncomingRequest { correlation_id, .. }) = successor {
                     let response = Response::Failed(ControllerError::DuplicateRegistration { node }.into());
-                    self.answer(Answer { ticket, response, confirm: true }, actions);
+                    self.respond(PendingResponse { correlation_id, response, confirm: true }, actions);
                 }
             }
             SessionEvent::Probed { answered: false } => {
@@ -365,8 +365,13 @@ impl Leadership {
 
     /// Whether a request is a registration while another incarnation of the node has a session. That incarnation is probed
     /// first: if it answers, the registration is rejected as a duplicate.
-    pub(super) fn waits_for_predecessor(&mut self, asked: &Asked, actions: &mut Vec<Action>) -> bool {
-        let Request::RegisterBroker(Registration { node, incarnation, previous_epoch, .. }) = &asked.request
+    pub(super) fn waits_for_predecessor(
+        &mut self,
+        request: &IncomingRequest,
+        actions: &mut Vec<Action>,
+    ) -> bool {
+        let Request::RegisterBroker(Registration { node, incarnation, previous_epoch, .. }) =
+            &request.request
         else {
             return false;
         };
@@ -381,8 +386,10 @@ impl Leadership {
         let Some(session) = self.sessions.session_mut(node, broker_epoch) else { return false };
 
         // Only the newest registration waits. The sender of an earlier one may retry.
-        match session.successor.replace(asked.clone()) {
-            Some(Asked { ticket, .. }) => actions.push(Action::NotController { ticket }),
+        match session.successor.replace(request.clone()) {
+            Some(IncomingRequest { correlation_id, .. }) => {
+                actions.push(Action::NotController { correlation_id })
+            }
             None => actions.push(Action::Probe { node, broker_epoch, incarnation }),
         }
         true
@@ -393,8 +400,8 @@ impl Leadership {
         self.sessions.evidence.heard(node);
         let former = self.sessions.sessions.insert(node, Session::new(epoch));
         // If the node was removed during a probe, the probe never finished, and a registration may still be waiting for it.
-        if let Some(Asked { ticket, .. }) = former.and_then(|session| session.successor) {
-            actions.push(Action::NotController { ticket });
+        if let Some(IncomingRequest { correlation_id, .. }) = former.and_then(|session| session.successor) {
+            actions.push(Action::NotController { correlation_id });
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::metadata::{
     check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, FeatureLevel,
     Image, Partition, Record, Tier, TierOwner, TierStore, Topic, TIERED_SETTING,
 };
-use crate::tier::{Claim, OwnerEpoch, TierChange, TierCommit};
+use crate::tier::{FencingToken, OwnerEpoch, TierChange, TierCommit};
 
 /// A restore accepts only leader epochs below this. That leaves epochs for the partition's own elections.
 const RESTORED_EPOCH_MAX: i32 = i32::MAX - (1 << 20);
@@ -29,15 +29,22 @@ pub enum TierRequest {
     /// All live brokers have read the marker with this id. A store is replaced only while nothing uses it.
     RegisterStore { id: Uuid, replaces: Option<Uuid> },
     /// The sender is about to write the fencing token `next` to the object store.
-    Claim { present: Claim, next: Claim, takes_over: bool },
+    #[serde(rename = "Claim")]
+    RaiseFencingToken { present: FencingToken, next: FencingToken, takes_over: bool },
     /// The object store has this fencing token. If it exceeds the cluster's own, this metadata is marked as superseded.
     /// Only brokers below feature level 7 send it.
-    Yield(Claim),
+    Yield(FencingToken),
     /// The store has no object of this deleted topic any more.
     Purged(TopicId),
-    /// The sender is about to create the owner epoch `next`, and then a lease with `claim`. A takeover may reuse the number of an
+    /// The sender is about to create the owner epoch `next`, and then a lease with `fencing_token`. A takeover may reuse the number of an
     /// epoch that was never created in the store.
-    Acquire { present: OwnerEpoch, next: OwnerEpoch, claim: Claim, takes_over: bool },
+    Acquire {
+        present: OwnerEpoch,
+        next: OwnerEpoch,
+        #[serde(rename = "claim")]
+        fencing_token: FencingToken,
+        takes_over: bool,
+    },
     /// A clone of this cluster has used the store since this owner epoch began.
     Resign(OwnerEpoch),
     /// Ends the deletion delay of the objects that this topic deleted up to this time (Unix ms). If the topic itself is deleted,
@@ -80,33 +87,47 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
             // Omit the message, since the result is stored in the metadata and no leader reads it.
             let failure = |code| Failure { code, message: String::new() };
             return Ok(Response::Items(
-                commits.iter().map(|asked| commit(draft, asked).map_err(failure)).collect(),
+                commits.iter().map(|requested| commit(draft, requested).map_err(failure)).collect(),
             ));
         }
         (TierRequest::RegisterStore { id, replaces }, store)
             if replaces == store.map(|store| store.id) && !image.uses_store() =>
         {
-            let store = TierStore { id, claim: Claim::default(), is_superseded: false, is_inherited: false };
+            let store = TierStore {
+                id,
+                fencing_token: FencingToken::default(),
+                is_superseded: false,
+                is_inherited: false,
+            };
             let mut records = vec![Record::TierStore(store)];
             records.extend(owner_record(image, TierOwner::default()));
             records
         }
-        (TierRequest::Claim { present, next, takes_over }, Some(store))
-            if store.claim == present && store.is_superseded == takes_over && next > present =>
+        (TierRequest::RaiseFencingToken { present, next, takes_over }, Some(store))
+            if store.fencing_token == present && store.is_superseded == takes_over && next > present =>
         {
             let is_inherited = store.is_inherited || takes_over;
-            vec![Record::TierStore(TierStore { claim: next, is_superseded: false, is_inherited, ..store })]
+            vec![Record::TierStore(TierStore {
+                fencing_token: next,
+                is_superseded: false,
+                is_inherited,
+                ..store
+            })]
         }
-        (TierRequest::Yield(seen), Some(store)) if seen > store.claim && !store.is_superseded => {
+        (TierRequest::Yield(seen), Some(store)) if seen > store.fencing_token && !store.is_superseded => {
             superseding_records(image)
         }
         (TierRequest::Purged(topic), _) => forgetting_records(image, topic),
-        (TierRequest::Acquire { present, next, claim, takes_over }, Some(store))
+        (TierRequest::Acquire { present, next, fencing_token, takes_over }, Some(store))
             if image.tier_owner().epoch == present
                 && store.is_superseded == takes_over
                 && (next.number > present.number || (takes_over && next.number == present.number)) =>
         {
-            acquiring_records(image, TierStore { claim: claim.max(store.claim), ..store }, next)
+            acquiring_records(
+                image,
+                TierStore { fencing_token: fencing_token.max(store.fencing_token), ..store },
+                next,
+            )
         }
         (TierRequest::Resign(epoch), Some(store))
             if image.tier_owner().epoch == epoch && !store.is_superseded =>
@@ -139,23 +160,24 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: TierRequest) -> Result<Resp
     Ok(Response::Done)
 }
 
-fn commit(draft: &mut Draft<'_>, asked: &TierCommit) -> Result<(), ErrorCode> {
+fn commit(draft: &mut Draft<'_>, requested: &TierCommit) -> Result<(), ErrorCode> {
     let image = draft.image();
-    let index = asked.partition;
-    let topic = image.topic(asked.topic).ok_or(ErrorCode::UnknownTopicId)?;
+    let index = requested.partition;
+    let topic = image.topic(requested.topic).ok_or(ErrorCode::UnknownTopicId)?;
     let partition = topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-    if partition.leader_epoch != asked.leader_epoch {
+    if partition.leader_epoch != requested.leader_epoch {
         return Err(ErrorCode::FencedLeaderEpoch);
     }
     let leader = partition.leader.ok_or(ErrorCode::FencedLeaderEpoch)?;
     let present = topic.tier(index);
-    let tier = present.and_then(|present| present.committed(asked)).ok_or(ErrorCode::InvalidUpdateVersion)?;
+    let tier =
+        present.and_then(|present| present.committed(requested)).ok_or(ErrorCode::InvalidUpdateVersion)?;
     if present == Some(tier) {
         return Ok(());
     }
 
     let mut records = vec![Record::Tier { topic: topic.id, index, tier }];
-    if let TierChange::Found { is_continued, .. } = asked.change {
+    if let TierChange::Found { is_continued, .. } = requested.change {
         // The lost commits may have later epochs than this metadata knows, and records that no replica here has.
         let known = tier.manifest.map_or(LeaderEpoch::NONE, |id| id.epoch.max(tier.end_epoch));
         if known.0 == i32::MAX {

@@ -65,7 +65,7 @@ pub(super) fn create_topics(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     meter: &mut Meter<'_>,
-    asked: &[CreatableTopic],
+    requested: &[CreatableTopic],
     protect_internal: bool,
     full_brokers: &[NodeId],
 ) -> Response {
@@ -84,20 +84,20 @@ pub(super) fn create_topics(
         }
         meter.charge(draft, |draft| create_topic(config, draft, &mut placement, topic, configs, &[]))
     };
-    Response::Topics(asked.iter().map(create).collect())
+    Response::Topics(requested.iter().map(create).collect())
 }
 
 /// Creates a topic whose partitions start with the given tiered states.
 pub(super) fn restore_topic(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
-    asked: &CreatableTopic,
+    requested: &CreatableTopic,
     tiers: &[Tier],
 ) -> Response {
     let mut placement = Placement::new(draft.image());
-    let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), asked)
+    let created = check_new(config, draft.image(), &mut CheckedConfigs::default(), requested)
         .map_err(Failure::from)
-        .and_then(|configs| create_topic(config, draft, &mut placement, asked, configs, tiers));
+        .and_then(|configs| create_topic(config, draft, &mut placement, requested, configs, tiers));
     Response::Topics(vec![created])
 }
 
@@ -121,7 +121,7 @@ fn create_topic(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     placement: &mut Placement,
-    asked: &CreatableTopic,
+    requested: &CreatableTopic,
     configs: ConfigMap,
     restored: &[Tier],
 ) -> Result<CreatedTopic, Failure> {
@@ -129,15 +129,16 @@ fn create_topic(
     let image = draft.image();
     let excluded = Excluded::new(image, is_tiered(&configs));
     let configs: Vec<(String, String)> = configs.into_iter().collect();
-    let assignments = assignments(config, image, placement, &excluded, asked)?;
+    let assignments = assignments(config, image, placement, &excluded, requested)?;
     excluded.check(&assignments)?;
-    bounds::check_topic(image, &asked.name, &assignments, &configs)?;
+    bounds::check_topic(image, &requested.name, &assignments, &configs)?;
     check_capacity(image, &assignments)?;
 
-    let mut records = vec![Record::Topic { id: asked.id, name: TopicName::from(asked.name.as_str()) }];
+    let mut records =
+        vec![Record::Topic { id: requested.id, name: TopicName::from(requested.name.as_str()) }];
     let mut placed = placement.clone();
-    records.extend(new_partitions(image, asked.id, 0, &assignments, &mut placed));
-    let resource = ConfigResource::Topic(asked.id);
+    records.extend(new_partitions(image, requested.id, 0, &assignments, &mut placed));
+    let resource = ConfigResource::Topic(requested.id);
     records.extend(configs.iter().cloned().map(|(name, value)| Record::Config {
         resource,
         name,
@@ -147,7 +148,7 @@ fn create_topic(
     draft.write(&records)?;
     *placement = placed;
     Ok(CreatedTopic {
-        id: asked.id,
+        id: requested.id,
         partitions: assignments.len() as i32,
         replication_factor: assignments.first().map_or(0, Vec::len) as i16,
         configs,
@@ -174,18 +175,18 @@ fn assignments(
     image: &Image,
     placement: &mut Placement,
     excluded: &Excluded,
-    asked: &CreatableTopic,
+    requested: &CreatableTopic,
 ) -> Result<Vec<Vec<NodeId>>, Failure> {
-    if !asked.assignments.is_empty() {
-        bounded(placement, asked.assignments.len())?;
-        return Ok(by_hand(image, asked)?);
+    if !requested.assignments.is_empty() {
+        bounded(placement, requested.assignments.len())?;
+        return Ok(by_hand(image, requested)?);
     }
 
-    let partitions = match asked.partitions {
+    let partitions = match requested.partitions {
         -1 => config.num_partitions,
         count => count,
     };
-    let factor = match asked.replication_factor {
+    let factor = match requested.replication_factor {
         -1 if config.caps_default_replicas => {
             let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
             config.default_replication_factor.min(brokers.max(1))
@@ -238,42 +239,42 @@ pub(super) fn check_capacity(image: &Image, assignments: &[Vec<NodeId>]) -> Resu
 }
 
 fn bounded(placement: &mut Placement, partitions: usize) -> Result<(), ControllerError> {
-    let asked = placement.placed().saturating_add(partitions);
-    if asked > PARTITIONS_MAX {
-        return Err(ControllerError::TooManyPartitions { asked });
+    let requested = placement.placed().saturating_add(partitions);
+    if requested > PARTITIONS_MAX {
+        return Err(ControllerError::TooManyPartitions { requested });
     }
     match placement.count_attempt(partitions) {
         ..=ATTEMPTED_PARTITIONS_MAX => Ok(()),
-        asked => Err(ControllerError::TooManyPartitions { asked }),
+        requested => Err(ControllerError::TooManyPartitions { requested }),
     }
 }
 
 /// Caches the validated settings of the last topic of a request, since the next topic mostly has the same.
 #[derive(Default)]
-struct CheckedConfigs(Option<(AskedConfigs, Result<ConfigMap, ControllerError>)>);
+struct CheckedConfigs(Option<(RequestedConfigs, Result<ConfigMap, ControllerError>)>);
 
 /// Settings as in the request: names with optional values.
-type AskedConfigs = Vec<(String, Option<String>)>;
+type RequestedConfigs = Vec<(String, Option<String>)>;
 
 impl CheckedConfigs {
     fn check(
         &mut self,
-        asked: &AskedConfigs,
+        requested: &RequestedConfigs,
         layers: &ConfigLayers<'_>,
     ) -> Result<ConfigMap, ControllerError> {
         match &self.0 {
-            Some((same, checked)) if same == asked => checked.clone(),
-            _ => self.0.insert((asked.clone(), new_configs(asked, layers))).1.clone(),
+            Some((same, checked)) if same == requested => checked.clone(),
+            _ => self.0.insert((requested.clone(), new_configs(requested, layers))).1.clone(),
         }
     }
 }
 
 fn new_configs(
-    asked: &[(String, Option<String>)],
+    requested: &[(String, Option<String>)],
     layers: &ConfigLayers<'_>,
 ) -> Result<ConfigMap, ControllerError> {
     let mut configs = ConfigMap::new();
-    for (name, value) in asked {
+    for (name, value) in requested {
         let def = TOPIC_CONFIGS.get(name)?;
         let Some(value) = value else {
             return Err(ControllerError::NullConfig { name: name.clone() });
@@ -288,17 +289,18 @@ fn new_configs(
 }
 
 /// A manual assignment, in the order of partitions.
-fn by_hand(image: &Image, asked: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, ControllerError> {
-    if asked.replication_factor != -1 {
+fn by_hand(image: &Image, requested: &CreatableTopic) -> Result<Vec<Vec<NodeId>>, ControllerError> {
+    if requested.replication_factor != -1 {
         return Err(ControllerError::CountBesideAssignment { field: "replicationFactor" });
     }
-    if asked.partitions != -1 {
+    if requested.partitions != -1 {
         return Err(ControllerError::CountBesideAssignment { field: "numPartitions" });
     }
 
-    let by_index: BTreeMap<_, _> = asked.assignments.iter().map(|(index, nodes)| (*index, nodes)).collect();
+    let by_index: BTreeMap<_, _> =
+        requested.assignments.iter().map(|(index, nodes)| (*index, nodes)).collect();
     let consecutive = by_index.keys().zip(0..).all(|(index, expected)| index.0 == expected);
-    if by_index.len() < asked.assignments.len() || !consecutive {
+    if by_index.len() < requested.assignments.len() || !consecutive {
         return Err(ControllerError::PartitionsNotConsecutive);
     }
 
@@ -348,36 +350,36 @@ pub(super) fn create_partitions(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     meter: &mut Meter<'_>,
-    asked: &[PartitionsToCreate],
+    requested: &[PartitionsToCreate],
     full_brokers: &[NodeId],
 ) -> Response {
     let mut placement = Placement::new(draft.image()).avoiding(full_brokers);
-    let grow = |asked: &PartitionsToCreate| -> Result<(), Failure> {
-        mirrors::protect(draft.image(), &asked.name, "its partitions")?;
-        meter.charge(draft, |draft| grow(config, draft, &mut placement, asked))
+    let grow = |requested: &PartitionsToCreate| -> Result<(), Failure> {
+        mirrors::protect(draft.image(), &requested.name, "its partitions")?;
+        meter.charge(draft, |draft| grow(config, draft, &mut placement, requested))
     };
-    Response::Items(asked.iter().map(grow).collect())
+    Response::Items(requested.iter().map(grow).collect())
 }
 
 pub(super) fn grow(
     config: &ControllerConfig,
     draft: &mut Draft<'_>,
     placement: &mut Placement,
-    asked: &PartitionsToCreate,
+    requested: &PartitionsToCreate,
 ) -> Result<(), Failure> {
     let image = draft.image();
-    let topic = image.topic_by_name(&asked.name).ok_or(ControllerError::UnknownTopic)?;
+    let topic = image.topic_by_name(&requested.name).ok_or(ControllerError::UnknownTopic)?;
     let first = topic.partition_count();
     let current = first as usize;
-    let total = usize::try_from(asked.total).unwrap_or(0);
+    let total = usize::try_from(requested.total).unwrap_or(0);
     let added = total.checked_sub(current).filter(|added| *added > 0).ok_or_else(|| {
-        ControllerError::NoIncrease { name: asked.name.clone(), current, asked: asked.total }
+        ControllerError::NoIncrease { name: requested.name.clone(), current, requested: requested.total }
     })?;
     bounded(placement, added)?;
 
     let factor = topic.replication_factor();
     let excluded = Excluded::new(image, topic.is_tiered());
-    let assignments = match &asked.assignments {
+    let assignments = match &requested.assignments {
         Some(assigned) if assigned.len() != added => {
             return Err(ControllerError::AssignmentCount { added, assigned: assigned.len() }.into());
         }
@@ -396,7 +398,7 @@ pub(super) fn grow(
 
     let mut placed = placement.clone();
     let mut records: Vec<_> = new_partitions(image, topic.id, first, &assignments, &mut placed).collect();
-    records.extend(tiers::growth(image, topic, asked.total));
+    records.extend(tiers::growth(image, topic, requested.total));
     draft.write(&records)?;
     *placement = placed;
     Ok(())

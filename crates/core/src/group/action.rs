@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_protocol::{ErrorCode, PartitionIndex};
 
-use super::consumer::{GroupSnapshot, HeartbeatAnswer, RemovalCause};
+use super::consumer::{GroupSnapshot, HeartbeatReply, RemovalCause};
 use super::event::{AppendToken, Event, Slot};
 use super::group_type::GroupType;
 use super::job::Job;
@@ -86,7 +86,7 @@ pub enum Response {
     Sync(SyncResponse),
     Heartbeat(Result<(), ErrorCode>),
     Leave(Result<Vec<LeftMember>, ErrorCode>),
-    ConsumerHeartbeat(Result<HeartbeatAnswer, Refusal>),
+    ConsumerHeartbeat(Result<HeartbeatReply, Refusal>),
     Share(ShareResponse),
     CommitOffsets(OffsetsResponse),
     DeleteOffsets(Result<OffsetsResponse, ErrorCode>),

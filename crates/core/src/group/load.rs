@@ -157,7 +157,7 @@ impl Loader {
     /// deleted before.
     pub fn finish_loading(mut self, now: Instant, wall: Millis) -> Coordinator {
         let mut actions = Vec::new();
-        let (groups, ctx) = &mut self.coordinator.context(now, wall, &NotAsked, &mut actions);
+        let (groups, ctx) = &mut self.coordinator.context(now, wall, &NeverQueried, &mut actions);
         for (id, records) in self.share.into_groups() {
             groups.insert(id.clone(), Group::Share(Box::new(ShareGroup::loaded(id, records))));
         }
@@ -182,9 +182,9 @@ impl Loader {
 }
 
 /// A placeholder for the topics, since finishing the load never queries them.
-struct NotAsked;
+struct NeverQueried;
 
-impl Topics for NotAsked {
+impl Topics for NeverQueried {
     fn id_of(&self, _name: &str) -> Option<TopicId> {
         None
     }

@@ -47,8 +47,8 @@ impl ClassicGroup {
             return Err(ErrorCode::IllegalGeneration);
         }
 
-        let differs = |asked: &Option<Arc<str>>, ours: &Option<Arc<str>>| {
-            asked.is_some() && ours.is_some() && asked != ours
+        let differs = |requested: &Option<Arc<str>>, ours: &Option<Arc<str>>| {
+            requested.is_some() && ours.is_some() && requested != ours
         };
         if differs(&request.protocol_type, &self.protocol_type)
             || differs(&request.protocol_name, &self.protocol)

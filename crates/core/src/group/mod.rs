@@ -63,7 +63,7 @@ pub use config::{
 };
 pub use consumer::{
     Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, GroupSnapshot,
-    HeartbeatAnswer, MemberSnapshot, RemovalCause,
+    HeartbeatReply, MemberSnapshot, RemovalCause,
 };
 pub use coordinator::Coordinator;
 pub use copied::LocalOffset;

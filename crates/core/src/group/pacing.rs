@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_interval_is_short_while_owners_may_answer_and_never_above_the_usual_one() {
+    fn the_interval_is_short_while_owners_may_respond_and_never_above_the_usual_one() {
         let ms = Duration::from_millis;
         let cases =
             [(0, 5000, 100), (5200, 5000, 100), (9000, 5000, 1000), (60_000, 5000, 5000), (0, 20, 20)];

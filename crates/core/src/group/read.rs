@@ -129,7 +129,7 @@ impl Coordinator {
     pub fn fetch_offsets(
         &self,
         group_id: &str,
-        asked: &[(Arc<str>, Vec<PartitionIndex>)],
+        requested: &[(Arc<str>, Vec<PartitionIndex>)],
         require_stable: bool,
         now: &dyn Topics,
     ) -> Vec<FetchedTopic> {
@@ -144,7 +144,7 @@ impl Coordinator {
             };
             FetchedTopic { topic: topic.clone(), partitions: partitions.iter().map(fetch).collect() }
         };
-        asked.iter().map(fetch_topic).collect()
+        requested.iter().map(fetch_topic).collect()
     }
 
     /// OffsetFetch for the first `most` partitions after `after` that the group has offsets for. Callers find out

@@ -1,15 +1,15 @@
-//! A node's health: the kinds of health issues (`subject`), the tracking of those with a grace period (`troubles`), and whether
+//! A node's health: the kinds of health issues (`subject`), the tracking of those with a grace period (`issues`), and whether
 //! the node can be stopped safely (`stopping`).
 
+mod issues;
 mod stopping;
 mod subject;
 #[cfg(test)]
 mod tests;
-mod troubles;
 
+pub use issues::{Change, Facts, HealthIssues, Link};
 pub use stopping::{obstacles, Obstacle, Peers};
-pub use subject::{Subject, Trouble, Visibility};
-pub use troubles::{Change, Facts, Link, Troubles};
+pub use subject::{HealthIssue, Subject, Visibility};
 
 /// The maximum number of partitions that a message names.
 const NAMED_MAX: usize = 5;

@@ -66,7 +66,7 @@ fn for_quorum(image: &Image, node: NodeId, peers: &Peers) -> Option<Obstacle> {
     peers.voters.iter().find(|(voter, _)| *voter == node)?;
     let is_active = |voter| image.broker(voter).is_some_and(|broker| broker.is_active());
     let others =
-        peers.voters.iter().filter(|(voter, answers)| *voter != node && *answers && is_active(*voter));
+        peers.voters.iter().filter(|(voter, responses)| *voter != node && *responses && is_active(*voter));
     let left = others.count();
     let all = peers.voters.len();
     let is_permanent = is_permanent(left, all / 2 + 1, all)?;

@@ -6,7 +6,7 @@ use super::Link;
 
 /// A health issue that needs an operator's attention.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Trouble {
+pub struct HealthIssue {
     pub subject: Subject,
     /// The number of affected things that the subject's gauge counts, or else 1.
     pub count: usize,
@@ -17,7 +17,7 @@ pub struct Trouble {
 /// Identifies a health issue while its details change.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Subject {
-    // The node as a member of its cluster. `Troubles` tracks and logs only these subjects.
+    // The node as a member of its cluster. `HealthIssues` tracks and logs only these subjects.
     NoQuorum,
     Isolated,
     Fenced(NodeId),

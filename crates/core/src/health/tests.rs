@@ -1,4 +1,4 @@
-//! When troubles are reported, and when a node can be stopped.
+//! When health issues are reported, and when a node can be stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -42,8 +42,8 @@ fn facts(image: &Image, quorum_at: Instant) -> Facts<'_> {
     Facts { voters: nodes(&[1, 2, 3]), ..Facts::of(NodeId(1), image, quorum_at) }
 }
 
-fn subjects(troubles: &Troubles) -> Vec<Subject> {
-    troubles.reported().iter().map(|trouble| trouble.subject).collect()
+fn subjects(issues: &HealthIssues) -> Vec<Subject> {
+    issues.reported().iter().map(|issue| issue.subject).collect()
 }
 
 #[test]
@@ -51,26 +51,26 @@ fn a_lost_quorum_is_logged_once_and_so_is_its_return() {
     let image = image(&[], &[1], &[1]);
     let start = start();
     let at = |seconds| start + Duration::from_secs(seconds);
-    let mut troubles = Troubles::default();
-    assert_eq!(troubles.step(&facts(&image, start), at(4)), []);
-    let changes = troubles.step(&facts(&image, start), at(5));
-    assert!(matches!(changes[..], [Change::Began(Trouble { subject: Subject::NoQuorum, .. })]));
-    assert_eq!(troubles.step(&facts(&image, start), at(6)), []);
-    assert_eq!(subjects(&troubles), [Subject::NoQuorum]);
-    assert_eq!(troubles.step(&facts(&image, at(7)), at(7)), [Change::Ended(Subject::NoQuorum)]);
+    let mut issues = HealthIssues::default();
+    assert_eq!(issues.step(&facts(&image, start), at(4)), []);
+    let changes = issues.step(&facts(&image, start), at(5));
+    assert!(matches!(changes[..], [Change::Began(HealthIssue { subject: Subject::NoQuorum, .. })]));
+    assert_eq!(issues.step(&facts(&image, start), at(6)), []);
+    assert_eq!(subjects(&issues), [Subject::NoQuorum]);
+    assert_eq!(issues.step(&facts(&image, at(7)), at(7)), [Change::Ended(Subject::NoQuorum)]);
 }
 
 #[test]
-fn a_broker_that_has_left_without_vote_and_replicas_is_no_trouble() {
+fn a_broker_that_has_left_without_vote_and_replicas_is_no_health_issue() {
     let reported = |replicas: &[i32]| {
         let image = image(&[3, 4], replicas, &[1]);
         let start = start();
-        let mut troubles = Troubles::default();
+        let mut issues = HealthIssues::default();
         for now in [start, start + Duration::from_secs(5)] {
             let unreachable = BTreeMap::from([((NodeId(4), Link::Raft), "refused".to_owned())]);
-            troubles.step(&Facts { unreachable, ..facts(&image, now) }, now);
+            issues.step(&Facts { unreachable, ..facts(&image, now) }, now);
         }
-        subjects(&troubles)
+        subjects(&issues)
     };
     let third = Subject::Fenced(NodeId(3));
     let fourth = Subject::Fenced(NodeId(4));
@@ -79,17 +79,17 @@ fn a_broker_that_has_left_without_vote_and_replicas_is_no_trouble() {
 }
 
 #[test]
-fn frozen_topics_are_one_trouble_of_one_short_line() {
+fn frozen_topics_are_one_health_issue_of_one_short_line() {
     let image = image(&[], &[1], &[1]);
     let now = start();
-    let mut troubles = Troubles::default();
+    let mut issues = HealthIssues::default();
     let frozen = ["a", "b"].map(|name| (name.to_owned(), "two\nlines".repeat(1_000))).into();
-    troubles.step(&Facts { frozen, ..facts(&image, now) }, now);
-    let [Trouble { subject: Subject::Frozen, count: 2, text }] = troubles.reported() else {
-        panic!("{:?}", troubles.reported());
+    issues.step(&Facts { frozen, ..facts(&image, now) }, now);
+    let [HealthIssue { subject: Subject::Frozen, count: 2, text }] = issues.reported() else {
+        panic!("{:?}", issues.reported());
     };
     assert!(text.contains("a, b") && text.contains("two lines") && text.len() < 500, "{text}");
-    assert_eq!(troubles.step(&facts(&image, now), now), [Change::Ended(Subject::Frozen)]);
+    assert_eq!(issues.step(&facts(&image, now), now), [Change::Ended(Subject::Frozen)]);
 }
 
 /// Whether each obstacle to stopping node 1 is permanent.
@@ -140,17 +140,17 @@ proptest! {
     ) {
         let image = image(&[], &[1], &[1]);
         let start = start();
-        let mut troubles = Troubles::default();
+        let mut issues = HealthIssues::default();
         let mut logged = 0;
         for second in 0..is_down.len() {
             let now = start + Duration::from_secs(second as u64);
             let link = is_down[second].then(|| ((NodeId(2), Link::Replication), format!("attempt\n{second}")));
-            for change in troubles.step(&Facts { unreachable: link.into_iter().collect(), ..facts(&image, now) }, now) {
+            for change in issues.step(&Facts { unreachable: link.into_iter().collect(), ..facts(&image, now) }, now) {
                 logged += if matches!(change, Change::Began(_)) { 1 } else { -1 };
             }
             let is_due = second >= 5 && is_down[second - 5..=second].iter().all(|is_down| *is_down);
-            prop_assert_eq!((troubles.reported().len(), logged), (usize::from(is_due), i32::from(is_due)));
-            prop_assert!(troubles.reported().iter().all(|trouble| !trouble.text.contains('\n')));
+            prop_assert_eq!((issues.reported().len(), logged), (usize::from(is_due), i32::from(is_due)));
+            prop_assert!(issues.reported().iter().all(|issue| !issue.text.contains('\n')));
         }
     }
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::image::Image;
 use super::record::Record;
 use super::size::Resize;
-use crate::tier::{Claim, Manifest, ObjectId, OwnerEpoch, Span};
+use crate::tier::{FencingToken, Manifest, ObjectId, OwnerEpoch, Span};
 
 /// The size of a [`Tier`] in a snapshot.
 pub(super) const TIER_BYTES: usize = 128;
@@ -87,7 +87,8 @@ pub struct TierStore {
     /// Random. The store has a marker with this name.
     pub id: Uuid,
     /// The newest fencing token that this cluster may have written to the store.
-    pub claim: Claim,
+    #[serde(rename = "claim")]
+    pub fencing_token: FencingToken,
     /// Whether this metadata is an old copy, whose original may still use the store. No broker changes any object while this is
     /// set.
     pub is_superseded: bool,

@@ -1,4 +1,4 @@
-//! Decides which incompatibilities (*differences*) an operator accepts, and whether the remaining ones block a promotion or a
+//! Decides which incompatibilities an operator accepts, and whether the remaining ones block a promotion or a
 //! deletion. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::definition::one_line;
-use super::difference::{Difference, DifferenceKind, Differences};
+use super::incompatibility::{Incompatibilities, Incompatibility, IncompatibilityKind};
 use crate::controller::Failure;
 use crate::health::Partitions;
 use crate::metadata::{Image, MirrorStage};
@@ -54,13 +54,13 @@ pub struct Unaccepted {
 
 impl Unaccepted {
     /// Summarizes the incompatibilities. Returns `None` if there are none.
-    pub fn of(differences: &[&Difference]) -> Option<Unaccepted> {
-        let first = differences.first()?;
+    pub fn of(incompatibilities: &[&Incompatibility]) -> Option<Unaccepted> {
+        let first = incompatibilities.first()?;
         let mut names = Partitions::default();
         let mut kinds = BTreeMap::<&str, usize>::new();
-        for difference in differences {
-            names.add(&difference.name);
-            *kinds.entry(difference.kind()).or_default() += 1;
+        for incompatibility in incompatibilities {
+            names.add(&incompatibility.name);
+            *kinds.entry(incompatibility.kind()).or_default() += 1;
         }
 
         let counts: Vec<_> = kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
@@ -93,13 +93,13 @@ impl fmt::Display for Unaccepted {
 pub fn resolve(
     image: &Image,
     mirror: &str,
-    present: &Differences,
+    present: &Incompatibilities,
     words: &[String],
 ) -> Result<BTreeSet<String>, AcceptError> {
     let mut kinds = BTreeSet::new();
     let mut names = BTreeSet::new();
     for word in words {
-        if let Some(kind) = word.strip_suffix(":*").filter(|kind| DifferenceKind::exists(kind)) {
+        if let Some(kind) = word.strip_suffix(":*").filter(|kind| IncompatibilityKind::exists(kind)) {
             kinds.insert(kind);
         } else if present.contains(word) || image.mirror_accepts(mirror, word) {
             names.insert(word.clone());
@@ -108,8 +108,8 @@ pub fn resolve(
         }
     }
 
-    let of_kinds = present.iter().filter(|difference| kinds.contains(difference.kind()));
-    names.extend(of_kinds.map(|difference| difference.name.clone()));
+    let of_kinds = present.iter().filter(|incompatibility| kinds.contains(incompatibility.kind()));
+    names.extend(of_kinds.map(|incompatibility| incompatibility.name.clone()));
     names.retain(|name| !image.mirror_accepts(mirror, name));
     assert!(
         names.iter().all(|name| present.contains(name)),
@@ -119,9 +119,9 @@ pub fn resolve(
 }
 
 /// Returns the incompatibilities that are not accepted, except those whose topics are all promoted.
-pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'a Difference> {
-    let is_open = |difference: &&Difference| {
-        !image.mirror_accepts(mirror, &difference.name) && !difference.is_past(image, mirror)
+pub fn open<'a>(image: &Image, mirror: &str, present: &'a Incompatibilities) -> Vec<&'a Incompatibility> {
+    let is_open = |incompatibility: &&Incompatibility| {
+        !image.mirror_accepts(mirror, &incompatibility.name) && !incompatibility.is_past(image, mirror)
     };
     present.iter().filter(is_open).collect()
 }
@@ -131,17 +131,19 @@ pub fn open<'a>(image: &Image, mirror: &str, present: &'a Differences) -> Vec<&'
 pub fn check_promotion(
     image: &Image,
     mirror: &str,
-    present: &Differences,
+    present: &Incompatibilities,
     accepted: &BTreeSet<String>,
     topics: &[String],
 ) -> Result<(), AcceptError> {
     let mut blocking = open(image, mirror, present);
-    blocking.retain(|difference| difference.concerns(topics) && !accepted.contains(&difference.name));
+    blocking.retain(|incompatibility| {
+        incompatibility.concerns(topics) && !accepted.contains(&incompatibility.name)
+    });
     Unaccepted::of(&blocking).map_or(Ok(()), |open| Err(AcceptError::Promotion { open }))
 }
 
 /// Whether the incompatibilities allow the deletion of the mirror, after which nothing reports them.
-pub fn check_deletion(image: &Image, mirror: &str, present: &Differences) -> Result<(), AcceptError> {
+pub fn check_deletion(image: &Image, mirror: &str, present: &Incompatibilities) -> Result<(), AcceptError> {
     Unaccepted::of(&open(image, mirror, present)).map_or(Ok(()), |open| Err(AcceptError::Deletion { open }))
 }
 
@@ -155,7 +157,7 @@ pub fn is_abandoned(image: &Image, mirror: &str) -> bool {
 }
 
 /// Returns a line for the health report and the log, if an incompatibility is not accepted.
-pub fn problem(image: &Image, mirror: &str, present: &Differences) -> Option<String> {
+pub fn problem(image: &Image, mirror: &str, present: &Incompatibilities) -> Option<String> {
     let unaccepted = Unaccepted::of(&open(image, mirror, present))?;
     Some(format!(
         "mirror {mirror} differs from its source, and {unaccepted}. See `norn mirror status {mirror}`, and remove each cause or \

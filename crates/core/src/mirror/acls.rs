@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::defaults::{Defaults, ALLOW_EVERYONE, AUTHORIZER};
-use super::difference::{Difference, DifferenceKind};
+use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use crate::acl::{Acl, Operation, Permission, ResourceType, MODE_SETTING, WILDCARD};
 use crate::metadata::Image;
 
@@ -39,15 +39,16 @@ pub fn changes(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> (Vec<Acl>
 
 /// Returns the incompatibilities by which the source's ACLs give less protection here. `unknown` counts the ACLs that Norn cannot
 /// store.
-pub fn differences(
+pub fn incompatibilities(
     image: &Image,
     defaults: &Defaults,
     source: &BTreeSet<Acl>,
     unknown: usize,
-) -> Vec<Difference> {
+) -> Vec<Incompatibility> {
     let mut all = vec![];
-    let mut add =
-        |subject: &str, text: String| all.push(Difference::new(DifferenceKind::Acls, subject, vec![], &text));
+    let mut add = |subject: &str, text: String| {
+        all.push(Incompatibility::new(IncompatibilityKind::Acls, subject, vec![], &text))
+    };
     if let Some(node) = defaults.unguarded_broker(image) {
         let text = format!(
             "no authorizer enforces the copied ACLs on broker {node}, so each client can read the copies. Set {AUTHORIZER} on each \
@@ -83,7 +84,7 @@ pub fn differences(
 
 /// Returns an incompatibility for each mirrored topic that lacks a DENY ACL of its source, once the mirror no longer copies ACLs.
 /// A DENY ACL that also covers a promoted topic is ignored, since it only locks out clients that have migrated.
-pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> Vec<Difference> {
+pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> Vec<Incompatibility> {
     let (promoted, mirrored) = by_stage(image, mirror);
     let mut missing: Vec<&Acl> = source.iter().filter(|acl| acl.permission == Permission::Deny).collect();
     missing.retain(|acl| !image.acls().contains(acl) && !covers(acl, &promoted));
@@ -95,8 +96,8 @@ pub fn missing_denials(image: &Image, mirror: &str, source: &BTreeSet<Acl>) -> V
             "topic {topic} lacks a DENY ACL here, since ACLs are no longer copied after the promotion of \
              all earlier topics. Add it with `norn acl add`: {denial}"
         );
-        all.push(Difference::new(
-            DifferenceKind::Acls,
+        all.push(Incompatibility::new(
+            IncompatibilityKind::Acls,
             &format!("{topic}:denial"),
             vec![topic.to_owned()],
             &text,

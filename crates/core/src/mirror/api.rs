@@ -9,7 +9,7 @@ use std::ops::Not;
 use serde::{Deserialize, Serialize};
 
 use super::acceptance::Unaccepted;
-use super::difference::{Difference, Differences};
+use super::incompatibility::{Incompatibilities, Incompatibility};
 use crate::metadata::{Exclusions, Image, MirrorOptions};
 
 /// An operator's command about mirrors. Each command may be retried, at any broker.
@@ -36,7 +36,7 @@ pub enum Command {
     /// Describes the named mirror, or all mirrors.
     #[serde(rename = "mirror_status")]
     Status { name: Option<String> },
-    /// A planned promotion goes on only while this command is repeated. It is done once the answer has no error and no `waits`.
+    /// A planned promotion goes on only while this command is repeated. It is done once the response has no error and no `waits`.
     #[serde(rename = "mirror_promote")]
     Promote {
         name: String,
@@ -58,9 +58,13 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Not::not")]
         force: bool,
     },
-    /// Accepts incompatibilities. Each entry of `differences` is a name, or `KIND:*`.
+    /// Accepts incompatibilities. Each entry of `incompatibilities` is a name, or `KIND:*`.
     #[serde(rename = "mirror_accept")]
-    Accept { name: String, differences: Vec<String> },
+    Accept {
+        name: String,
+        #[serde(rename = "differences")]
+        incompatibilities: Vec<String>,
+    },
     /// Forgets that these deleted topics were promoted, so that they are mirrored again.
     #[serde(rename = "mirror_recopy")]
     Recopy { name: String, topics: Vec<String> },
@@ -71,14 +75,14 @@ impl Command {
     pub const PREFIX: &str = "mirror_";
 }
 
-/// The outcome of a command. If incompatibilities are the reason for an error, the answer describes the mirror too.
+/// The outcome of a command. If incompatibilities are the reason for an error, the response describes the mirror too.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MirrorResponse {
     /// Kafka's error code, or 0 on success.
     pub error_code: i16,
     pub error: String,
-    /// The answer to a promotion has only the topics that the promotion names, and their incompatibilities.
+    /// The response to a promotion has only the topics that the promotion names, and their incompatibilities.
     pub mirrors: Vec<MirrorStatus>,
     /// The conditions that a planned promotion is still waiting for.
     pub waits: Vec<String>,
@@ -104,26 +108,29 @@ pub struct MirrorStatus {
     /// Warnings about data that is skipped, or may be missing.
     pub warnings: Vec<String>,
     pub exclusions: Exclusions,
-    pub differences: Vec<ListedDifference>,
+    #[serde(rename = "differences")]
+    pub incompatibilities: Vec<ListedIncompatibility>,
     /// The topics that were promoted and then deleted here, and are not copied again.
     pub deleted_topics: Vec<String>,
 }
 
 impl MirrorStatus {
     /// Lists the incompatibilities. The names in `accepted` count as accepted, in addition to the stored ones.
-    pub fn list_differences(
+    pub fn list_incompatibilities(
         &mut self,
         image: &Image,
-        differences: &Differences,
+        incompatibilities: &Incompatibilities,
         accepted: &BTreeSet<String>,
     ) {
         let mirror = &self.name;
-        let listed = |difference: &Difference| ListedDifference {
-            accepted: accepted.contains(&difference.name) || image.mirror_accepts(mirror, &difference.name),
-            difference: difference.clone(),
+        let listed = |incompatibility: &Incompatibility| ListedIncompatibility {
+            accepted: accepted.contains(&incompatibility.name)
+                || image.mirror_accepts(mirror, &incompatibility.name),
+            incompatibility: incompatibility.clone(),
         };
-        let present = differences.iter().filter(|difference| !difference.is_past(image, mirror));
-        self.differences = present.map(listed).collect();
+        let present =
+            incompatibilities.iter().filter(|incompatibility| !incompatibility.is_past(image, mirror));
+        self.incompatibilities = present.map(listed).collect();
 
         // A script may check only the warnings.
         if let Some(unaccepted) = self.unaccepted() {
@@ -132,16 +139,16 @@ impl MirrorStatus {
     }
 
     pub fn unaccepted(&self) -> Option<Unaccepted> {
-        let open = self.differences.iter().filter(|listed| !listed.accepted);
-        Unaccepted::of(&open.map(|listed| &listed.difference).collect::<Vec<_>>())
+        let open = self.incompatibilities.iter().filter(|listed| !listed.accepted);
+        Unaccepted::of(&open.map(|listed| &listed.incompatibility).collect::<Vec<_>>())
     }
 }
 
 /// An incompatibility, as a mirror's status lists it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct ListedDifference {
+pub struct ListedIncompatibility {
     #[serde(flatten)]
-    pub difference: Difference,
+    pub incompatibility: Incompatibility,
     pub accepted: bool,
 }
 

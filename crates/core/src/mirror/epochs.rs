@@ -1,9 +1,9 @@
 //! Leader epochs across a failover. Pure.
 //!
 //! A consumer validates its position with the epoch of its last record (KIP-320), which may be one of the source or of the copy.
-//! Both count from 0, so the number does not say which. A promotion therefore begins an *era*, a range of epochs above both.
-//! For consumers, each earlier epoch ends where the era's first leader began. The log's own epochs store that offset, so it is
-//! replicated, truncated and tiered with the records. Followers do not use these answers.
+//! Both count from 0, so the number does not say which. A promotion therefore begins a new epoch range above both.
+//! For consumers, each earlier epoch ends where the epoch range's first leader began. The log's own epochs store that offset, so it is
+//! replicated, truncated and tiered with the records. Followers do not use these responses.
 //!
 //! librdkafka does not validate a committed offset. Until the mirror is deleted, a commit beyond the copy
 //! therefore counts as the copy's end, if its leader epoch predates the promotion. This excludes epoch 0, and
@@ -11,38 +11,38 @@
 //! compared with the last one only.
 //!
 //! Each recovery from a lost majority also raises the leader epochs. Ten recoveries move a promoted
-//! partition into the next era, and so move the offset at which consumers see the earlier epochs end.
+//! partition into the next epoch range, and so move the offset at which consumers see the earlier epochs end.
 
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
 use crate::metadata::{MirrorStage, Topic};
 
-/// The first epoch of the first era. A partition that was never promoted needs 1,000 recoveries from a lost majority to get here.
-const FIRST_ERA: i32 = 1_000_000_000;
-/// The first epoch of the last era. The epochs beyond it remain for elections.
-const LAST_ERA: i32 = 2_140_000_000;
-const ERA_EPOCHS: i32 = 10_000_000;
+/// The first epoch of the first epoch range. A partition that was never promoted needs 1,000 recoveries from a lost majority to get here.
+const FIRST_EPOCH_RANGE: i32 = 1_000_000_000;
+/// The first epoch of the last epoch range. The epochs beyond it remain for elections.
+const LAST_EPOCH_RANGE: i32 = 2_140_000_000;
+const EPOCHS_PER_RANGE: i32 = 10_000_000;
 /// How far a source's epoch may have risen since the mirror last saw it.
-const UNSEEN_EPOCHS_MAX: i32 = ERA_EPOCHS / 2;
+const UNSEEN_EPOCHS_MAX: i32 = EPOCHS_PER_RANGE / 2;
 
-/// Returns the first epoch of the era (the epoch range that a promotion starts) that contains `epoch`.
-fn era_of(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
-    (epoch.0 >= FIRST_ERA).then(|| LeaderEpoch(epoch.0 - epoch.0 % ERA_EPOCHS))
+/// Returns the first epoch of the epoch range that contains `epoch`.
+fn epoch_range_of(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+    (epoch.0 >= FIRST_EPOCH_RANGE).then(|| LeaderEpoch(epoch.0 - epoch.0 % EPOCHS_PER_RANGE))
 }
 
-/// The first era that lies safely above `epoch`; `None` if all are used.
-fn era_after(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
-    match era_of(LeaderEpoch(epoch.0.saturating_add(UNSEEN_EPOCHS_MAX))) {
-        None => Some(LeaderEpoch(FIRST_ERA)),
-        Some(LeaderEpoch(LAST_ERA)) => None,
-        Some(era) => Some(LeaderEpoch(era.0 + ERA_EPOCHS)),
+/// The first epoch range that lies safely above `epoch`; `None` if all are used.
+fn epoch_range_after(epoch: LeaderEpoch) -> Option<LeaderEpoch> {
+    match epoch_range_of(LeaderEpoch(epoch.0.saturating_add(UNSEEN_EPOCHS_MAX))) {
+        None => Some(LeaderEpoch(FIRST_EPOCH_RANGE)),
+        Some(LeaderEpoch(LAST_EPOCH_RANGE)) => None,
+        Some(epoch_range) => Some(LeaderEpoch(epoch_range.0 + EPOCHS_PER_RANGE)),
     }
 }
 
 /// The epoch that a promotion gives to a copy.
 pub(crate) fn promoted(copy: LeaderEpoch) -> LeaderEpoch {
-    let next = era_after(copy).unwrap_or(LeaderEpoch(copy.0 + 1));
+    let next = epoch_range_after(copy).unwrap_or(LeaderEpoch(copy.0 + 1));
     assert!(
         next > copy,
         "a promotion must raise the leader epoch above {copy} to fence the mirror's fetches"
@@ -53,12 +53,12 @@ pub(crate) fn promoted(copy: LeaderEpoch) -> LeaderEpoch {
 /// Returns whether a mirrored partition must adopt its source's leader epoch, so that its promotion starts an epoch range above
 /// it.
 pub(crate) fn must_raise(copy: LeaderEpoch, source: LeaderEpoch) -> bool {
-    source > copy && era_after(source) > era_after(copy)
+    source > copy && epoch_range_after(source) > epoch_range_after(copy)
 }
 
-/// Whether a promotion can still begin an era above this epoch of a source.
-pub fn has_era_after(source: LeaderEpoch) -> bool {
-    era_after(source).is_some()
+/// Whether a promotion can still begin an epoch range above this epoch of a source.
+pub fn has_epoch_range_after(source: LeaderEpoch) -> bool {
+    epoch_range_after(source).is_some()
 }
 
 /// A request to raise a mirrored partition's leader epoch to that of a source that was itself promoted. This happens in advance,
@@ -93,9 +93,9 @@ pub struct Lineage {
 /// A leader's OffsetForLeaderEpoch answer for an epoch that may come from the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CopiedEpoch {
-    /// The epoch in the answer. A client that sees one above the leader's treats all metadata as outdated.
+    /// The epoch in the response. A client that sees one above the leader's treats all metadata as outdated.
     pub epoch: LeaderEpoch,
-    /// The offset in the answer is the true end of this epoch in the leader's log.
+    /// The offset in the response is the true end of this epoch in the leader's log.
     pub ends_with: LeaderEpoch,
 }
 
@@ -104,7 +104,7 @@ impl Lineage {
     pub fn of(topic: &Topic, index: PartitionIndex) -> Option<Lineage> {
         let current = topic.partition(index)?.leader_epoch;
         let is_mirrored = topic.mirrored().is_some();
-        if !is_mirrored && era_of(current).is_none() {
+        if !is_mirrored && epoch_range_of(current).is_none() {
             return None;
         }
 
@@ -115,12 +115,12 @@ impl Lineage {
         Some(Lineage { current, is_mirrored, copy_end: copy_end.filter(|end| *end != Offset::NONE) })
     }
 
-    /// The epoch of the only leader for which the answers hold.
+    /// The epoch of the only leader for which the responses hold.
     pub fn current(self) -> LeaderEpoch {
         self.current
     }
 
-    /// The answer to a consumer that asks for the end of an epoch. `None` if the log's true answer applies.
+    /// The response to a consumer that asks for the end of an epoch. `None` if the log's true answer applies.
     pub fn copied(self, requested: LeaderEpoch) -> Option<CopiedEpoch> {
         if requested.0 < 0 {
             return None;
@@ -129,8 +129,9 @@ impl Lineage {
             // All leaders of a copy write the same records, so no election has ended an epoch.
             return Some(CopiedEpoch { epoch: requested.min(self.current), ends_with: self.current });
         }
-        let era = era_of(self.current)?;
-        (requested < era).then_some(CopiedEpoch { epoch: requested, ends_with: LeaderEpoch(era.0 - 1) })
+        let epoch_range = epoch_range_of(self.current)?;
+        (requested < epoch_range)
+            .then_some(CopiedEpoch { epoch: requested, ends_with: LeaderEpoch(epoch_range.0 - 1) })
     }
 
     /// The offset at which a group resumes after a commit with this epoch.
@@ -206,9 +207,9 @@ mod tests {
 
         fn assert_end_with_the_copy(&self, epochs: &[LeaderEpoch]) {
             for epoch in epochs {
-                let answer = self.lineage.copied(*epoch).unwrap();
-                assert!((0..=self.lineage.current.0.min(epoch.0)).contains(&answer.epoch.0));
-                assert_eq!(self.log.partition_point(|written| *written <= answer.ends_with), self.copied);
+                let response = self.lineage.copied(*epoch).unwrap();
+                assert!((0..=self.lineage.current.0.min(epoch.0)).contains(&response.epoch.0));
+                assert_eq!(self.log.partition_point(|written| *written <= response.ends_with), self.copied);
             }
         }
     }
@@ -241,12 +242,12 @@ mod tests {
                 }
 
                 let outdated = model.lineage;
-                let era = promoted(outdated.current);
-                model.lineage = Lineage { current: era, is_mirrored: false, copy_end: None };
+                let epoch_range = promoted(outdated.current);
+                model.lineage = Lineage { current: epoch_range, is_mirrored: false, copy_end: None };
                 for step in after {
                     model.step(step);
                     model.assert_end_with_the_copy(&epochs);
-                    for epoch in [LeaderEpoch::NONE, era, model.lineage.current] {
+                    for epoch in [LeaderEpoch::NONE, epoch_range, model.lineage.current] {
                         prop_assert_eq!(model.lineage.copied(epoch), None);
                         prop_assert_eq!(outdated.resumed_epoch(epoch), epoch);
                     }
@@ -259,24 +260,27 @@ mod tests {
         fn no_source_uses_up_the_epochs_of_its_copy(source in prop_oneof![any::<i32>(), 2_120_000_000..=i32::MAX]) {
             let copy = Model::copy_of(LeaderEpoch(source)).lineage.current;
             prop_assert!(!must_raise(copy, LeaderEpoch(source)));
-            prop_assert!((FIRST_ERA..=LAST_ERA).contains(&promoted(copy).0));
-            prop_assert_eq!(promoted(copy).0 > source, has_era_after(LeaderEpoch(source)));
+            prop_assert!((FIRST_EPOCH_RANGE..=LAST_EPOCH_RANGE).contains(&promoted(copy).0));
+            prop_assert_eq!(promoted(copy).0 > source, has_epoch_range_after(LeaderEpoch(source)));
         }
     }
 
     #[test]
     fn only_a_commit_from_before_the_promotion_resumes_at_the_end_of_the_copy() {
-        let lineage =
-            Lineage { current: LeaderEpoch(FIRST_ERA + 1), is_mirrored: false, copy_end: Some(Offset(10)) };
+        let lineage = Lineage {
+            current: LeaderEpoch(FIRST_EPOCH_RANGE + 1),
+            is_mirrored: false,
+            copy_end: Some(Offset(10)),
+        };
         for (offset, epoch, resumed) in
-            [(13, 5, 10), (7, 5, 7), (13, -1, 13), (13, 0, 13), (13, FIRST_ERA, 13)]
+            [(13, 5, 10), (7, 5, 7), (13, -1, 13), (13, 0, 13), (13, FIRST_EPOCH_RANGE, 13)]
         {
             assert_eq!(lineage.resumed_offset(Offset(offset), LeaderEpoch(epoch)), Offset(resumed));
         }
     }
 
     #[test]
-    fn a_promotion_in_the_last_era_still_raises_the_epoch() {
-        assert_eq!(promoted(LeaderEpoch(LAST_ERA)), LeaderEpoch(LAST_ERA + 1));
+    fn a_promotion_in_the_last_epoch_range_still_raises_the_epoch() {
+        assert_eq!(promoted(LeaderEpoch(LAST_EPOCH_RANGE)), LeaderEpoch(LAST_EPOCH_RANGE + 1));
     }
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::TopicId;
 
-use super::difference::{Difference, DifferenceKind};
+use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use super::status::Copies;
 use crate::metadata::{Image, NoteKind};
 
@@ -21,7 +21,7 @@ pub fn skipped(copies: &Copies) -> BTreeSet<TopicId> {
 }
 
 /// The losses of the topics that are not promoted. The metadata need not know of the topics in `skipped` yet.
-pub fn differences(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> Vec<Difference> {
+pub fn incompatibilities(image: &Image, mirror: &str, skipped: &BTreeSet<TopicId>) -> Vec<Incompatibility> {
     let mut losses = vec![];
     for (topic, _) in image.topics_of_mirror(mirror) {
         let Some(origin) = topic.mirrored() else { continue };
@@ -40,18 +40,28 @@ pub(crate) fn names(topic: &str) -> [String; 2] {
     [for_skipped(topic).name, for_tombstones(topic).name]
 }
 
-fn for_skipped(topic: &str) -> Difference {
+fn for_skipped(topic: &str) -> Incompatibility {
     let text = format!(
         "the source has deleted records of topic {topic} before they were copied, so consumers here have missed them. \
          To prevent more, raise its retention or the mirror's --rate"
     );
-    Difference::new(DifferenceKind::Records, &format!("{topic}:skipped"), vec![topic.to_owned()], &text)
+    Incompatibility::new(
+        IncompatibilityKind::Records,
+        &format!("{topic}:skipped"),
+        vec![topic.to_owned()],
+        &text,
+    )
 }
 
-fn for_tombstones(topic: &str) -> Difference {
+fn for_tombstones(topic: &str) -> Incompatibility {
     let text = format!(
         "topic {topic} has lagged for longer than delete.retention.ms, so it may keep keys that the source has deleted. \
          Raise that setting at the source, and delete the topic here to have it copied again"
     );
-    Difference::new(DifferenceKind::Records, &format!("{topic}:tombstones"), vec![topic.to_owned()], &text)
+    Incompatibility::new(
+        IncompatibilityKind::Records,
+        &format!("{topic}:tombstones"),
+        vec![topic.to_owned()],
+        &text,
+    )
 }

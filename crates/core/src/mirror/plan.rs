@@ -11,7 +11,7 @@ use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 
 use super::defaults::Defaults;
-use super::difference::{Difference, DifferenceKind};
+use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use super::settings::Following;
 use super::topics::{changes, found, Comparison, Listing, TopicChange};
 use super::translation::SourceSettings;
@@ -45,7 +45,7 @@ impl From<TopicChange> for TopicUpdate {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     pub updates: Vec<(String, TopicUpdate)>,
-    pub differences: Vec<Difference>,
+    pub incompatibilities: Vec<Incompatibility>,
     /// The topics that this cluster will get.
     pub new: Vec<String>,
     /// The topics with a change that waits until the source's brokers agree.
@@ -68,8 +68,8 @@ impl Plan {
         now: Millis,
         mut new_id: impl FnMut() -> TopicId,
     ) -> Plan {
-        let differences = compared.taken.iter().map(|name| taken(image, name)).collect();
-        let mut plan = Plan { differences, new: compared.new.clone(), ..Plan::default() };
+        let incompatibilities = compared.taken.iter().map(|name| taken(image, name)).collect();
+        let mut plan = Plan { incompatibilities, new: compared.new.clone(), ..Plan::default() };
         for name in compared.new.iter().chain(&compared.continued) {
             let original = found(listing, name).expect("the source has each topic that is new or continued");
             let topic = image.topic_by_name(name).map(|topic| &**topic);
@@ -103,7 +103,7 @@ impl Plan {
     }
 
     fn note(&mut self, topic: &str, following: &Following<'_>) {
-        self.differences.extend(following.differences(topic));
+        self.incompatibilities.extend(following.incompatibilities(topic));
         for remark in following.remarks() {
             self.remarks.entry(remark).or_default().push(topic.to_owned());
         }
@@ -163,14 +163,19 @@ impl Plan {
                 _ => (format!("{topic}:settings"), "cannot get the source's settings"),
             };
             let text = format!("topic {topic} {what}: {failure}");
-            rejections.push(Difference::new(DifferenceKind::Rejected, &subject, vec![topic], &text));
+            rejections.push(Incompatibility::new(
+                IncompatibilityKind::Rejected,
+                &subject,
+                vec![topic],
+                &text,
+            ));
         }
 
         // The settings and replicas of a topic that does not exist here cannot differ.
         self.new.retain(|topic| !uncreated.contains(topic));
-        self.differences
-            .retain(|difference| !difference.topics.iter().any(|topic| uncreated.contains(topic)));
-        self.differences.extend(rejections);
+        self.incompatibilities
+            .retain(|incompatibility| !incompatibility.topics.iter().any(|topic| uncreated.contains(topic)));
+        self.incompatibilities.extend(rejections);
     }
 
     /// Topics with the same remark share a line.
@@ -238,7 +243,7 @@ fn is_passing(failure: &Failure) -> bool {
         || *failure == Failure::from(ControllerError::BatchTooLarge)
 }
 
-fn taken(image: &Image, name: &str) -> Difference {
+fn taken(image: &Image, name: &str) -> Incompatibility {
     let reason =
         match (image.topic_by_name(name).and_then(|topic| topic.origin()), image.colliding_topic(name)) {
             (Some(origin), _) => format!("mirror {} has copied a topic of that name", origin.mirror),
@@ -249,5 +254,5 @@ fn taken(image: &Image, name: &str) -> Difference {
         "topic {name} is not copied, since {reason}. Delete the topic here, or exclude the source's \
          topic with --exclude-topics"
     );
-    Difference::of_topic(DifferenceKind::Taken, name, &text)
+    Incompatibility::of_topic(IncompatibilityKind::Taken, name, &text)
 }

@@ -6,7 +6,7 @@
 use norn_protocol::types::TopicId;
 
 use super::defaults::{has_value, Defaults};
-use super::difference::{Difference, DifferenceKind};
+use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use super::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS};
 use super::translation::{SourceSettings, FLUSH_MODE, MIN_IN_SYNC, UNCLEAN_ELECTIONS};
 use crate::metadata::{
@@ -37,12 +37,12 @@ impl<'a> Following<'a> {
     ) -> Following<'a> {
         let present = topic
             .and_then(|topic| topic.partitions().map(|(_, partition)| partition.replication_factor()).min());
-        let asked = source.replicas.max(defaults.replicas);
+        let requested = source.replicas.max(defaults.replicas);
         let mut following = Following {
             image,
             defaults,
             source,
-            replicas: present.unwrap_or_else(|| asked.min(staying_brokers(image))),
+            replicas: present.unwrap_or_else(|| requested.min(staying_brokers(image))),
             configs: topic.map(|topic| topic.configs.clone()).unwrap_or_default(),
             copied: topic.map(|topic| topic.copied_settings().clone()).unwrap_or_default(),
             is_disputed: false,
@@ -119,7 +119,7 @@ impl<'a> Following<'a> {
         self.defaults.layers(self.image, &self.configs).any(|layers| holds(&layers))
     }
 
-    pub fn differences(&self, topic: &str) -> Vec<Difference> {
+    pub fn incompatibilities(&self, topic: &str) -> Vec<Incompatibility> {
         let mut all = vec![];
         if let Some(version) = &self.source.old_format {
             let text = format!(
@@ -127,7 +127,7 @@ impl<'a> Following<'a> {
                  Raise it there and let the old records expire, or leave the topic out with --exclude-topics. If the copy halts, \
                  accepting this is not enough: promote this topic alone with --force, and then the others as planned"
             );
-            all.push(Difference::of_topic(DifferenceKind::Format, topic, &text));
+            all.push(Incompatibility::of_topic(IncompatibilityKind::Format, topic, &text));
         }
         if self.replicas < self.source.replicas {
             let advice = if staying_brokers(self.image) < self.source.replicas {
@@ -139,12 +139,12 @@ impl<'a> Following<'a> {
                 "topic {topic} has {} replicas at the source, and only {} here. {advice}",
                 self.source.replicas, self.replicas
             );
-            all.push(Difference::of_topic(DifferenceKind::Replicas, topic, &text));
+            all.push(Incompatibility::of_topic(IncompatibilityKind::Replicas, topic, &text));
         }
 
         let mut of_setting = |name: &str, text: String| {
-            all.push(Difference::new(
-                DifferenceKind::Setting,
+            all.push(Incompatibility::new(
+                IncompatibilityKind::Setting,
                 &format!("{topic}:{name}"),
                 vec![topic.to_owned()],
                 &text,

@@ -119,7 +119,7 @@ pub fn describe(image: &Image, mirror: &Mirror, report: &Report, copies: &Copies
         errors: [report.errors.clone(), lines_by_text(errors)].concat(),
         warnings: [report.warnings.clone(), about_groups, shortened(warnings)].concat(),
         exclusions: image.mirror_exclusions(&mirror.name),
-        differences: vec![],
+        incompatibilities: vec![],
         deleted_topics: image
             .mirror_notes(&mirror.name, NoteKind::Deleted)
             .into_iter()

@@ -1,4 +1,4 @@
-//! Compares the topics of a source with those of its mirror, and decides what to change here. An answer that is partial or outdated
+//! Compares the topics of a source with those of its mirror, and decides what to change here. A response that is partial or outdated
 //! changes nothing that the next one could not correct.
 
 use std::collections::BTreeMap;

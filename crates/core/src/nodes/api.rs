@@ -1,6 +1,6 @@
 //! The messages of `norn node` and `norn cluster balance`, which travel as JSON under Norn's private API key.
 //!
-//! A broker rejects a command with a field that it does not know. A client ignores such fields of an answer.
+//! A broker rejects a command with a field that it does not know. A client ignores such fields of a response.
 
 use norn_protocol::types::{NodeId, PartitionIndex};
 use serde::{Deserialize, Serialize};
@@ -33,7 +33,7 @@ pub enum Command {
 /// The state of the cluster's nodes after a command, or the command's error.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Answer {
+pub struct NodesResponse {
     /// Kafka's error code, or 0 on success.
     pub error_code: i16,
     pub error: String,
@@ -50,9 +50,9 @@ pub struct Answer {
     pub waits: Vec<String>,
 }
 
-impl From<Failure> for Answer {
-    fn from(failure: Failure) -> Answer {
-        Answer { error_code: failure.code.code(), error: failure.message, ..Answer::default() }
+impl From<Failure> for NodesResponse {
+    fn from(failure: Failure) -> NodesResponse {
+        NodesResponse { error_code: failure.code.code(), error: failure.message, ..NodesResponse::default() }
     }
 }
 

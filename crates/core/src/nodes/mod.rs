@@ -24,7 +24,7 @@ use std::collections::BTreeSet;
 use norn_protocol::types::NodeId;
 pub use norn_protocol::types::PartitionId;
 
-pub use api::{Answer, Command, MoveStatus, NodeState, NodeStatus};
+pub use api::{Command, MoveStatus, NodeState, NodeStatus, NodesResponse};
 pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, Step};
 pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;

@@ -14,7 +14,7 @@ const SERVERS_MAX: usize = 5;
 
 /// Checks that the cluster may get another voter.
 pub fn check_promotion(image: &Image, roster: &Roster, usage: &Usage) -> Result<(), NodeError> {
-    if let Some((node, _)) = usage.0.iter().find(|(_, report)| report.founds_alone) {
+    if let Some((node, _)) = usage.0.iter().find(|(_, report)| report.bootstraps_alone) {
         return Err(bootstraps_alone(image, *node));
     }
     // With several voters, a silent one may be dead, and must not prevent its own replacement.
@@ -46,8 +46,11 @@ mod tests {
         let check = |voters: &[i32], reports: &[(i32, bool)]| {
             let roster = Roster { voters: voters.iter().copied().map(NodeId).collect(), ..Roster::default() };
             let mut usage = Usage::default();
-            for &(node, founds_alone) in reports {
-                usage.0.insert(NodeId(node), UsageReport { founds_alone, ..UsageReport::default() });
+            for &(node, is_alone) in reports {
+                usage.0.insert(
+                    NodeId(node),
+                    UsageReport { bootstraps_alone: is_alone, ..UsageReport::default() },
+                );
             }
             check_promotion(&Image::default(), &roster, &usage).err()
         };

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::NodeId;
 
-use super::api::{Answer, MoveStatus, NodeState, NodeStatus};
+use super::api::{MoveStatus, NodeState, NodeStatus, NodesResponse};
 use super::departure::check_remaining_voters;
 use super::planner::{plan, Objective, Obstacle, Plan, PlannedMove};
 use super::{layout::Layout, usage::Usage, Roster};
@@ -13,7 +13,7 @@ use crate::health::Partitions;
 use crate::metadata::{Departure, Endpoint, Image, MoveWait, Partition, StoreReach};
 
 /// The state of the cluster, with the addresses of one listener. Takes time in proportion to all partitions.
-pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Answer {
+pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> NodesResponse {
     let nodes = nodes(image, roster, usage, listener);
     debug_assert_eq!(
         nodes.iter().map(|node| node.leaders).sum::<usize>() + image.partition_totals().leaderless,
@@ -22,7 +22,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     );
     let departures = image.node_changes().departures.keys().copied();
     let removed = departures.filter(|node| nodes.iter().all(|known| known.id != *node)).collect();
-    let alone = usage.0.iter().filter(|(_, report)| report.founds_alone && roster.members.len() > 1);
+    let alone = usage.0.iter().filter(|(_, report)| report.bootstraps_alone && roster.members.len() > 1);
     let warnings = alone.map(|(node, _)| super::bootstraps_alone(image, *node).to_string());
     let moves = image.reassignments().map(|(topic, index, partition)| MoveStatus {
         topic: topic.name.to_string(),
@@ -31,7 +31,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
         to: partition.target().to_vec(),
         bytes_left: partition.adding().map(|node| usage.lacking((topic.id, index), partition, node)).sum(),
     });
-    Answer {
+    NodesResponse {
         warnings: warnings.collect(),
         cluster_id: image.cluster_id().unwrap_or_default().to_owned(),
         controller: roster.controller,
@@ -40,7 +40,7 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
         nodes,
         moves: moves.collect(),
         waits: waits(image, roster, usage),
-        ..Answer::default()
+        ..NodesResponse::default()
     }
 }
 
@@ -51,7 +51,7 @@ pub fn describe_plan_for(
     roster: &Roster,
     usage: &Usage,
     listener: &str,
-) -> Answer {
+) -> NodesResponse {
     let status = |planned: PlannedMove| {
         let topic = image.topic(planned.topic)?;
         let id = (planned.topic, planned.index);
@@ -70,7 +70,7 @@ pub fn describe_plan_for(
     }
 
     let moves = plan(layout, Objective::Balance).moves.into_iter().filter_map(status).collect();
-    Answer { warnings, moves, ..describe(image, roster, usage, listener) }
+    NodesResponse { warnings, moves, ..describe(image, roster, usage, listener) }
 }
 
 /// The brokers that could take tiered replicas if they could access the object store.

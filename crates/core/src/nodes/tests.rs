@@ -17,7 +17,7 @@ fn host(role: Role) -> Host {
 }
 
 /// Brokers from 1 on, and topics as (partitions, bytes of each) with three replicas on the first three.
-fn founded(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
+fn bootstrapped(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
     let hosts = (1..).map(NodeId).zip(roles.iter().copied().map(host)).collect();
     let partitions = (1..).zip(topics).flat_map(|(topic, &(partitions, bytes))| {
         (0..partitions).map(move |index| Placed {
@@ -210,7 +210,7 @@ proptest! {
         added in 1..5_usize,
         topics in prop::collection::vec((1..60_i32, 0..9_u64), 1..5),
     ) {
-        let layout = founded(&vec![Role::Available; 3 + added], &topics);
+        let layout = bootstrapped(&vec![Role::Available; 3 + added], &topics);
         let planned = plan(&layout, Objective::Balance);
         let next = after(&layout, &planned);
         prop_assert!(spread(&counts(&next, 3, |_| true)) <= 1);
@@ -221,7 +221,7 @@ proptest! {
 
 #[test]
 fn a_new_broker_gets_its_share_of_the_large_topic_too() {
-    let layout = founded(&[Role::Available; 4], &[(50, 0), (12, 100)]);
+    let layout = bootstrapped(&[Role::Available; 4], &[(50, 0), (12, 100)]);
     let next = after(&layout, &plan(&layout, Objective::Balance));
     assert_eq!(counts(&next, 3, |partition| partition.bytes > 0), [9; 4]);
     assert_eq!(counts(&next, 1, |partition| partition.bytes > 0), [3; 4]);
@@ -229,7 +229,7 @@ fn a_new_broker_gets_its_share_of_the_large_topic_too() {
 
 #[test]
 fn racks_come_before_space_and_space_before_counts() {
-    let mut layout = founded(
+    let mut layout = bootstrapped(
         &[Role::Leaving, Role::Available, Role::Available, Role::Available, Role::Available],
         &[(6, 10)],
     );
@@ -245,7 +245,7 @@ fn racks_come_before_space_and_space_before_counts() {
 
 #[test]
 fn brokers_that_share_one_full_disk_are_balanced_too() {
-    let mut layout = founded(&[Role::Available; 4], &[(12, 10)]);
+    let mut layout = bootstrapped(&[Role::Available; 4], &[(12, 10)]);
     for host in layout.hosts.values_mut() {
         host.space = Some(Space { total: DISK, free: DISK / 10 });
     }
@@ -257,7 +257,7 @@ fn each_obstacle_is_named() {
     let obstacles = |layout: &Layout| {
         plan(layout, Objective::Evacuate).stranded.iter().map(|replica| replica.obstacle).collect::<Vec<_>>()
     };
-    let mut layout = founded(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
+    let mut layout = bootstrapped(&[Role::Leaving, Role::Available, Role::Available, Role::Down], &[(1, 10)]);
     assert_eq!(obstacles(&layout), [Obstacle::NoBroker]);
     layout
         .hosts
@@ -301,7 +301,7 @@ proptest! {
 
 #[test]
 fn growth_adds_replicas_on_running_brokers_and_changes_nothing_else() {
-    let mut layout = founded(&[Role::Available; 4], &[(3, 0), (3, 0)]);
+    let mut layout = bootstrapped(&[Role::Available; 4], &[(3, 0), (3, 0)]);
     layout.hosts.insert(NodeId(5), host(Role::Down));
     let topic = layout.partitions[0].topic;
     layout.factors.insert(topic, 5);

@@ -23,7 +23,7 @@ pub struct UsageReport {
     /// The bytes of each open log.
     pub logs: BTreeMap<PartitionId, u64>,
     /// Whether its settings name no other node, so that it would bootstrap a new cluster on an empty disk.
-    pub founds_alone: bool,
+    pub bootstraps_alone: bool,
 }
 
 /// The reports of the nodes that have answered.

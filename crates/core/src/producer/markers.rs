@@ -1,6 +1,6 @@
 //! Decides whether a leader appends a transaction marker.
 //!
-//! A coordinator repeats a marker until it has an answer, so a delayed copy may arrive during the producer's
+//! A coordinator repeats a marker until it has a response, so a delayed copy may arrive during the producer's
 //! next transaction. That copy would commit or abort the wrong records. The producer epoch cannot tell the
 //! two transactions apart, because it stays the same before version 2 of the protocol.
 //!
@@ -11,7 +11,7 @@
 //! That memory is lost at a leader change. So each request also names the partition's leader epoch, and a new
 //! leader rejects the copies that were meant for its predecessor. The coordinator then sends the marker
 //! again, and the log may get it twice. That is harmless, because the next transaction begins only after the
-//! coordinator has an answer.
+//! coordinator has a response.
 //!
 //! An operator's abort and the end of a hanging transaction have no coordinator. They keep the coordinator
 //! epoch of the producer's last marker, so they fence no coordinator.
@@ -71,7 +71,7 @@ impl Ending {
 pub enum MarkerVerdict {
     /// The leader appends this marker.
     New(EndMarker),
-    /// The leader has appended the marker, or a later one, at this offset. The answer waits until that is committed.
+    /// The leader has appended the marker, or a later one, at this offset. The response waits until that is committed.
     Repeated(Offset),
     Rejected(ErrorCode),
 }

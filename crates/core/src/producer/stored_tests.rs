@@ -11,7 +11,7 @@ use uuid::Uuid;
 use super::stored::PRODUCERS_MAX;
 use super::{ProducerTable, Rewind, StoredProducers, Trust, Verdict};
 use crate::metadata::{TierOwner, TierStore};
-use crate::tier::{Claim, OwnerEpoch};
+use crate::tier::{FencingToken, OwnerEpoch};
 use crate::Millis;
 
 const NOW: Millis = Millis(1_000);
@@ -203,7 +203,12 @@ fn a_cluster_with_old_metadata_distrusts_the_ids_of_other_writers() {
         (false, true, true, 2, Trust::Nobody),
         (false, true, true, 1, Trust::All),
     ] {
-        let store = TierStore { id: Uuid::nil(), claim: Claim::default(), is_superseded, is_inherited };
+        let store = TierStore {
+            id: Uuid::nil(),
+            fencing_token: FencingToken::default(),
+            is_superseded,
+            is_inherited,
+        };
         let owner = TierOwner { epoch: OwnerEpoch::new(1, nonce), has_yielded };
         assert_eq!(stored.trust(&store, &owner), trust, "{store:?} {owner:?}");
     }

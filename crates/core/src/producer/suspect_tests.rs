@@ -4,7 +4,7 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
 
 use super::transaction_tests::{batch, end, marker, prepared, write};
 use super::{Fate, ProducerTable, Suspect, Suspects, Suspicion};
-use crate::txn::Testimony;
+use crate::txn::TxnCoordinatorState;
 use crate::Millis;
 
 /// Producer 1 has a transaction open in epoch 3.
@@ -72,17 +72,28 @@ fn a_suspect_stays_open_or_commits_only_if_no_abort_can_have_been_its_own() {
         let epoch = epoch.map(ProducerEpoch);
         let aborted_until = aborted_until.map(ProducerEpoch);
         let begun_until = epoch.or(Some(listed.producer_epoch));
-        let testimony =
-            Testimony { is_open: epoch.is_some(), epoch, has_own_epoch, aborted_until, begun_until };
-        assert_eq!(Suspect { suspicion, ..listed }.fate(&testimony), fate, "{suspicion:?} {testimony:?}");
+        let coordinator_state = TxnCoordinatorState {
+            is_open: epoch.is_some(),
+            epoch,
+            has_own_epoch,
+            aborted_until,
+            begun_until,
+        };
+        assert_eq!(
+            Suspect { suspicion, ..listed }.fate(&coordinator_state),
+            fate,
+            "{suspicion:?} {coordinator_state:?}"
+        );
     }
 }
 
 #[test]
 fn a_transaction_that_its_coordinator_never_began_is_aborted() {
     let suspect = Suspects::default().list(&with_open(), Offset(1))[0];
-    let innocent = Testimony { aborted_until: Some(ProducerEpoch::NONE), ..Testimony::default() };
-    let fate = |epoch| suspect.fate(&Testimony { begun_until: Some(ProducerEpoch(epoch)), ..innocent });
+    let innocent =
+        TxnCoordinatorState { aborted_until: Some(ProducerEpoch::NONE), ..TxnCoordinatorState::default() };
+    let fate =
+        |epoch| suspect.fate(&TxnCoordinatorState { begun_until: Some(ProducerEpoch(epoch)), ..innocent });
     assert_eq!([2, 3].map(fate), [Fate::Aborted, Fate::Committed]);
 }
 
@@ -90,10 +101,13 @@ fn a_transaction_that_its_coordinator_never_began_is_aborted() {
 fn an_open_transaction_of_no_known_epoch_clears_no_suspect() {
     let overdue = Suspects::default().list(&with_open(), Offset(1))[0];
     let inherited = Suspect { suspicion: Suspicion::Inherited, ..overdue };
-    let of_last_release = Testimony { is_open: true, ..Testimony::default() };
-    let being_aborted = Testimony { aborted_until: Some(ProducerEpoch(3)), ..of_last_release };
-    for testimony in [of_last_release, being_aborted] {
-        assert_eq!([inherited, overdue].map(|suspect| suspect.fate(&testimony)), [Fate::Aborted, Fate::Open]);
+    let of_last_release = TxnCoordinatorState { is_open: true, ..TxnCoordinatorState::default() };
+    let being_aborted = TxnCoordinatorState { aborted_until: Some(ProducerEpoch(3)), ..of_last_release };
+    for coordinator_state in [of_last_release, being_aborted] {
+        assert_eq!(
+            [inherited, overdue].map(|suspect| suspect.fate(&coordinator_state)),
+            [Fate::Aborted, Fate::Open]
+        );
     }
 }
 

@@ -10,7 +10,7 @@
 //! timeout would not help, because the next transaction can commit long before that.
 //!
 //! The leader asks the coordinator which epoch is open in this partition, and which epoch last aborted there
-//! (`Testimony`). `Suspect::fate` decides from those epochs, without any clock. The coordinator commits a
+//! (`TxnCoordinatorState`). `Suspect::fate` decides from those epochs, without any clock. The coordinator commits a
 //! record before it answers, which proves that it has not been deposed.
 //!
 //! In protocol version 1, consecutive transactions share an epoch. After an abort in that epoch, the records
@@ -32,7 +32,7 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
 use super::markers::{Cause, Ending};
 use super::table::ProducerTable;
 use super::transactions::OpenTransaction;
-use crate::txn::Testimony;
+use crate::txn::TxnCoordinatorState;
 
 /// The reason why an open transaction may have ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -70,15 +70,19 @@ pub enum Fate {
 impl Suspect {
     /// Decides the outcome from the coordinator's state for the producer. In the first protocol version, a producer's
     /// transactions share one epoch. Once it has aborted one in the partition, any batch of that epoch may be aborted.
-    pub fn fate(&self, testimony: &Testimony) -> Fate {
-        let has_no_abort = testimony.aborted_until.is_some_and(|epoch| epoch < self.producer_epoch);
-        let has_begun = testimony.begun_until >= Some(self.producer_epoch);
-        let is_epoch_open = testimony.epoch == Some(self.producer_epoch);
+    pub fn fate(&self, coordinator_state: &TxnCoordinatorState) -> Fate {
+        let has_no_abort = coordinator_state.aborted_until.is_some_and(|epoch| epoch < self.producer_epoch);
+        let has_begun = coordinator_state.begun_until >= Some(self.producer_epoch);
+        let is_epoch_open = coordinator_state.epoch == Some(self.producer_epoch);
         match self.suspicion {
-            Suspicion::Overdue if is_epoch_open || (testimony.is_open && testimony.epoch.is_none()) => {
+            Suspicion::Overdue
+                if is_epoch_open || (coordinator_state.is_open && coordinator_state.epoch.is_none()) =>
+            {
                 Fate::Open
             }
-            Suspicion::Inherited if is_epoch_open && (testimony.has_own_epoch || has_no_abort) => Fate::Open,
+            Suspicion::Inherited if is_epoch_open && (coordinator_state.has_own_epoch || has_no_abort) => {
+                Fate::Open
+            }
             Suspicion::Inherited if is_epoch_open => Fate::Doubtful,
             _ if has_begun && has_no_abort && !is_epoch_open => Fate::Committed,
             // Do not wait for an abort in progress, since the lost leader may already have acknowledged its marker.

@@ -3,7 +3,7 @@
 //! A batch that arrives after its transaction's marker would open a hanging transaction. So the leader first asks the
 //! coordinator, and the producer's batches wait meanwhile.
 //!
-//! The answer can be stale when it arrives, because the transaction may have ended in the meantime. So the
+//! The response can be stale when it arrives, because the transaction may have ended in the meantime. So the
 //! leader notes its log position before it asks (`since`), and `admits` compares that with the producer's
 //! last marker. Invariant: a batch opens a transaction only if that transaction's marker is still to come.
 //!
@@ -11,7 +11,7 @@
 //!   asks again.
 //! - In version 2, this transaction's marker would have raised the producer epoch and fenced the batch. Any
 //!   other marker belongs to the previous transaction, so the batch is appended.
-//! - An answer with a lower coordinator epoch than the last marker comes from a deposed coordinator. The
+//! - A response with a lower coordinator epoch than the last marker comes from a deposed coordinator. The
 //!   leader asks again.
 //!
 //! The producer's later batches wait behind the first one, so they stay in order. Other producers are not
@@ -31,7 +31,7 @@ const WAITING_OF_PRODUCER_MAX: usize = 64;
 /// The maximum number of batches per partition that wait for verification.
 const WAITING_MAX: usize = 4096;
 
-/// The coordinator's answer that a producer's transaction is ongoing, and includes the partition.
+/// The coordinator's response that a producer's transaction is ongoing, and includes the partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verified {
     /// The markers from this offset on may have been appended after the coordinator was asked.

@@ -12,5 +12,5 @@ mod report;
 mod tests;
 
 pub use metadata::{Outlook, PartitionPlan};
-pub use plan::{Plan, PlanError, Refounding};
+pub use plan::{Plan, PlanError, Rebootstrap};
 pub use report::{FoundLog, LogEnd, MetadataCopy, Report, ReportError};

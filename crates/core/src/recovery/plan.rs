@@ -14,7 +14,7 @@ pub struct Plan {
     /// The number of the recovery whose quorum all survivors belong to afterwards.
     pub recovery: u32,
     /// The bootstrap of the new quorum; `None` if that quorum already exists.
-    pub refounding: Option<Refounding>,
+    pub rebootstrap: Option<Rebootstrap>,
     /// The survivors that give up their metadata logs, and join the quorum as learners.
     pub joiners: BTreeSet<NodeId>,
     /// Logs that the metadata does not assign to their nodes. Startup could delete them, so they are renamed first.
@@ -23,7 +23,7 @@ pub struct Plan {
 
 /// The bootstrap of a new metadata log.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refounding {
+pub struct Rebootstrap {
     /// The only member of the new quorum.
     pub node: NodeId,
     /// The last entry of its former log. The new one begins with a snapshot of `state`, one index and one term later.
@@ -93,8 +93,8 @@ impl Plan {
         let last_term = copy.last_term;
         let last_index = copy.last_index;
         let former_level = copy.state.image().feature_level();
-        plan.refounding =
-            Some(Refounding { node, last_term, last_index, state, former_level, lost, partitions });
+        plan.rebootstrap =
+            Some(Rebootstrap { node, last_term, last_index, state, former_level, lost, partitions });
         Ok(plan)
     }
 
@@ -103,7 +103,7 @@ impl Plan {
         let joiners = || survivors.values().filter(|report| report.recovery() < recovery);
         Plan {
             recovery,
-            refounding: None,
+            rebootstrap: None,
             joiners: joiners().map(|report| report.node).collect(),
             strays: joiners().filter_map(|report| Some((report.node, strays(image?, report)))).collect(),
         }
@@ -164,7 +164,9 @@ fn newest_copy<'a>(
     // Among equal logs, the one on the node with the lowest id wins.
     let newest = copies().rev().max_by_key(|(_, copy)| (copy.recovery, copy.last_term, copy.last_index));
     let Some((one, newest)) = newest else { return Ok(None) };
-    match copies().find(|(_, copy)| copy.recovery == newest.recovery && copy.founders != newest.founders) {
+    match copies()
+        .find(|(_, copy)| copy.recovery == newest.recovery && copy.initial_voters != newest.initial_voters)
+    {
         Some((other, _)) => Err(PlanError::RecoveredApart { one, other }),
         None => Ok(Some((one, newest))),
     }

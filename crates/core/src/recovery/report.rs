@@ -36,7 +36,8 @@ pub struct MetadataCopy {
     /// The number of the recovery that began this log; 0 for the cluster's first log.
     pub recovery: u32,
     /// The log ids of its initial voters, by node.
-    pub founders: BTreeMap<NodeId, Uuid>,
+    #[serde(rename = "founders")]
+    pub initial_voters: BTreeMap<NodeId, Uuid>,
     /// The log ids of its voters, by node.
     pub voters: BTreeMap<NodeId, Uuid>,
     pub last_term: u64,

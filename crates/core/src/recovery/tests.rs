@@ -44,7 +44,14 @@ fn log_id(node: i32) -> Uuid {
 
 fn copy(last_term: u64, last_index: u64) -> MetadataCopy {
     let voters: BTreeMap<_, _> = (1..=VOTERS).map(|node| (NodeId(node), log_id(node))).collect();
-    MetadataCopy { recovery: 0, founders: voters.clone(), voters, last_term, last_index, state: state() }
+    MetadataCopy {
+        recovery: 0,
+        initial_voters: voters.clone(),
+        voters,
+        last_term,
+        last_index,
+        state: state(),
+    }
 }
 
 fn log(index: i32, end: Option<(i32, i64)>) -> FoundLog {
@@ -86,15 +93,15 @@ fn carried_out(plan: &Plan, before: &Report) -> Report {
     let mut after =
         Report { log_id: Uuid::max(), prepared_for: plan.recovery, metadata: None, ..before.clone() };
     after.logs.retain(|log| !plan.strays[&before.node].contains(log));
-    if let Some(founding) = plan.refounding.as_ref().filter(|founding| founding.node == before.node) {
+    if let Some(bootstrap) = plan.rebootstrap.as_ref().filter(|bootstrap| bootstrap.node == before.node) {
         let voters = BTreeMap::from([(before.node, after.log_id)]);
         after.metadata = Some(MetadataCopy {
             recovery: plan.recovery,
-            founders: voters.clone(),
+            initial_voters: voters.clone(),
             voters,
-            last_term: founding.last_term + 1,
-            last_index: founding.last_index + 1,
-            state: founding.state.clone(),
+            last_term: bootstrap.last_term + 1,
+            last_index: bootstrap.last_index + 1,
+            state: bootstrap.state.clone(),
         });
     }
     after
@@ -104,16 +111,16 @@ proptest! {
     #![proptest_config(norn_test_size::config(128))]
 
     #[test]
-    fn the_newest_log_founds_the_quorum_and_all_other_survivors_join_in_any_order(reports in minority()) {
+    fn the_newest_log_bootstraps_the_quorum_and_all_other_survivors_join_in_any_order(reports in minority()) {
         let plan = Plan::new(&reports, false).unwrap();
-        let founding = plan.refounding.as_ref().unwrap();
+        let bootstrap = plan.rebootstrap.as_ref().unwrap();
         let position = |report: &Report| report.metadata.as_ref().map(|copy| (copy.last_term, copy.last_index));
-        let founder = reports.iter().find(|report| report.node == founding.node).unwrap();
-        prop_assert_eq!(position(founder), reports.iter().map(position).max().unwrap());
-        prop_assert_eq!(position(founder), Some((founding.last_term, founding.last_index)));
-        let others = reports.iter().map(|report| report.node).filter(|node| *node != founding.node);
+        let initial_voter = reports.iter().find(|report| report.node == bootstrap.node).unwrap();
+        prop_assert_eq!(position(initial_voter), reports.iter().map(position).max().unwrap());
+        prop_assert_eq!(position(initial_voter), Some((bootstrap.last_term, bootstrap.last_index)));
+        let others = reports.iter().map(|report| report.node).filter(|node| *node != bootstrap.node);
         prop_assert_eq!(&plan.joiners, &others.collect::<BTreeSet<_>>());
-        prop_assert_eq!(founding.lost.len() + reports.len(), NODES as usize);
+        prop_assert_eq!(bootstrap.lost.len() + reports.len(), NODES as usize);
         let reversed: Vec<_> = reports.iter().rev().cloned().collect();
         prop_assert_eq!(Plan::new(&reversed, false), Ok(plan));
     }
@@ -121,9 +128,9 @@ proptest! {
     #[test]
     fn only_the_best_surviving_replicas_may_lead_and_other_logs_are_strays(reports in minority()) {
         let plan = Plan::new(&reports, false).unwrap();
-        let founding = plan.refounding.as_ref().unwrap();
+        let bootstrap = plan.rebootstrap.as_ref().unwrap();
         let before = state();
-        let after = founding.state.image();
+        let after = bootstrap.state.image();
         for (index, partition) in after.topic(TOPIC).unwrap().partitions() {
             let former = before.image().topic(TOPIC).unwrap().partition(index).unwrap();
             let replicas = reports.iter().filter(|report| former.replicas.contains(&report.node));
@@ -133,7 +140,7 @@ proptest! {
             let expected: BTreeSet<_> = if ends.is_empty() { former.isr.clone() } else { best.collect() };
             prop_assert_eq!((&partition.isr, partition.leader), (&expected, None));
             prop_assert_eq!((&partition.replicas, partition.elr.len()), (&former.replicas, 0));
-            let outlook = founding.partitions[index.0 as usize].outlook;
+            let outlook = bootstrap.partitions[index.0 as usize].outlook;
             prop_assert_eq!(outlook == Outlook::Offline, ends.is_empty());
             prop_assert_eq!(outlook == Outlook::Behind, expected.is_disjoint(&former.isr));
         }
@@ -146,7 +153,7 @@ proptest! {
 
     #[test]
     fn epochs_and_producer_ids_jump_and_each_replica_may_truncate(reports in minority()) {
-        let state = Plan::new(&reports, false).unwrap().refounding.unwrap().state;
+        let state = Plan::new(&reports, false).unwrap().rebootstrap.unwrap().state;
         let image = state.image();
         prop_assert!(image.next_producer_id().0 > NEXT_PRODUCER.0 + 1_000_000_000);
         prop_assert!(image.brokers().all(|broker| broker.fenced && broker.epoch.0 > 1_000_000));
@@ -164,7 +171,7 @@ proptest! {
     #[test]
     fn new_reports_of_a_half_done_recovery_lead_to_its_end(reports in minority(), done in any::<[bool; 4]>()) {
         let plan = Plan::new(&reports, false).unwrap();
-        let founder = plan.refounding.as_ref().unwrap().node;
+        let initial_voter = plan.rebootstrap.as_ref().unwrap().node;
         let mut now = vec![];
         let mut left = BTreeSet::new();
         for (report, is_done) in reports.iter().zip(done) {
@@ -175,10 +182,10 @@ proptest! {
 
         let again = Plan::new(&now, false).unwrap();
         prop_assert_eq!(again.recovery, plan.recovery);
-        let expected = if left.contains(&founder) { plan.refounding.clone() } else { None };
-        prop_assert_eq!(&again.refounding, &expected);
+        let expected = if left.contains(&initial_voter) { plan.rebootstrap.clone() } else { None };
+        prop_assert_eq!(&again.rebootstrap, &expected);
         prop_assert!(left.iter().all(|node| again.strays[node] == plan.strays[node]));
-        left.remove(&founder);
+        left.remove(&initial_voter);
         prop_assert_eq!(again.joiners, left);
     }
 
@@ -194,20 +201,20 @@ proptest! {
 fn a_majority_with_its_logs_needs_no_recovery_unless_it_is_forced() {
     let mut reports: Vec<_> = (1..=3).map(|node| report(node, Some(copy(1, 2)), vec![])).collect();
     let plan = Plan::new(&reports, false).unwrap();
-    assert!(plan.refounding.is_none() && reports.iter().all(|report| plan.is_done(report)));
-    assert!(Plan::new(&reports, true).unwrap().refounding.is_some());
+    assert!(plan.rebootstrap.is_none() && reports.iter().all(|report| plan.is_done(report)));
+    assert!(Plan::new(&reports, true).unwrap().rebootstrap.is_some());
     reports[2].log_id = Uuid::max();
-    assert!(Plan::new(&reports, false).unwrap().refounding.is_some(), "node 3 has replaced its log");
+    assert!(Plan::new(&reports, false).unwrap().rebootstrap.is_some(), "node 3 has replaced its log");
 }
 
 #[test]
 fn a_node_that_has_heard_of_a_recovery_joins_it_unless_it_is_forced_to_outdate_it() {
     let reports = [Report { heard_of: 2, ..report(1, Some(copy(9, 9)), vec![]) }];
     let plan = Plan::new(&reports, false).unwrap();
-    assert_eq!((plan.recovery, plan.refounding, plan.joiners), (2, None, [NodeId(1)].into()));
+    assert_eq!((plan.recovery, plan.rebootstrap, plan.joiners), (2, None, [NodeId(1)].into()));
     let forced = Plan::new(&reports, true).unwrap();
     assert_eq!(forced.recovery, 3);
-    let state = forced.refounding.unwrap().state;
+    let state = forced.rebootstrap.unwrap().state;
     let mut partitions = state.image().topic(TOPIC).unwrap().partitions();
     assert!(partitions.all(|(_, partition)| partition.leader_epoch.0 >= 3_000_000));
 }
@@ -217,7 +224,7 @@ fn an_empty_log_is_the_best_only_if_it_begins_after_the_end_of_the_others() {
     let in_sync = |start: i64| {
         let filled = report(1, Some(copy(1, 2)), vec![log(0, Some((3, 900)))]);
         let plan = Plan::new(&[filled, report(2, None, vec![log(0, Some((-1, start)))])], false).unwrap();
-        plan.refounding.unwrap().partitions[0].in_sync.iter().map(|node| node.0).collect::<Vec<_>>()
+        plan.rebootstrap.unwrap().partitions[0].in_sync.iter().map(|node| node.0).collect::<Vec<_>>()
     };
     assert_eq!([0, 900, 901].map(in_sync), [[1], [1], [2]]);
 }
@@ -239,7 +246,7 @@ fn reports_that_do_not_belong_together_are_rejected() {
     assert_eq!(error(report(1, None, vec![])), PlanError::TwoReports { node: NodeId(1) });
     let foreign = Report { cluster_id: "d".to_owned(), ..report(2, None, vec![]) };
     assert!(matches!(error(foreign), PlanError::TwoClusters { .. }));
-    let apart = MetadataCopy { founders: BTreeMap::new(), ..copy(1, 2) };
+    let apart = MetadataCopy { initial_voters: BTreeMap::new(), ..copy(1, 2) };
     assert!(matches!(error(report(2, Some(apart), vec![])), PlanError::RecoveredApart { .. }));
     assert_eq!(error(report(2, Some(copy(1, 1)), vec![])), PlanError::Position { node: NodeId(2) });
     assert_eq!(Plan::new(&[report(2, None, vec![])], true), Err(PlanError::NoMetadata));
@@ -251,6 +258,6 @@ fn the_removals_of_survivors_are_cancelled_and_those_of_lost_nodes_go_on() {
     let records = vec![Record::NodeChanges(NodeChanges { departures, ..NodeChanges::default() })];
     let mut leaving = copy(1, 3);
     leaving.state.apply(3, &Batch { records }).unwrap();
-    let state = Plan::new(&[report(1, Some(leaving), vec![])], false).unwrap().refounding.unwrap().state;
+    let state = Plan::new(&[report(1, Some(leaving), vec![])], false).unwrap().rebootstrap.unwrap().state;
     assert_eq!([1, 2].map(|node| state.image().is_leaving(NodeId(node))), [false, true]);
 }

@@ -39,7 +39,7 @@ impl Bounds {
     }
 
     /// Returns the latest offset for ListOffsets (KIP-207). It is unavailable until the high watermark reaches the start of the
-    /// leader's epoch, since until then it may be lower than an earlier answer.
+    /// leader's epoch, since until then it may be lower than an earlier response.
     pub fn latest(&self, epoch_start: Offset) -> Result<Offset, ErrorCode> {
         if self.high_watermark >= epoch_start {
             Ok(self.high_watermark)
@@ -91,7 +91,7 @@ pub fn offset_lag(online: bool, high_watermark: Offset, end: Offset) -> i64 {
 ///
 /// Kafka's `ReplicaManager.fetchMessages` answers every error at once. For corrupt records, a failed disk or an unknown epoch
 /// the client would only repeat its request as fast as it can, so here these wait with the others.
-pub fn fetch_answers_at_once(error: ErrorCode) -> bool {
+pub fn fetch_responds_at_once(error: ErrorCode) -> bool {
     matches!(
         error,
         ErrorCode::OffsetOutOfRange

@@ -91,8 +91,12 @@ enum Stage {
     },
 }
 
-/// The immediate answer to an Open, if it cannot be answered with Ready by [`Follower::advance`].
-pub(super) fn answer_open(open: &PendingOpen, partition: Option<&Partition>, node: NodeId) -> Option<Body> {
+/// The immediate response to an Open, if it cannot be answered with Ready by [`Follower::advance`].
+pub(super) fn response_to_open(
+    open: &PendingOpen,
+    partition: Option<&Partition>,
+    node: NodeId,
+) -> Option<Body> {
     let Some(partition) = partition.filter(|known| known.partition_epoch >= open.partition_epoch) else {
         return Some(Body::NotYet);
     };
@@ -121,7 +125,7 @@ impl Follower {
 
         let has_opened = shared.partition.as_ref().is_some_and(|partition| {
             let open = shared.pending_open.as_ref();
-            open.is_some_and(|open| answer_open(open, Some(partition), shared.node).is_none())
+            open.is_some_and(|open| response_to_open(open, Some(partition), shared.node).is_none())
         });
         if has_opened {
             if let Some(PendingOpen { leader, id, .. }) = shared.pending_open.take() {

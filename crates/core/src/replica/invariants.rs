@@ -93,8 +93,8 @@ impl Replica {
             self.assert_message(action);
         }
 
-        let answers = actions.iter().filter(|action| matches!(action, Action::Answer { .. })).count();
-        assert_eq!(self.waiting() + answers, before.requests, "each request waits, or is answered once");
+        let responses = actions.iter().filter(|action| matches!(action, Action::Respond { .. })).count();
+        assert_eq!(self.waiting() + responses, before.requests, "each request waits, or is answered once");
         self.assert_role(&before, now, actions);
         if before.is_sampled {
             self.assert_deadline(now);

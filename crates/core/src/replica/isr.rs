@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 pub(super) struct IsrRequests {
     /// The request that is pending, or committed and not yet in the image.
     current: Option<Current>,
-    /// Whether an earlier request without an answer may still be executed, and which replicas it would add.
+    /// Whether an earlier request without a response may still be executed, and which replicas it would add.
     is_unknown: bool,
     maybe_added: BTreeSet<NodeId>,
     /// The replicas that the last rejected request would have added.

@@ -263,7 +263,7 @@ impl Leader {
         actions: &mut Vec<Action>,
     ) {
         match acks {
-            Acks::None => actions.push(Action::Answer { slot, result: Ok(first) }),
+            Acks::None => actions.push(Action::Respond { slot, result: Ok(first) }),
             Acks::Leader => self.until_durable.push(slot, first, last, deadline),
             Acks::All => self.until_committed.push(slot, first, last, deadline),
         }
@@ -281,7 +281,7 @@ impl Leader {
     pub fn tick(&mut self, shared: &Shared, now: Instant, actions: &mut Vec<Action>) {
         for pending in self.all_pending() {
             while let Some(slot) = pending.pop_expired(now) {
-                actions.push(Action::Answer { slot, result: Err(ErrorCode::RequestTimedOut) });
+                actions.push(Action::Respond { slot, result: Err(ErrorCode::RequestTimedOut) });
             }
         }
         for follower in self.followers.values_mut() {
@@ -338,7 +338,7 @@ impl Leader {
         }
 
         self.advance_resignation(shared, now, actions);
-        self.answer(shared, actions);
+        self.respond(shared, actions);
         self.departure = self.departure.next(&self.successors(shared), now);
         self.replicate(shared, now, actions);
         self.alter_isr(shared, now, actions);
@@ -404,15 +404,15 @@ impl Leader {
     /// Decides acknowledgements. `acks=1` is answered once the flushed offset has passed its records, `acks=all` once the high
     /// watermark has, and DeleteRecords once each replica in sync has raised its log start. While the ISR is smaller than
     /// `min.insync.replicas`, requests with `acks=all` that are still pending fail.
-    fn answer(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
+    fn respond(&mut self, shared: &Shared, actions: &mut Vec<Action>) {
         let durable = self.successors(shared).acknowledgeable();
         let waiting = self.until_durable.len();
-        self.until_durable.answer_below(durable, actions);
+        self.until_durable.respond_below(durable, actions);
         if self.until_durable.len() < waiting {
             self.acknowledged = self.acknowledged.max(durable);
         }
 
-        self.until_committed.answer_below(shared.log.high_watermark, actions);
+        self.until_committed.respond_below(shared.log.high_watermark, actions);
         if !shared.has_min_isr() {
             // The high watermark cannot advance, so pending acks fail at once instead of at their deadline.
             self.until_committed.fail_all(ErrorCode::NotEnoughReplicasAfterAppend, actions);
@@ -421,7 +421,7 @@ impl Leader {
             let members = self.isr_requests.maximal_isr(shared);
             let log_starts = members.filter_map(|node| Some(self.followers.get(&node)?.log_start));
             let least = log_starts.fold(shared.log.start, Ord::min);
-            self.until_deleted.answer_below(least, actions);
+            self.until_deleted.respond_below(least, actions);
         }
     }
 

@@ -12,7 +12,7 @@ use super::peer::Message;
 use super::successors::Handover;
 use crate::metadata::{FlushMode, Partition, PartitionEpoch, Tier};
 
-/// Identifies a pending request. The caller chooses the number, and reuses it only after the answer.
+/// Identifies a pending request. The caller chooses the number, and reuses it only after the response.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Slot(pub u64);
 
@@ -82,7 +82,7 @@ pub enum AlterOutcome {
     Committed,
     /// The controller has rejected this request, and will not carry it out later.
     Rejected,
-    /// No answer in time. The controller may still carry it out.
+    /// No response in time. The controller may still carry it out.
     Unknown,
 }
 
@@ -190,7 +190,7 @@ pub enum Action {
     /// Publish the new high watermark, and store it for the next startup.
     AdvanceHighWatermark(Offset),
     /// Answer a waiting request: with the base offset of its records or the log start, or an error. Each slot once.
-    Answer { slot: Slot, result: Result<Offset, ErrorCode> },
+    Respond { slot: Slot, result: Result<Offset, ErrorCode> },
     /// Ask the controller to elect any other leader (`ResignLeadership`), until it has decided, because writes hang or fail.
     Resign { epoch: LeaderEpoch, log: LogStatus },
     /// Ask the controller to elect one of the `successors`, which have all acknowledged records, until it has decided.

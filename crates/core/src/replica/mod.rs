@@ -38,7 +38,7 @@ mod successors;
 mod tests;
 mod tier;
 
-pub use bounds::{check_epoch, fetch_answers_at_once, offset_lag, Bounds, FetchAt};
+pub use bounds::{check_epoch, fetch_responds_at_once, offset_lag, Bounds, FetchAt};
 pub use cleaned::{Cleaned, LeaderCleaned};
 pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};

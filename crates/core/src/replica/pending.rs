@@ -49,16 +49,16 @@ impl PendingAcks {
     }
 
     /// Acknowledges the requests whose records all lie below `end`.
-    pub fn answer_below(&mut self, end: Offset, actions: &mut Vec<Action>) {
+    pub fn respond_below(&mut self, end: Offset, actions: &mut Vec<Action>) {
         while let Some(Pending { slot, first, .. }) = self.pop_below(end) {
-            actions.push(Action::Answer { slot, result: Ok(first) });
+            actions.push(Action::Respond { slot, result: Ok(first) });
         }
     }
 
     /// Answers all requests with this error.
     pub fn fail_all(&mut self, code: ErrorCode, actions: &mut Vec<Action>) {
         for Pending { slot, .. } in std::mem::take(self).by_last {
-            actions.push(Action::Answer { slot, result: Err(code) });
+            actions.push(Action::Respond { slot, result: Err(code) });
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The leader pushes up to [`APPENDS_MAX`] Appends ahead of the Acks, and never resends a single message.
 //! After a timeout, it opens a new replication session, which compares the logs again. Each session has its
-//! own [`OpenId`], so a late answer to an earlier one is ignored.
+//! own [`OpenId`], so a late response to an earlier one is ignored.
 //!
 //! Under steady load, a healthy follower may never be at the log end. The leader therefore records a
 //! *target*: an instant, and the log end at that instant. A follower that reaches the target counts as caught
@@ -26,7 +26,7 @@ use crate::metadata::PartitionEpoch;
 /// The timeout without progress after which the leader reopens the replication session, since a message may have been lost.
 pub(super) const RETRY: Duration = Duration::from_secs(1);
 /// The maximum retry timeout, which doubles with each unanswered Open. A follower with very many partitions may need seconds to
-/// answer all, and another Open invalidates the answer in flight.
+/// answer all, and another Open invalidates the response in flight.
 const RETRY_MAX: Duration = Duration::from_secs(4);
 /// After this time the leader asks again whether an offline replica has its log open, or a full one has space.
 const OFFLINE_RETRY: Duration = Duration::from_secs(5);
@@ -72,7 +72,7 @@ pub(super) struct Progress {
     attempt: u32,
     state: State,
     retry_at: Option<Instant>,
-    /// How long the next Open waits for its answer.
+    /// How long the next Open waits for its response.
     open_timeout: Duration,
     /// No retry happens before this, since the link was still carrying earlier messages.
     retry_held_until: Instant,

@@ -10,7 +10,7 @@ use norn_protocol::ErrorCode;
 use super::bounds::Bounds;
 use super::disk_space::Headroom;
 use super::disk_speed::DiskSpeed;
-use super::follower::{answer_open, Followed, Follower, PendingOpen};
+use super::follower::{response_to_open, Followed, Follower, PendingOpen};
 use super::leader::Leader;
 use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};
@@ -310,14 +310,14 @@ impl Replica {
                         assert!(is_in_log, "the offsets that a request waits for must be in the log");
                         leader.await_records(slot, acks, first, last, deadline, actions)
                     }
-                    _ => actions.push(Action::Answer { slot, result: Err(not_leading) }),
+                    _ => actions.push(Action::Respond { slot, result: Err(not_leading) }),
                 }
             }
             Event::AwaitLogStart { slot, start, deadline } => {
                 let not_leading = self.not_leading();
                 match &mut self.role {
                     Role::Leader(leader) => leader.await_log_start(slot, start, deadline),
-                    _ => actions.push(Action::Answer { slot, result: Err(not_leading) }),
+                    _ => actions.push(Action::Respond { slot, result: Err(not_leading) }),
                 }
             }
             Event::AlterPartitionAnswered { request, outcome } => {
@@ -447,11 +447,11 @@ impl Replica {
                 leader.is_superseded |= message.id.leader_epoch > leader.epoch();
             }
             let open = PendingOpen { leader: from, id: message.id, partition_epoch };
-            let answer = answer_open(&open, self.shared.partition.as_deref(), self.shared.node);
-            if matches!(answer, None | Some(Body::NotYet)) {
+            let response = response_to_open(&open, self.shared.partition.as_deref(), self.shared.node);
+            if matches!(response, None | Some(Body::NotYet)) {
                 self.shared.pending_open = Some(open);
             }
-            if let Some(body) = answer {
+            if let Some(body) = response {
                 actions.push(Action::Send { to: from, message: Message { id: message.id, body } });
             }
             return;

@@ -29,7 +29,7 @@ pub(super) fn together_max(earlier: i16, limit: i16) -> Option<usize> {
 
 /// A member's request to acquire records of one partition.
 #[derive(Clone, Copy, Debug)]
-pub struct Claim {
+pub struct AcquireRequest {
     pub holder: Holder,
     /// Whether the response has no records of other partitions.
     pub is_first: bool,
@@ -49,7 +49,7 @@ pub enum Restriction {
 
 /// The offsets that one acquire request has acquired so far.
 pub(super) struct Handout {
-    claim: Claim,
+    fencing_token: AcquireRequest,
     delivery_limit: i16,
     taken: usize,
     /// The member's own limit on the offsets.
@@ -60,9 +60,9 @@ pub(super) struct Handout {
 }
 
 impl Handout {
-    pub fn new(claim: Claim, delivery_limit: i16, record_limit: usize) -> Self {
+    pub fn new(request: AcquireRequest, delivery_limit: i16, record_limit: usize) -> Self {
         Handout {
-            claim,
+            fencing_token: request,
             delivery_limit,
             taken: 0,
             record_limit,
@@ -99,7 +99,7 @@ impl Handout {
                 return None;
             }
             self.restriction = Restriction::Apart;
-            if !self.claim.is_first {
+            if !self.fencing_token.is_first {
                 return None;
             }
             self.together_max = its_max;

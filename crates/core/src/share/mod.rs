@@ -13,7 +13,7 @@ mod tests;
 mod writes;
 
 pub use acks::{AckError, AckType, Acks};
-pub use handout::{Claim, Restriction};
+pub use handout::{AcquireRequest, Restriction};
 pub use partition::{Acquisition, Change, Holder, Outcome, Plan, SharePartition, Span, IN_FLIGHT_MAX};
 pub use runs::{count, Offsets};
 pub use writes::{WriteNumber, Writes};

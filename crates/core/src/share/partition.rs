@@ -11,7 +11,7 @@ use norn_protocol::types::Offset;
 
 use super::{
     acks::{AckError, AckType, Acks},
-    handout::{together_max, Claim, Handout, Restriction},
+    handout::{together_max, AcquireRequest, Handout, Restriction},
     runs::{count, Offsets, Runs},
 };
 use crate::{
@@ -234,7 +234,7 @@ impl SharePartition {
         Some(Plan { ranges, records_max: records.min(records_max) })
     }
 
-    /// As [`claim`](Self::claim), for a response that has only this partition.
+    /// As [`lock_records`](Self::lock_records), for a response that has only this partition.
     pub fn acquire(
         &mut self,
         holder: Holder,
@@ -242,31 +242,37 @@ impl SharePartition {
         settings: &GroupSettings,
         now: Instant,
     ) -> Acquisition {
-        self.claim(Claim { holder, is_first: true, batch_size: usize::MAX }, spans, settings, now).0
+        self.lock_records(
+            AcquireRequest { holder, is_first: true, batch_size: usize::MAX },
+            spans,
+            settings,
+            now,
+        )
+        .0
     }
 
     /// Locks the available records of these batches for a member, and archives batches without records. The spans must be
     /// ascending. They may have been read for an earlier state.
-    pub fn claim(
+    pub fn lock_records(
         &mut self,
-        claim: Claim,
+        request: AcquireRequest,
         spans: &[Span],
         settings: &GroupSettings,
         now: Instant,
     ) -> (Acquisition, Restriction) {
-        self.claim_at_most(usize::MAX, claim, spans, settings, now)
+        self.lock_at_most(usize::MAX, request, spans, settings, now)
     }
 
-    /// As [`claim`](Self::claim), for a member that takes no more than `record_limit` offsets, even if that splits a batch (KIP-1206).
-    pub fn claim_at_most(
+    /// As [`request`](Self::lock_records), for a member that takes no more than `record_limit` offsets, even if that splits a batch (KIP-1206).
+    pub fn lock_at_most(
         &mut self,
         record_limit: usize,
-        claim: Claim,
+        request: AcquireRequest,
         spans: &[Span],
         settings: &GroupSettings,
         now: Instant,
     ) -> (Acquisition, Restriction) {
-        let mut handout = Handout::new(claim, settings.share_delivery_count_limit, record_limit);
+        let mut handout = Handout::new(request, settings.share_delivery_count_limit, record_limit);
         let mut acquisition = Acquisition::default();
         let in_flight = self.in_flight();
         let until = now + settings.share_record_lock_duration;
@@ -280,11 +286,11 @@ impl SharePartition {
             let mut lock = |locked: &mut Runs<Lock>, offsets: Offsets, earlier: i16| {
                 let deliveries = earlier.saturating_add(1);
                 let is_last = deliveries >= settings.share_delivery_count_limit;
-                locked.insert(offsets.clone(), Lock { holder: claim.holder, deliveries, is_last, until });
-                acquisition.add(index, offsets, deliveries, claim.batch_size);
+                locked.insert(offsets.clone(), Lock { holder: request.holder, deliveries, is_last, until });
+                acquisition.add(index, offsets, deliveries, request.batch_size);
             };
             for (offsets, earlier) in self.available.within(span.offsets.clone()).collect::<Vec<_>>() {
-                let holds_locks = || self.locked.iter().any(|(_, lock)| lock.holder == claim.holder);
+                let holds_locks = || self.locked.iter().any(|(_, lock)| lock.holder == request.holder);
                 let Some(offsets) = handout.admit(offsets, earlier, holds_locks) else { break 'spans };
                 self.available.take(offsets.clone());
                 lock(&mut self.locked, offsets, earlier);
@@ -296,7 +302,7 @@ impl SharePartition {
         }
         self.advance_start();
         if cfg!(debug_assertions) {
-            self.check_acquisition(&acquisition, claim, record_limit, settings, now);
+            self.check_acquisition(&acquisition, request, record_limit, settings, now);
             self.check_growth(in_flight, spans, settings);
         }
         (acquisition, handout.restriction)

@@ -40,8 +40,8 @@ struct Write {
 }
 
 impl Write {
-    fn proves(self, needed: WriteNumber, asked: Instant) -> bool {
-        self.number >= needed && asked <= self.began + LEASE
+    fn proves(self, needed: WriteNumber, requested: Instant) -> bool {
+        self.number >= needed && requested <= self.began + LEASE
     }
 }
 
@@ -93,10 +93,10 @@ impl Writes {
         }
     }
 
-    /// Whether a member may get the records that it requested at the time `asked`. `needed` is the write that its admission has
+    /// Whether a member may get the records that it requested at the time `requested`. `needed` is the write that its admission has
     /// required. If not, a write that allows the delivery is in flight or required.
-    pub fn permits_delivery(&mut self, needed: WriteNumber, asked: Instant) -> bool {
-        let proves = |write: Option<Write>| write.is_some_and(|write| write.proves(needed, asked));
+    pub fn permits_delivery(&mut self, needed: WriteNumber, requested: Instant) -> bool {
+        let proves = |write: Option<Write>| write.is_some_and(|write| write.proves(needed, requested));
         self.is_required |= !proves(self.committed) && !proves(self.in_flight);
         proves(self.committed)
     }

@@ -261,7 +261,7 @@ impl Coordinator {
                 self.decide(&key, request, wall)
             };
             outcomes.push(decision.and_then(|decision| match decision {
-                Decision::Answer(snapshot) => Ok(snapshot),
+                Decision::Respond(snapshot) => Ok(snapshot),
                 Decision::Store(value) => {
                     let record = Record { key, value: value.map(Arc::new) };
                     bytes += record.bytes();

@@ -53,7 +53,7 @@ pub enum Event {
         result: Result<(), ErrorCode>,
     },
     TopicsDeleted,
-    /// The answer to [`Action::CheckTopics`].
+    /// The response to [`Action::CheckTopics`].
     TopicsChecked {
         deleted: Vec<TopicId>,
     },

@@ -11,8 +11,8 @@ use super::snapshot::{Progress, Snapshot, StateError, Version};
 use crate::Millis;
 
 pub(super) enum Decision {
-    /// The answer, which needs no write.
-    Answer(Option<Snapshot>),
+    /// The response, which needs no write.
+    Respond(Option<Snapshot>),
     /// The request succeeds once this value is committed. `None` is a tombstone.
     Store(Option<Stored>),
 }
@@ -24,10 +24,10 @@ pub(super) fn decide(
 ) -> Result<Decision, StateError> {
     match (request, stored) {
         (Request::Read | Request::Summarize | Request::Write { .. }, None) => Err(StateError::Missing),
-        (Request::Read, Some(stored)) => Ok(Decision::Answer(Some(stored.snapshot.clone()))),
+        (Request::Read, Some(stored)) => Ok(Decision::Respond(Some(stored.snapshot.clone()))),
         (Request::Summarize, Some(Stored { snapshot, .. })) => {
             let progress = Progress { start_offset: snapshot.progress.start_offset, batches: vec![] };
-            Ok(Decision::Answer(Some(Snapshot { progress, ..*snapshot })))
+            Ok(Decision::Respond(Some(Snapshot { progress, ..*snapshot })))
         }
         (Request::Write { replaces, leader_epoch, progress }, Some(stored)) => {
             write(stored, replaces, Snapshot { version: replaces.next(), leader_epoch, progress }, wall)
@@ -37,13 +37,13 @@ pub(super) fn decide(
             Some(stored),
         ) if fence.is_before(stored.fence) => Err(StateError::Stale),
         (Request::Initialize { fence, .. }, Some(stored)) if fence == stored.fence => {
-            Ok(Decision::Answer(None))
+            Ok(Decision::Respond(None))
         }
         (Request::Initialize { fence, start_offset }, _) => initialize(stored, fence, start_offset, wall),
         (Request::Ensure { fence, .. }, Some(stored)) if fence != stored.fence => {
             Ok(Decision::Store(Some(Stored { fence, ..stored.clone() })))
         }
-        (Request::Ensure { .. }, Some(_)) => Ok(Decision::Answer(None)),
+        (Request::Ensure { .. }, Some(_)) => Ok(Decision::Respond(None)),
         (Request::Ensure { fence, start_offset }, None) => initialize(None, fence, start_offset, wall),
         // A missing state is deleted too: a deposed coordinator may not know it, and only a commit shows that this
         // one is not deposed.
@@ -68,7 +68,7 @@ fn write(stored: &Stored, replaces: Version, new: Snapshot, wall: Millis) -> Res
     } else if new.leader_epoch < old.leader_epoch {
         Err(StateError::Deposed)
     } else if new == *old {
-        Ok(Decision::Answer(None))
+        Ok(Decision::Respond(None))
     } else if replaces != old.version {
         Err(StateError::Stale)
     } else {

@@ -275,7 +275,7 @@ proptest! {
         let mut rig = Rig::new();
         rig.ask(Request::Initialize { fence: fence(0), start_offset: Some(Offset(0)) }).unwrap();
         let mut sent = Vec::<(i64, Request)>::new();
-        let mut asked = BTreeMap::new();
+        let mut requested = BTreeMap::new();
         let mut floor = 0;
         let mut replaced = BTreeSet::new();
         for (number, (kind, choice)) in (1_i64..).zip(steps) {
@@ -298,14 +298,14 @@ proptest! {
                 }
                 4..=7 if !sent.is_empty() => {
                     let call = sent[sent.len() - 1 - choice % sent.len().min(4)].clone();
-                    asked.insert(rig.submit(vec![(key(0), call.1.clone())]), call);
+                    requested.insert(rig.submit(vec![(key(0), call.1.clone())]), call);
                 }
                 8..=9 => rig.end_append(Ok(())),
                 10 => rig.end_append(Err(ErrorCode::NotEnoughReplicas)),
                 _ => rig.fail_over(choice.is_multiple_of(2)),
             }
             for (slot, response) in std::mem::take(&mut rig.replies) {
-                let (start, request) = asked.remove(&slot).unwrap();
+                let (start, request) = requested.remove(&slot).unwrap();
                 if response == Ok(vec![Ok(None)]) {
                     floor = floor.max(start);
                     if let Request::Write { replaces: Version { state_epoch, snapshot_epoch }, .. } = request {

@@ -50,17 +50,17 @@ impl<'a> Adoption<'a> {
         self.last_tiered().into_iter().chain(self.last_untiered()).collect()
     }
 
-    /// Returns the tiered state to commit. `answers` has the comparison for each of the [`Self::questions`].
-    pub fn decide(&self, answers: &BTreeMap<Offset, Comparison>) -> Tier {
+    /// Returns the tiered state to commit. `responses` has the comparison for each of the [`Self::questions`].
+    pub fn decide(&self, responses: &BTreeMap<Offset, Comparison>) -> Tier {
         // The log has deleted these records and later ones, as it may while tiering is off. They would return with a gap after them.
         if !self.tier.has_records() && self.newest.end < self.log.start {
             return self.newest.tier_up_to(self.tier.end);
         }
-        if self.last_tiered().is_some_and(|offset| answers[&offset] == Comparison::Different) {
+        if self.last_tiered().is_some_and(|offset| responses[&offset] == Comparison::Different) {
             // The point of divergence is unknown, so all local records are uploaded again.
             return self.newest.tier_up_to(self.log.start.max(self.tier.start));
         }
-        let is_shared = self.last_untiered().is_none_or(|offset| match answers[&offset] {
+        let is_shared = self.last_untiered().is_none_or(|offset| match responses[&offset] {
             Comparison::Same => true,
             Comparison::Different => false,
             Comparison::Unknown { epoch, newest_ms } => {

@@ -1,6 +1,6 @@
-//! The commands of `norn tier` and their answers, as JSON in Norn's private API.
+//! The commands of `norn tier` and their responses, as JSON in Norn's private API.
 //!
-//! Each answer has a bounded size, so the client asks for one topic or one page after the other.
+//! Each response has a bounded size, so the client asks for one topic or one page after the other.
 
 mod codec;
 
@@ -56,9 +56,9 @@ pub enum Command {
         #[serde(rename = "is_brief")]
         detail: Detail,
     },
-    /// Answered with [`Claims`].
+    /// Answered with [`Leases`].
     #[serde(rename = "tier_claims")]
-    Claims { cluster: String },
+    Leases { cluster: String },
     /// A page of [`PartitionStatus`]. With `is_led`, it has only the partitions that the broker leads.
     #[serde(rename = "tier_status")]
     Status { is_led: bool, after: Option<(String, i32)> },
@@ -87,11 +87,11 @@ pub enum Command {
     /// Sets the groups' offsets in all restored topics that still await them. Answered with [`RestoredGroups`].
     #[serde(rename = "tier_restore_groups")]
     RestoreGroups {},
-    /// Ends the deletion delay of everything that the topic has deleted so far. The answer says whether the topic is gone from
+    /// Ends the deletion delay of everything that the topic has deleted so far. The response says whether the topic is gone from
     /// the store.
     #[serde(rename = "tier_purge")]
     Purge { source: Source },
-    /// Reopens this cluster's folder after a takeover. The answer says whether the cluster is already the owner.
+    /// Reopens this cluster's folder after a takeover. The response says whether the cluster is already the owner.
     #[serde(rename = "tier_reclaim")]
     Reclaim {},
     /// A dry run of a purge, which fails as the purge would but removes nothing. Norn 0.5 does not support it.
@@ -151,7 +151,7 @@ impl Restore {
 
 /// A failure has the same fields as that of any other private command.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Answer<T> {
+pub struct TierResponse<T> {
     pub error_code: i16,
     #[serde(default)]
     pub error: String,
@@ -169,7 +169,7 @@ pub struct Described {
 /// The leases under the requested cluster id, except those of the answering cluster. While a cluster with that id runs, one lease
 /// name changes in each of its intervals.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Claims {
+pub struct Leases {
     pub names: Vec<String>,
     /// The longest interval among these leases and the answering cluster.
     pub interval_ms: u64,

@@ -1,6 +1,6 @@
 //! Decides when a request to the object store is retried, and when its failure is final.
 //!
-//! All times count from the first attempt. The caller ends the request at the first answer that a retry cannot change.
+//! All times count from the first attempt. The caller ends the request at the first response that a retry cannot change.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ impl Attempts {
         if let Next::AfterStall(_) = self.next {
             self.stalled_after = self.stalled_after.map(|after| after * 2);
         }
-        self.await_answer(now);
+        self.await_response(now);
         true
     }
 
@@ -90,11 +90,11 @@ impl Attempts {
     /// Records that an attempt did not find the object. Returns whether to confirm that with a new attempt, which replaces all
     /// attempts in flight.
     pub fn doubts_miss(&mut self, now: Duration) -> bool {
-        self.await_answer(now);
+        self.await_response(now);
         !std::mem::replace(&mut self.has_missed, true)
     }
 
-    fn await_answer(&mut self, now: Duration) {
+    fn await_response(&mut self, now: Duration) {
         self.next = self.stalled_after.map_or(Next::Never, |after| Next::AfterStall(now + after));
     }
 }
@@ -109,7 +109,7 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// The seconds at which a request that gets no answer is sent again.
+    /// The seconds at which a request that gets no response is sent again.
     fn repetitions(mut attempts: Attempts) -> Vec<u64> {
         let mut seconds = vec![];
         while let Some(due) = attempts.due() {
@@ -142,7 +142,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(256) })]
 
         #[test]
-        fn a_store_that_is_down_is_asked_twelve_times_within_two_seconds(randoms in any::<[u8; 11]>()) {
+        fn a_store_that_is_down_is_queried_twelve_times_within_two_seconds(randoms in any::<[u8; 11]>()) {
             let mut attempts = Attempts::hedged(MINUTE, 0);
             let mut now = Duration::ZERO;
             for random in randoms {

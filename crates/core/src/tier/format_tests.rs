@@ -11,9 +11,9 @@ use proptest::{prelude::*, sample::Index};
 use uuid::Uuid;
 
 use super::{
-    claim::Claim,
     envelope::{seal_as, FormatError},
     extension::{DropCause, Dropped},
+    fencing_token::FencingToken,
     footer::{Chunk, Footer},
     lease::{Lease, LeaseState, OwnerEpoch},
     manifest::{EpochStart, Manifest, ObjectEntry},
@@ -180,19 +180,20 @@ fn a_later_version_is_not_mistaken_for_corruption() {
 }
 
 #[test]
-fn a_lease_has_its_stored_name_which_is_also_that_of_a_claim() {
-    let claim = Claim(0x12);
+fn a_lease_has_its_stored_name_which_is_also_that_of_a_fencing_token() {
+    let fencing_token = FencingToken(0x12);
     let states =
         [(LeaseState::Held, "held"), (LeaseState::Isolated, "isolated"), (LeaseState::Released, "released")];
     for (state, word) in states {
-        let lease = Lease { claim, epoch: 3, renewal: 4, state, ..Lease::new(0xab, Duration::from_secs(30)) };
+        let lease =
+            Lease { fencing_token, epoch: 3, renewal: 4, state, ..Lease::new(0xab, Duration::from_secs(30)) };
         let name = format!("a/claim-0000000000000012-00000000000000ab-3-4-30000-{word}");
         assert_eq!(lease.name("a"), name);
         assert_eq!(Lease::of_name(&name), Some(lease));
-        assert_eq!(Claim::of_name(&name), Some(claim));
+        assert_eq!(FencingToken::of_name(&name), Some(fencing_token));
         assert_eq!(Lease::of_name(&format!("{name}#1")), None);
     }
-    assert_eq!(Lease::of_name(&claim.name("a", 0xab)), None);
+    assert_eq!(Lease::of_name(&fencing_token.name("a", 0xab)), None);
 }
 
 #[test]

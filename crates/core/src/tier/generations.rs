@@ -1,110 +1,110 @@
 //! Keeps the listing of leases short, however old the cluster is.
 //!
 //! Each renewal deletes a name. A versioned bucket keeps a delete marker for it, and a listing must skip all markers in its range.
-//! The names of leases sort by their claims, so a listing can begin after the markers if the claim keeps rising. The upper bits of a
+//! The names of leases sort by their fencing tokens, so a listing can begin after the markers if the fencing token keeps rising. The upper bits of a
 //! claim are therefore its *generation*, and the owner begins the next generation after a fixed number of renewals.
 //!
-//! A listing begins one generation below the committed claim, and misses no lease that matters:
+//! A listing begins one generation below the committed fencing token, and misses no lease that matters:
 //! - A generation begins only after all leases from before the present one are deleted.
-//! - A broker that sees a claim above its own stops renewing. Its last confirmation expires long before the next generation ends.
-//! - Rivals are recognised by higher claims and by owner epochs, whose names sort after the start.
+//! - A broker that sees a fencing token above its own stops renewing. Its last confirmation expires long before the next generation ends.
+//! - Rivals are recognised by higher fencing tokens and by owner epochs, whose names sort after the start.
 //!
 //! The names themselves are those of feature level 7, so every release that lists the whole folder sees the same leases.
 //! Overwriting one name instead would hide the renewals from those releases, and would pile up versions under that name.
 
-use super::{candidacy::is_announcement, Claim, Lease};
+use super::{candidacy::is_announcement, FencingToken, Lease};
 
 /// The number of renewals per broker in a generation. A listing skips at most twice as many delete markers per broker.
 const RENEWALS_PER_GENERATION: u32 = 64;
-/// The bits of a claim below its generation: 32 random bits, and 10 that count ordinary raises.
+/// The bits of a fencing token below its generation: 32 random bits, and 10 that count ordinary raises.
 const GENERATION_SHIFT: u32 = 42;
 /// No generation begins after this one, so that half of the counter remains for ordinary raises.
 const GENERATION_MAX: u64 = u64::MAX >> (GENERATION_SHIFT + 1);
 
-fn generation(claim: Claim) -> u64 {
-    claim.0 >> GENERATION_SHIFT
+fn generation(fencing_token: FencingToken) -> u64 {
+    fencing_token.0 >> GENERATION_SHIFT
 }
 
-/// The lowest claim of the generation before that of `claim`.
-fn previous_generation(claim: Claim) -> Claim {
-    Claim(generation(claim).saturating_sub(1) << GENERATION_SHIFT)
+/// The lowest claim of the generation before that of `fencing_token`.
+fn previous_generation(fencing_token: FencingToken) -> FencingToken {
+    FencingToken(generation(fencing_token).saturating_sub(1) << GENERATION_SHIFT)
 }
 
-/// The lowest claim of the generation after that of `claim`, with a random lower half.
-pub fn next_generation(claim: Claim, random: u32) -> Claim {
-    Claim(((generation(claim) + 1) << GENERATION_SHIFT) | u64::from(random))
+/// The lowest claim of the generation after that of `fencing_token`, with a random lower half.
+pub fn next_generation(fencing_token: FencingToken, random: u32) -> FencingToken {
+    FencingToken(((generation(fencing_token) + 1) << GENERATION_SHIFT) | u64::from(random))
 }
 
 /// A name that sorts directly before those of the leases with this claim.
-fn name_before(folder: &str, claim: Claim) -> String {
-    format!("{folder}/claim-{:016x}", claim.0)
+fn name_before(folder: &str, fencing_token: FencingToken) -> String {
+    format!("{folder}/claim-{:016x}", fencing_token.0)
 }
 
 /// Returns the name of a probe's test object in a bucket. It sorts among the current leases, so that the owner removes one that
 /// is left behind.
-pub fn trial_name(folder: &str, committed: Claim, nonce: u64) -> String {
+pub fn trial_name(folder: &str, committed: FencingToken, nonce: u64) -> String {
     if generation(committed) == 0 {
-        return Claim::TRIAL.name(folder, nonce);
+        return FencingToken::TRIAL.name(folder, nonce);
     }
-    Claim::TRIAL.name(&name_before(folder, committed), nonce)
+    FencingToken::TRIAL.name(&name_before(folder, committed), nonce)
 }
 
-/// The claim of a lease, or of a cluster below feature level 7. An announcement says nothing of where the leases are.
-pub fn claim_of(name: &str) -> Option<Claim> {
+/// The fencing token of a lease, or of a cluster below feature level 7. An announcement says nothing of where the leases are.
+pub fn fencing_token_of(name: &str) -> Option<FencingToken> {
     if Lease::of_name(name).is_some_and(|lease| is_announcement(&lease)) {
         return None;
     }
-    Claim::of_name(name).filter(|claim| *claim != Claim::TRIAL)
+    FencingToken::of_name(name).filter(|fencing_token| *fencing_token != FencingToken::TRIAL)
 }
 
 /// One process's view of the lease generations in a bucket.
 #[derive(Debug, Default)]
 pub struct Generations {
     /// The lowest claim that the next listing must include. `None` before the first listing.
-    start: Option<Claim>,
+    start: Option<FencingToken>,
     /// The lowest claim in the last listing.
-    oldest: Option<Claim>,
+    oldest: Option<FencingToken>,
     /// The generation of this process's last lease, and the number of its renewals in it.
     generation: u64,
     renewals: u32,
 }
 
 impl Generations {
-    /// The name after which the next listing begins, or `None` for the whole folder. If that listing has no claim, the caller lists
-    /// the whole folder too: the claim may have risen while the store was full.
-    pub fn start_after(&self, folder: &str, committed: Claim) -> Option<String> {
+    /// The name after which the next listing begins, or `None` for the whole folder. If that listing has no fencing token, the caller lists
+    /// the whole folder too: the fencing token may have risen while the store was full.
+    pub fn start_after(&self, folder: &str, committed: FencingToken) -> Option<String> {
         let start = self.start.unwrap_or(previous_generation(committed));
-        (start > Claim::TRIAL).then(|| name_before(folder, start))
+        (start > FencingToken::TRIAL).then(|| name_before(folder, start))
     }
 
     /// Records the result of a listing. A lease stays within later listings until it is deleted.
     pub fn listed(&mut self, names: &[String]) {
-        let claims = || names.iter().filter_map(|name| claim_of(name));
-        let newest = claims().max().unwrap_or_default();
-        self.oldest = claims().min();
+        let fencing_tokens = || names.iter().filter_map(|name| fencing_token_of(name));
+        let newest = fencing_tokens().max().unwrap_or_default();
+        self.oldest = fencing_tokens().min();
         self.start = Some(previous_generation(newest).min(self.oldest.unwrap_or_default()));
         for announcement in names.iter().filter_map(|name| Lease::of_name(name)).filter(is_announcement) {
-            self.include(announcement.claim);
+            self.include(announcement.fencing_token);
         }
     }
 
-    /// Makes the next listing include this claim. A cluster from a backup announces itself with a claim of an old generation.
-    pub fn include(&mut self, claim: Claim) {
-        self.start = self.start.map(|start| start.min(claim));
+    /// Makes the next listing include this claim. A cluster from a backup announces itself with a fencing token of an old generation.
+    pub fn include(&mut self, fencing_token: FencingToken) {
+        self.start = self.start.map(|start| start.min(fencing_token));
     }
 
     /// Records that this process puts a lease with this claim.
-    pub fn renewing(&mut self, claim: Claim) {
-        self.include(claim);
-        if self.generation != generation(claim) {
-            self.generation = generation(claim);
+    pub fn renewing(&mut self, fencing_token: FencingToken) {
+        self.include(fencing_token);
+        if self.generation != generation(fencing_token) {
+            self.generation = generation(fencing_token);
             self.renewals = 0;
         }
         self.renewals = self.renewals.saturating_add(1);
     }
 
-    /// Whether the owner should commit the [`next_generation`] of its claim.
-    pub fn is_next_due(&self, committed: Claim) -> bool {
+    /// Whether the owner should commit the [`next_generation`] of its fencing token.
+    pub fn is_next_due(&self, committed: FencingToken) -> bool {
         let present = generation(committed);
         let has_lasted = self.generation == present && self.renewals >= RENEWALS_PER_GENERATION;
         let has_no_older_lease = self.oldest.is_some_and(|oldest| generation(oldest) == present);
@@ -121,17 +121,17 @@ mod tests {
 
     const FOLDER: &str = "c/store-1";
 
-    fn lease(claim: Claim, holder: u64, renewal: u64) -> String {
-        Lease { claim, epoch: 1, renewal, ..Lease::new(holder, Duration::from_secs(30)) }.name(FOLDER)
+    fn lease(fencing_token: FencingToken, holder: u64, renewal: u64) -> String {
+        Lease { fencing_token, epoch: 1, renewal, ..Lease::new(holder, Duration::from_secs(30)) }.name(FOLDER)
     }
 
-    fn in_generation(generation: u64) -> Claim {
-        Claim((generation << GENERATION_SHIFT) + 7)
+    fn in_generation(generation: u64) -> FencingToken {
+        FencingToken((generation << GENERATION_SHIFT) + 7)
     }
 
     #[test]
     fn a_listing_has_each_lease_and_skips_a_bounded_number_of_deleted_names() {
-        let mut committed = Claim(1);
+        let mut committed = FencingToken(1);
         let mut brokers: [Generations; 3] = Default::default();
         let mut leases = vec![String::new(); brokers.len()];
         let mut deleted = BTreeSet::new();
@@ -174,9 +174,10 @@ mod tests {
     }
 
     #[test]
-    fn an_announcement_with_an_old_claim_is_listed_until_it_is_deleted() {
+    fn an_announcement_with_an_old_fencing_token_is_listed_until_it_is_deleted() {
         let old = in_generation(2);
-        let announcement = Lease { claim: old, ..Lease::new(2, Duration::from_secs(30)) }.name(FOLDER);
+        let announcement =
+            Lease { fencing_token: old, ..Lease::new(2, Duration::from_secs(30)) }.name(FOLDER);
         let present = lease(in_generation(5), 1, 0);
         let mut generations = Generations::default();
         generations.listed(&[announcement.clone(), present.clone()]);
@@ -193,7 +194,7 @@ mod tests {
         generations.listed(&[lease(committed, 1, 0)]);
         let after = generations.start_after(FOLDER, committed).unwrap();
         let trial = trial_name(FOLDER, committed, 3);
-        assert_eq!(Claim::of_name(&trial), Some(Claim::TRIAL));
+        assert_eq!(FencingToken::of_name(&trial), Some(FencingToken::TRIAL));
         let epoch = OwnerEpoch::new(1, 1).name(FOLDER);
         for name in [marker_name(FOLDER), closed_name(FOLDER), reopened_name(FOLDER, 1), epoch, trial] {
             assert!(name > after, "{name}");

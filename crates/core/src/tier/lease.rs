@@ -14,7 +14,7 @@ use std::time::Duration;
 use norn_protocol::types::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{cluster_folder, Claim};
+use super::{cluster_folder, FencingToken};
 
 /// A longer interval in a lease counts as this one, so that a garbled name cannot block the store forever.
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);
@@ -76,10 +76,10 @@ impl OwnerEpoch {
 /// A broker's lease on the store, which shows that it is alive. All fields are in the object's name, so one listing shows all
 /// leases.
 ///
-/// The name begins like that of a [`Claim`], so clusters below feature level 7 respect it too.
+/// The name begins like that of a [`FencingToken`], so clusters below feature level 7 respect it too.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lease {
-    pub claim: Claim,
+    pub fencing_token: FencingToken,
     /// The number of the owner epoch.
     pub epoch: u64,
     /// A random number of the broker's process.
@@ -116,21 +116,34 @@ impl LeaseState {
 impl Lease {
     /// The lease of a process that has not written one yet.
     pub fn new(holder: u64, interval: Duration) -> Lease {
-        Lease { claim: Claim::default(), epoch: 0, holder, renewal: 0, interval, state: LeaseState::Released }
+        Lease {
+            fencing_token: FencingToken::default(),
+            epoch: 0,
+            holder,
+            renewal: 0,
+            interval,
+            state: LeaseState::Released,
+        }
     }
 
     pub fn name(&self, folder: &str) -> String {
-        let claim = self.claim.name(folder, self.holder);
-        format!("{claim}-{}-{}-{}-{}", self.epoch, self.renewal, self.interval.as_millis(), self.state.word())
+        let fencing_token = self.fencing_token.name(folder, self.holder);
+        format!(
+            "{fencing_token}-{}-{}-{}-{}",
+            self.epoch,
+            self.renewal,
+            self.interval.as_millis(),
+            self.state.word()
+        )
     }
 
-    /// Reverses [`Lease::name`]. The claim of a cluster below feature level 7 is no lease.
+    /// Reverses [`Lease::name`]. The fencing token of a cluster below feature level 7 is no lease.
     pub fn of_name(name: &str) -> Option<Lease> {
         let fields: Vec<_> = name.rsplit_once("/claim-")?.1.split('-').collect();
         let [_, holder, epoch, renewal, interval_ms, word] = fields[..] else { return None };
         let states = [LeaseState::Held, LeaseState::Isolated, LeaseState::Released];
         Some(Lease {
-            claim: Claim::of_name(name)?,
+            fencing_token: FencingToken::of_name(name)?,
             epoch: epoch.parse().ok()?,
             holder: u64::from_str_radix(holder, 16).ok()?,
             renewal: renewal.parse().ok()?,

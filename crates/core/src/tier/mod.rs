@@ -3,7 +3,7 @@
 //! | subject | modules |
 //! | --- | --- |
 //! | formats | `name`, `envelope`, `object`, `footer`, `manifest`, `extension`, `lease` |
-//! | which clone of a cluster may write | `ownership`, `candidacy`, `claim` |
+//! | which clone of a cluster may write | `ownership`, `candidacy`, `fencing_token` |
 //! | where a listing of leases begins | `generations` |
 //! | the manifests of other writers | `adoption`, `fork`, `divergence` |
 //! | uploads, and the next manifest | `schedule`, `uploads`, `revision`, `description`, `commit` |
@@ -16,13 +16,13 @@ mod adoption;
 pub mod api;
 mod attempts;
 pub mod candidacy;
-mod claim;
 mod commit;
 mod deletion;
 mod description;
 mod divergence;
 mod envelope;
 mod extension;
+mod fencing_token;
 mod footer;
 mod fork;
 #[cfg(test)]
@@ -56,13 +56,13 @@ mod uploads;
 
 pub use adoption::{Adoption, Comparison};
 pub use attempts::Attempts;
-pub use claim::{store_folder, Claim};
 pub use commit::{TierChange, TierCommit};
 pub use deletion::{Delay, Retirement};
 pub use description::Description;
 pub use divergence::Divergence;
 pub use envelope::FormatError;
 pub use extension::{DropCause, Dropped, Extension};
+pub use fencing_token::{store_folder, FencingToken};
 pub use footer::{Chunk, Footer};
 pub use fork::{fork_id, is_fork, is_fork_of};
 pub use lease::{

@@ -21,12 +21,12 @@
 //! - A rival can be silent only because it is restarting. A process that has seen a clone running therefore
 //!   does not take over on silence.
 //!
-//! A cluster that sees a foreign epoch or a higher claim (the fencing token) resigns, and only reads while
+//! A cluster that sees a foreign epoch or a higher fencing token resigns, and only reads while
 //! the other cluster may be running. If the store is too full for a new epoch, a provisional owner may delete
 //! but not upload (`tier/owner/keeper/provisional.rs` in the broker).
 //!
 //! A store of feature level 6 has claims, but neither epochs nor leases. After the upgrade, the cluster waits
-//! until those claims are silent, as it would for leases, and then creates the first epoch.
+//! until those fencing tokens are silent, as it would for leases, and then creates the first epoch.
 //!
 //! Ownership has two known limits. While the store accepts no puts, no lease shows that the original runs, so
 //! a clone with the same addresses may delete objects. A new owner also forgets that tiering was disabled, if
@@ -42,7 +42,7 @@ use std::{
 
 use super::{
     candidacy::{is_announcement, is_endpoints_name},
-    closed_name, marker_name, Claim, Lease, LeaseState, OwnerEpoch,
+    closed_name, marker_name, FencingToken, Lease, LeaseState, OwnerEpoch,
 };
 use crate::metadata::TierStore;
 
@@ -53,9 +53,9 @@ pub const CONFIRMED_INTERVALS: u32 = 2;
 /// The number of listings with a renewal that proves that a lease holder is alive. The first may only show the last puts of a
 /// stopped process.
 const RENEWALS_OF_LIVING: u32 = 2;
-/// The number of listings with a new claim that proves that a cluster below feature level 7 is alive. Such a cluster retries a
+/// The number of listings with a new fencing token that proves that a cluster below feature level 7 is alive. Such a cluster retries a
 /// put under another name.
-const CLAIMS_OF_LIVING: u32 = 3;
+const LEASES_OF_LIVING: u32 = 3;
 /// The number of intervals without a renewal after which the owner seems gone. A takeover waits for five.
 const QUIET_INTERVALS: u32 = 3;
 
@@ -69,8 +69,8 @@ pub struct OwnerListing {
     leases: BTreeMap<String, Lease>,
     announcements: BTreeMap<String, Lease>,
     endpoints: BTreeSet<String>,
-    /// The claims of clusters below feature level 7.
-    claims: BTreeMap<String, Claim>,
+    /// The fencing tokens of clusters below feature level 7.
+    fencing_tokens: BTreeMap<String, FencingToken>,
     /// The test objects of probes, and unfinished puts.
     temporary: BTreeSet<String>,
 }
@@ -83,7 +83,7 @@ impl OwnerListing {
                 listing.has_marker = true;
             } else if name == closed_name(folder) {
                 listing.is_closed = true;
-            } else if name.contains('#') || Claim::of_name(&name) == Some(Claim::TRIAL) {
+            } else if name.contains('#') || FencingToken::of_name(&name) == Some(FencingToken::TRIAL) {
                 listing.temporary.insert(name);
             } else if name.contains("/reopened-") {
                 listing.reopenings.insert(name);
@@ -95,8 +95,8 @@ impl OwnerListing {
                 listing.announcements.insert(name, announcement);
             } else if let Some(lease) = Lease::of_name(&name) {
                 listing.leases.insert(name, lease);
-            } else if let Some(claim) = Claim::of_name(&name) {
-                listing.claims.insert(name, claim);
+            } else if let Some(fencing_token) = FencingToken::of_name(&name) {
+                listing.fencing_tokens.insert(name, fencing_token);
             }
         }
         listing
@@ -128,10 +128,11 @@ impl OwnerListing {
         self.leases.values().map(|lease| lease.epoch).fold(self.epoch(), u64::max).saturating_add(1)
     }
 
-    /// The highest claim, without those of the owners before `epoch`.
-    fn claim_since(&self, epoch: u64) -> Claim {
-        let leased = self.leases.values().filter(|lease| lease.epoch >= epoch).map(|lease| lease.claim);
-        leased.chain(self.claims.values().copied()).max().unwrap_or_default()
+    /// The highest fencing token, without those of the owners before `epoch`.
+    fn fencing_token_since(&self, epoch: u64) -> FencingToken {
+        let leased =
+            self.leases.values().filter(|lease| lease.epoch >= epoch).map(|lease| lease.fencing_token);
+        leased.chain(self.fencing_tokens.values().copied()).max().unwrap_or_default()
     }
 
     /// The longest time between the renewals of a lease.
@@ -198,8 +199,8 @@ pub enum OwnerStep {
     Resign,
     /// Only read, since another cluster may run.
     Wait,
-    /// Commit the epoch with this number, and a claim above this one.
-    Acquire { number: u64, above: Claim },
+    /// Commit the epoch with this number, and a fencing token above this one.
+    Acquire { number: u64, above: FencingToken },
     /// Create the object of the committed epoch.
     Create,
     /// Renew the lease. The broker may change the store if it attempted a renewal just before the listing, and some lease is not
@@ -232,7 +233,7 @@ pub struct OwnerWatch {
     silence: Duration,
     has_seen_renewal: bool,
     unknown_peers: BTreeMap<u64, UnknownPeer>,
-    new_claims: u32,
+    new_fencing_tokens: u32,
     /// Whether a clone has run concurrently with this process. A lack of renewals then proves nothing, since the clone may only
     /// be restarting.
     has_seen_clone: bool,
@@ -251,7 +252,7 @@ impl OwnerWatch {
             silence: Duration::ZERO,
             has_seen_renewal: false,
             unknown_peers: BTreeMap::new(),
-            new_claims: 0,
+            new_fencing_tokens: 0,
             has_seen_clone: false,
         }
     }
@@ -260,7 +261,7 @@ impl OwnerWatch {
     pub fn forget_clone(&mut self) {
         self.has_seen_clone = false;
         self.unknown_peers.clear();
-        self.new_claims = 0;
+        self.new_fencing_tokens = 0;
     }
 
     /// Whether any lease has appeared since this process's first listing.
@@ -317,7 +318,7 @@ impl OwnerWatch {
         let acquire = OwnerStep::Acquire {
             // Numbers have no gaps, so that rivals contend for the same name.
             number: own.max(listing.next_epoch()),
-            above: facts.store.claim.max(listing.claim_since(0)),
+            above: facts.store.fencing_token.max(listing.fencing_token_since(0)),
         };
         if facts.store.is_superseded {
             let is_gone = self.is_silent(listing, self.task_interval) && !self.has_seen_clone;
@@ -325,10 +326,10 @@ impl OwnerWatch {
         }
 
         // An epoch takes effect with its first lease. Until then, the former owner may have gone on for any time.
-        let claim = listing.claim_since(if listing.has_lease_of(own) { own } else { 0 });
+        let fencing_token = listing.fencing_token_since(if listing.has_lease_of(own) { own } else { 0 });
         let has_foreign_epoch = listing.epoch() >= own.max(1) && !facts.is_named;
         let has_later_lease = listing.leases.values().any(|lease| lease.epoch > own);
-        if has_foreign_epoch || has_later_lease || claim > facts.store.claim {
+        if has_foreign_epoch || has_later_lease || fencing_token > facts.store.fencing_token {
             return OwnerStep::Resign;
         }
 
@@ -360,7 +361,7 @@ impl OwnerWatch {
 
     /// Whether no former process of this cluster uses the store any more.
     fn is_vacant(&self, listing: &OwnerListing, facts: &OwnerFacts) -> bool {
-        let was_never_owned = facts.store.claim == Claim::default();
+        let was_never_owned = facts.store.fencing_token == FencingToken::default();
         if facts.is_private || was_never_owned || (facts.is_member && listing.leases.is_empty()) {
             return true;
         }
@@ -371,12 +372,13 @@ impl OwnerWatch {
 
     fn is_silent(&self, listing: &OwnerListing, interval_min: Duration) -> bool {
         let stated = listing.interval();
-        let assumed = if listing.claims.is_empty() { self.interval } else { self.task_interval };
+        let assumed = if listing.fencing_tokens.is_empty() { self.interval } else { self.task_interval };
         self.silence >= stated.unwrap_or(assumed).max(interval_min).saturating_mul(SILENT_CHECKS)
     }
 
     fn measure_silence(&mut self, listing: &OwnerListing, now: Instant) {
-        let names: BTreeSet<_> = listing.leases.keys().chain(listing.claims.keys()).cloned().collect();
+        let names: BTreeSet<_> =
+            listing.leases.keys().chain(listing.fencing_tokens.keys()).cloned().collect();
         if let Some(before) = self.listed_at.replace(now) {
             if names.is_subset(&self.seen) {
                 // A longer gap may be an outage of the store, in which nobody could renew a lease.
@@ -407,13 +409,13 @@ impl OwnerWatch {
             self.has_seen_clone |= unknown_peer.rises >= RENEWALS_OF_LIVING;
         }
 
-        if self.listed_at.is_some() && listing.claims.keys().any(|name| !self.seen.contains(name)) {
-            self.new_claims = self.new_claims.saturating_add(1);
-            self.has_seen_clone |= self.new_claims >= CLAIMS_OF_LIVING;
+        if self.listed_at.is_some() && listing.fencing_tokens.keys().any(|name| !self.seen.contains(name)) {
+            self.new_fencing_tokens = self.new_fencing_tokens.saturating_add(1);
+            self.has_seen_clone |= self.new_fencing_tokens >= LEASES_OF_LIVING;
         }
     }
 
-    /// The names that a broker deletes after [`OwnerStep::Own`]. The highest claim is always kept, since it tells a cluster from
+    /// The names that a broker deletes after [`OwnerStep::Own`]. The highest fencing token is always kept, since it tells a cluster from
     /// a backup that its metadata is old.
     pub fn obsolete(&mut self, listing: &OwnerListing, facts: &OwnerFacts) -> Vec<String> {
         let Some(own) = facts.written.filter(|lease| lease.epoch == facts.epoch.number) else {
@@ -422,7 +424,7 @@ impl OwnerWatch {
         let mut names: Vec<_> = listing.temporary.intersection(&self.temporary).cloned().collect();
         self.temporary = listing.temporary.clone();
         names.extend(listing.epochs.range(..own.epoch).map(|(_, name)| name.clone()));
-        names.extend(listing.claims.keys().cloned());
+        names.extend(listing.fencing_tokens.keys().cloned());
         names.extend(listing.announcements.keys().cloned());
         for (name, lease) in &listing.leases {
             let has_ended = if lease.holder == own.holder {
@@ -431,7 +433,7 @@ impl OwnerWatch {
                 // An isolated broker does not know which others run.
                 own.state == LeaseState::Held && !facts.holders.contains(&lease.holder)
             };
-            if lease.epoch < own.epoch || (has_ended && lease.claim <= own.claim) {
+            if lease.epoch < own.epoch || (has_ended && lease.fencing_token <= own.fencing_token) {
                 names.push(name.clone());
             }
         }

@@ -244,8 +244,8 @@ proptest! {
         let newest = manifest(4, &[(3, stored)]);
         let log_end = tiered + untiered;
         let adoption = Adoption::new(&tier, &newest, Offset::ZERO..Offset(log_end));
-        let answer = |offset: Offset| (offset, if offset.0 < parted { Comparison::Same } else { Comparison::Different });
-        let adopted = adoption.decide(&adoption.questions().into_iter().map(answer).collect());
+        let response = |offset: Offset| (offset, if offset.0 < parted { Comparison::Same } else { Comparison::Different });
+        let adopted = adoption.decide(&adoption.questions().into_iter().map(response).collect());
         prop_assert!(adopted.end.0.min(log_end) <= parted);
         prop_assert_eq!(adopted.end.0 == stored, log_end.min(stored) <= parted);
     }
@@ -285,8 +285,8 @@ fn records_that_cannot_be_compared_stay_unless_retention_would_delete_them() {
         newest.trim(Offset(start));
         let adoption = Adoption::new(&tier, &newest, Offset::ZERO..Offset(5))
             .with_retention(Retention { ms, bytes }, 1000);
-        let answers = adoption.questions().into_iter().map(|offset| (offset, unknown)).collect();
-        assert_eq!(adoption.decide(&answers).end, Offset(end), "{start} {ms:?} {bytes:?}");
+        let responses = adoption.questions().into_iter().map(|offset| (offset, unknown)).collect();
+        assert_eq!(adoption.decide(&responses).end, Offset(end), "{start} {ms:?} {bytes:?}");
     }
 }
 

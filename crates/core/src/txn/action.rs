@@ -39,13 +39,13 @@ pub enum Action {
     },
 }
 
-pub type Response = Result<Answer, ErrorCode>;
+pub type Response = Result<TxnReply, ErrorCode>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
-    /// The answer to `Event::Request`.
+pub enum TxnReply {
+    /// The response to `Event::Request`.
     Owner(Producer),
-    /// The answer to `Event::FindOpen`.
+    /// The response to `Event::FindOpen`.
     IsOpen(bool),
 }
 

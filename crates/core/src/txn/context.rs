@@ -16,7 +16,7 @@ use crate::Millis;
 #[derive(Debug)]
 pub(super) enum Appender {
     Id(Arc<str>),
-    /// The answer to `Event::FindOpen`.
+    /// The response to `Event::FindOpen`.
     Search(Slot),
 }
 

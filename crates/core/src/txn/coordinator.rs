@@ -10,15 +10,15 @@ use std::time::Instant;
 use norn_protocol::batch::{self, BatchHeader};
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerId};
 
-use super::action::{Action, Answer};
+use super::action::{Action, TxnReply};
 use super::config::TxnConfig;
 use super::context::{Appender, Appends, StepContext};
+use super::coordinator_state::TxnCoordinatorState;
 use super::entry::{self, from_append, Entry};
 use super::event::Event;
 use super::records::Record;
 use super::rules;
 use super::state::{Producer, State, TopicPartition, Transaction};
-use super::testimony::Testimony;
 use crate::group::{RecordError, Slot};
 use crate::reload::{replay, same, Logged, Reload};
 use crate::state_limit::Growth;
@@ -113,7 +113,7 @@ impl Coordinator {
             Event::Appended { token, result } => match ctx.appends.pending.remove(&token) {
                 Some(Appender::Id(id)) => ids.change(id, now, |entry| entry.appended(result, ctx)),
                 Some(Appender::Search(slot)) => {
-                    ctx.reply(slot, result.map(|_| Answer::IsOpen(false)).map_err(from_append))
+                    ctx.reply(slot, result.map(|_| TxnReply::IsOpen(false)).map_err(from_append))
                 }
                 None => {}
             },
@@ -179,13 +179,17 @@ impl Coordinator {
 
     /// Returns the coordinator's committed state for a producer's transactions in a partition, or `None` if no id has that
     /// producer.
-    pub fn testimony(&self, producer_id: ProducerId, partition: &TopicPartition) -> Option<Testimony> {
+    pub fn coordinator_state(
+        &self,
+        producer_id: ProducerId,
+        partition: &TopicPartition,
+    ) -> Option<TxnCoordinatorState> {
         let (found, id) = self.ids.producers.range((producer_id, Arc::<str>::from(""))..).next()?;
         if *found != producer_id {
             return None;
         }
         let txn = self.describe(id)?;
-        Some(Testimony::new(txn, partition))
+        Some(TxnCoordinatorState::new(txn, partition))
     }
 
     /// The id whose ongoing transaction is of this producer.
@@ -312,7 +316,7 @@ impl Ids {
             self.open.range((producer_id, none.clone())..).take_while(|(other, _)| *other == producer_id);
         let mut open = open.filter_map(|(_, id)| self.entries.get(id)?.state());
         if open.any(|txn| txn.partitions.contains(partition)) {
-            ctx.reply(slot, Ok(Answer::IsOpen(true)))
+            ctx.reply(slot, Ok(TxnReply::IsOpen(true)))
         } else {
             ctx.append(vec![Record { id: none, value: None }], Some(Appender::Search(slot)))
         }

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{ErrorCode, Offset, ProducerId};
 
-use super::action::{Action, Answer, Note, Response};
+use super::action::{Action, Note, Response, TxnReply};
 use super::calls::Marker;
 use super::config::TxnConfig;
 use super::context::{Appender, StepContext};
@@ -421,7 +421,7 @@ impl Entry {
 
 /// The response to a request that has succeeded with this state.
 fn owner(state: &Option<Transaction>) -> Response {
-    state.as_ref().map(|txn| Answer::Owner(txn.owner())).ok_or(ErrorCode::InvalidProducerIdMapping)
+    state.as_ref().map(|txn| TxnReply::Owner(txn.owner())).ok_or(ErrorCode::InvalidProducerIdMapping)
 }
 
 /// The error for a client whose record the log has rejected. It retries, unless the record is too large.

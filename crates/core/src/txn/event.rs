@@ -40,7 +40,7 @@ pub enum Event {
     DeadlineReached,
 }
 
-/// A request for one transactional id. Its answer is the producer that owns the id afterwards.
+/// A request for one transactional id. Its response is the producer that owns the id afterwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Request {
     /// InitProducerId. A client that names its `expected` producer only wants a new epoch, and fences nobody else (KIP-360).

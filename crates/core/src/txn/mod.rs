@@ -10,23 +10,23 @@ mod calls;
 mod config;
 mod context;
 mod coordinator;
+mod coordinator_state;
 mod entry;
 mod event;
 mod invariants;
 mod records;
 mod rules;
 mod state;
-mod testimony;
 
 #[cfg(test)]
 mod tests;
 
 pub use aborts::Aborts;
-pub use action::{Action, Answer, Note, Response};
+pub use action::{Action, Note, Response, TxnReply};
 pub use calls::{Marker, Verification};
 pub use config::{TxnConfig, TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC};
 pub use coordinator::{Coordinator, Loader};
+pub use coordinator_state::TxnCoordinatorState;
 pub use event::{Event, Request};
 pub use records::Record;
 pub use state::{Producer, State, TopicPartition, Transaction};
-pub use testimony::Testimony;

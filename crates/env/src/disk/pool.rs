@@ -1,6 +1,6 @@
 //! The worker threads of one disk.
 //!
-//! A [`Pool`] has one *lane*, a queue with a few threads, per kind of work. So a write does not wait behind segment fsyncs, and a
+//! A [`Pool`] has one queue, with a few threads, per kind of work. So a write does not wait behind segment fsyncs, and a
 //! read does not wait behind a truncation. Threads start on demand and exit when idle. The queues need no limit, since each job
 //! either has a task waiting for it or holds a file descriptor.
 
@@ -22,9 +22,9 @@ use crate::sync::{Mutex, MutexGuard};
 /// Idle time after which a thread ends.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// A kind of disk work with its own queue and threads. Different lanes do not block each other.
+/// A kind of disk work with its own queue and threads. Different queues do not block each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Lane {
+pub(super) enum QueueKind {
     /// Writes: copies into the page cache, normally short.
     Write,
     /// Reads that missed the page cache.
@@ -44,42 +44,49 @@ thread_local! {
     static RUNS_TOGETHER: Cell<bool> = const { Cell::new(false) };
 }
 
-impl Lane {
-    const ALL: [Lane; 6] = [Lane::Write, Lane::Read, Lane::Sync, Lane::Meta, Lane::Together, Lane::Close];
+impl QueueKind {
+    const ALL: [QueueKind; 6] = [
+        QueueKind::Write,
+        QueueKind::Read,
+        QueueKind::Sync,
+        QueueKind::Meta,
+        QueueKind::Together,
+        QueueKind::Close,
+    ];
 
-    /// Returns the maximum number of threads of this lane. Fsyncs and reads benefit from a deep device queue. Each lane has at
+    /// Returns the maximum number of threads of this queue. Fsyncs and reads benefit from a deep device queue. Each queue has at
     /// least two threads, in case one blocks on the device.
     fn threads_max(self, threads: DiskThreads) -> usize {
         let stated = match self {
-            Lane::Read | Lane::Sync => threads.io,
-            Lane::Write => threads.io / 2,
-            Lane::Together => threads.recovery,
-            Lane::Meta | Lane::Close => threads.background / 2,
+            QueueKind::Read | QueueKind::Sync => threads.io,
+            QueueKind::Write => threads.io / 2,
+            QueueKind::Together => threads.recovery,
+            QueueKind::Meta | QueueKind::Close => threads.background / 2,
         };
         stated.max(2)
     }
 
     const fn letter(self) -> char {
         match self {
-            Lane::Write => 'w',
-            Lane::Read => 'r',
-            Lane::Sync => 's',
-            Lane::Meta => 'm',
-            Lane::Together => 't',
-            Lane::Close => 'c',
+            QueueKind::Write => 'w',
+            QueueKind::Read => 'r',
+            QueueKind::Sync => 's',
+            QueueKind::Meta => 'm',
+            QueueKind::Together => 't',
+            QueueKind::Close => 'c',
         }
     }
 }
 
 /// The threads and queues of one disk. After it is dropped, the threads complete the queued jobs and end.
 pub(super) struct Pool {
-    lanes: [Arc<Queue>; Lane::ALL.len()],
+    queues: [Arc<Queue>; QueueKind::ALL.len()],
 }
 
 type Job = Box<dyn FnOnce() + Send>;
 
 struct Queue {
-    lane: Lane,
+    kind: QueueKind,
     state: Mutex<State>,
     work: Condvar,
 }
@@ -98,27 +105,27 @@ struct State {
 impl Pool {
     pub(super) fn new() -> Pool {
         Pool {
-            lanes: Lane::ALL.map(|lane| {
-                Arc::new(Queue { lane, state: Mutex::new(State::default()), work: Condvar::new() })
+            queues: QueueKind::ALL.map(|kind| {
+                Arc::new(Queue { kind, state: Mutex::new(State::default()), work: Condvar::new() })
             }),
         }
     }
 
     pub(super) fn set_threads(&self, threads: DiskThreads) {
-        for queue in &self.lanes {
+        for queue in &self.queues {
             queue.lock().limits = threads;
         }
     }
 
     pub(super) fn closer(&self) -> Closer {
-        Closer(self.lanes[Lane::Close as usize].clone())
+        Closer(self.queues[QueueKind::Close as usize].clone())
     }
 
-    /// Runs `op` on a thread of the lane. It begins when the returned future is first polled, and runs to its end
+    /// Runs `op` on a thread of the queue. It begins when the returned future is first polled, and runs to its end
     /// even if that is dropped.
     pub(super) async fn run<T: Send + 'static>(
         &self,
-        lane: Lane,
+        kind: QueueKind,
         op: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         if RUNS_TOGETHER.get() {
@@ -128,8 +135,8 @@ impl Pool {
         let job: Job = Box::new(move || {
             let _caller_left = done.send(op());
         });
-        Queue::push(&self.lanes[lane as usize], job)?;
-        answer(result).await
+        Queue::push(&self.queues[kind as usize], job)?;
+        await_result(result).await
     }
 
     /// Polls `f` on one pool thread, which runs each [`Pool::run`] call of `f` inline and so saves two thread switches per call.
@@ -141,7 +148,7 @@ impl Pool {
     {
         let mut f = Box::pin(f);
         let runtime = tokio::runtime::Handle::current();
-        let polled = self.run(Lane::Together, move || {
+        let polled = self.run(QueueKind::Together, move || {
             let _timers_work = runtime.enter();
             let nested = RUNS_TOGETHER.replace(true);
             // The caller's task polls it again if it is pending.
@@ -162,7 +169,7 @@ impl Pool {
     /// even without a caller.
     pub(super) async fn run_then(
         &self,
-        lane: Lane,
+        kind: QueueKind,
         op: impl FnOnce() -> io::Result<()> + Send + 'static,
         then: impl FnOnce() -> io::Result<()> + Send + 'static,
     ) -> io::Result<impl Future<Output = io::Result<()>>> {
@@ -176,9 +183,9 @@ impl Pool {
                 let _caller_left = all_done.send(then());
             }
         });
-        Queue::push(&self.lanes[lane as usize], job)?;
-        answer(result).await?;
-        Ok(answer(last_result))
+        Queue::push(&self.queues[kind as usize], job)?;
+        await_result(result).await?;
+        Ok(await_result(last_result))
     }
 }
 
@@ -199,7 +206,7 @@ pub(super) fn is_run_together() -> bool {
     RUNS_TOGETHER.get()
 }
 
-pub(super) async fn answer<T>(result: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
+pub(super) async fn await_result<T>(result: oneshot::Receiver<io::Result<T>>) -> io::Result<T> {
     result
         .await
         .unwrap_or_else(|_| Err(io::Error::other("disk worker thread ended without returning a result")))
@@ -207,7 +214,7 @@ pub(super) async fn answer<T>(result: oneshot::Receiver<io::Result<T>>) -> io::R
 
 impl Drop for Pool {
     fn drop(&mut self) {
-        for queue in &self.lanes {
+        for queue in &self.queues {
             queue.lock().closed = true;
             queue.work.notify_all();
         }
@@ -237,13 +244,13 @@ impl Queue {
             self.work.notify_one();
             return Ok(());
         }
-        if state.threads >= self.lane.threads_max(state.limits) {
+        if state.threads >= self.kind.threads_max(state.limits) {
             return Ok(());
         }
         state.called = true;
         state.threads += 1;
 
-        let name = format!("norn-disk-{}{}", self.lane.letter(), state.threads);
+        let name = format!("norn-disk-{}{}", self.kind.letter(), state.threads);
         let alone = state.threads == 1;
         drop(state);
         let queue = self.clone();
@@ -254,7 +261,7 @@ impl Queue {
                 let mut state = self.lock();
                 state.called = false;
                 state.threads -= 1;
-                // The other threads of this lane will take the job.
+                // The other threads of this queue will take the job.
                 if !alone {
                     return Ok(());
                 }
@@ -305,21 +312,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_lane_that_stalls_does_not_stall_another() {
+    async fn a_queue_that_stalls_does_not_stall_another() {
         let pool = Pool::new();
         let (release, stalled) = mpsc::channel::<()>();
         let stalled = Arc::new(Mutex::new(stalled));
-        let mut syncs: Vec<_> = (0..2 * Lane::Sync.threads_max(DiskThreads::default()))
+        let mut syncs: Vec<_> = (0..2 * QueueKind::Sync.threads_max(DiskThreads::default()))
             .map(|_| {
                 let stalled = stalled.clone();
-                Box::pin(pool.run(Lane::Sync, move || stalled.lock().recv().map_err(io::Error::other)))
+                Box::pin(pool.run(QueueKind::Sync, move || stalled.lock().recv().map_err(io::Error::other)))
             })
             .collect();
         for sync in &mut syncs {
             assert!(sync.now_or_never().is_none());
         }
-        for lane in [Lane::Write, Lane::Read, Lane::Meta] {
-            assert_eq!(pool.run(lane, || Ok(1)).await.unwrap(), 1);
+        for kind in [QueueKind::Write, QueueKind::Read, QueueKind::Meta] {
+            assert_eq!(pool.run(kind, || Ok(1)).await.unwrap(), 1);
         }
         drop(release);
         assert!(join_all(syncs).await.into_iter().all(|sync| sync.is_err()));
@@ -342,21 +349,22 @@ mod tests {
     #[tokio::test]
     async fn few_threads_handle_a_burst() {
         let pool = Pool::new();
-        let jobs =
-            (0..1000).map(|_| pool.run(Lane::Write, || Ok(std::thread::current().name().map(str::to_owned))));
+        let jobs = (0..1000)
+            .map(|_| pool.run(QueueKind::Write, || Ok(std::thread::current().name().map(str::to_owned))));
         let threads: BTreeSet<_> =
             join_all(jobs).await.into_iter().map(|name| name.unwrap().unwrap()).collect();
-        assert!(threads.len() <= Lane::Write.threads_max(DiskThreads::default()), "{threads:?}");
+        assert!(threads.len() <= QueueKind::Write.threads_max(DiskThreads::default()), "{threads:?}");
         assert!(threads.iter().all(|name| name.starts_with("norn-disk-w")), "{threads:?}");
     }
 
     #[tokio::test]
-    async fn a_lane_runs_as_many_jobs_at_once_as_it_is_given_threads() {
+    async fn a_queue_runs_as_many_jobs_at_once_as_it_is_given_threads() {
         let pool = Pool::new();
         pool.set_threads(DiskThreads { io: 20, ..DiskThreads::default() });
         let all_run = Arc::new(std::sync::Barrier::new(20));
-        let job =
-            |all_run: Arc<std::sync::Barrier>| pool.run(Lane::Sync, move || Ok(all_run.wait().is_leader()));
+        let job = |all_run: Arc<std::sync::Barrier>| {
+            pool.run(QueueKind::Sync, move || Ok(all_run.wait().is_leader()))
+        };
         let jobs = join_all((0..20).map(|_| job(all_run.clone())));
         assert!(tokio::time::timeout(Duration::from_secs(60), jobs).await.is_ok());
     }
@@ -365,9 +373,9 @@ mod tests {
     async fn one_stalled_job_does_not_hold_the_rest_of_its_burst() {
         let pool = Pool::new();
         let (release, stalled) = mpsc::channel::<()>();
-        let mut stuck = Box::pin(pool.run(Lane::Write, move || Ok(stalled.recv().is_err())));
+        let mut stuck = Box::pin(pool.run(QueueKind::Write, move || Ok(stalled.recv().is_err())));
         assert!((&mut stuck).now_or_never().is_none());
-        let others = join_all((0..100).map(|i| pool.run(Lane::Write, move || Ok(i)))).await;
+        let others = join_all((0..100).map(|i| pool.run(QueueKind::Write, move || Ok(i)))).await;
         assert_eq!(others.len(), 100);
         drop(release);
         assert!(stuck.await.unwrap());
@@ -378,13 +386,13 @@ mod tests {
         let pool = Pool::new();
         let (release, held) = mpsc::channel::<()>();
         let then = move || held.recv().map_err(io::Error::other);
-        let last = pool.run_then(Lane::Write, || Ok(()), then).await.unwrap();
+        let last = pool.run_then(QueueKind::Write, || Ok(()), then).await.unwrap();
         drop(release);
         assert!(last.await.is_err());
 
         let (ran, runs) = mpsc::channel::<()>();
         let then = move || ran.send(()).map_err(io::Error::other);
-        let failed = pool.run_then(Lane::Write, || Err(io::ErrorKind::StorageFull.into()), then).await;
+        let failed = pool.run_then(QueueKind::Write, || Err(io::ErrorKind::StorageFull.into()), then).await;
         assert_eq!(failed.err().unwrap().kind(), io::ErrorKind::StorageFull);
         assert!(runs.recv().is_err());
     }
@@ -394,7 +402,8 @@ mod tests {
         let pool = Arc::new(Pool::new());
         let shared = pool.clone();
         let together = pool.run_together(async move {
-            let thread = || shared.run(Lane::Meta, || Ok(std::thread::current().name().map(str::to_owned)));
+            let thread =
+                || shared.run(QueueKind::Meta, || Ok(std::thread::current().name().map(str::to_owned)));
             let first = [thread().await.unwrap(), thread().await.unwrap()];
             tokio::time::sleep(Duration::from_millis(1)).await;
             // The timer may have expired before it was polled. This always waits.
@@ -411,8 +420,8 @@ mod tests {
         let pool = Pool::new();
         for i in 0..50 {
             let done = done.clone();
-            let _begun =
-                Box::pin(pool.run(Lane::Meta, move || done.send(i).map_err(io::Error::other))).now_or_never();
+            let _begun = Box::pin(pool.run(QueueKind::Meta, move || done.send(i).map_err(io::Error::other)))
+                .now_or_never();
         }
         drop((pool, done));
         assert_eq!(results.iter().collect::<BTreeSet<_>>().len(), 50);

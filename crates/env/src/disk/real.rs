@@ -20,7 +20,7 @@ use super::obstacle::obstacle;
 use super::open_file::OpenFile;
 use super::page_cache::PageCache;
 use super::pending_reads::PendingReads;
-use super::pool::{Lane, Pool};
+use super::pool::{Pool, QueueKind};
 use super::readers::Readers;
 use super::rounds::Rounds;
 use super::{DirEntry, DiskThreads, Open, Space};
@@ -145,7 +145,7 @@ impl Disk {
 
     pub(super) async fn lock(&self, name: &str) -> io::Result<DirLock> {
         let path = self.0.root.join(name);
-        self.run_opening(Lane::Meta, move || {
+        self.run_opening(QueueKind::Meta, move || {
             let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
             match file.try_lock() {
                 Ok(()) => Ok(DirLock { _locked: file }),
@@ -164,7 +164,7 @@ impl Disk {
         let full = self.0.root.join(path);
         let readers = self.1;
         let file = self
-            .run_opening(Lane::Meta, move || {
+            .run_opening(QueueKind::Meta, move || {
                 let file = readers.open(&full, how)?;
                 // Only an open for reading succeeds on a directory.
                 if how == Open::Read && file.metadata()?.is_dir() {
@@ -189,17 +189,17 @@ impl Disk {
 
     pub(super) async fn create_dir_all(&self, path: &str) -> io::Result<()> {
         let path = self.0.root.join(path);
-        self.run(Lane::Meta, move || fs::create_dir_all(path)).await
+        self.run(QueueKind::Meta, move || fs::create_dir_all(path)).await
     }
 
     pub(super) async fn remove_dir(&self, path: &str) -> io::Result<()> {
         let path = self.0.root.join(path);
-        self.run_opening(Lane::Meta, move || fs::remove_dir_all(&path)).await
+        self.run_opening(QueueKind::Meta, move || fs::remove_dir_all(&path)).await
     }
 
     pub(super) async fn list(&self, dir: &str) -> io::Result<Vec<DirEntry>> {
         let dir = self.0.root.join(dir);
-        self.run_opening(Lane::Meta, move || {
+        self.run_opening(QueueKind::Meta, move || {
             let mut entries = Vec::new();
             for entry in fs::read_dir(&dir)? {
                 let entry = entry?;
@@ -222,14 +222,14 @@ impl Disk {
     pub(super) async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let from = self.0.root.join(from);
         let to = self.0.root.join(to);
-        self.run(Lane::Meta, move || fs::rename(from, to)).await
+        self.run(QueueKind::Meta, move || fs::rename(from, to)).await
     }
 
     pub(super) async fn replace_file(&self, path: &str, temporary: &str, bufs: Vec<Bytes>) -> io::Result<()> {
         let path = self.0.root.join(path);
         let temporary = self.0.root.join(temporary);
         let dir = path.parent().unwrap_or(&self.0.root).to_owned();
-        self.run_opening(Lane::Sync, move || {
+        self.run_opening(QueueKind::Sync, move || {
             let file = OpenOptions::new().write(true).create(true).truncate(true).open(&temporary)?;
             write_all(&file, 0, bufs.clone())?;
             file.sync_data()?;
@@ -243,12 +243,12 @@ impl Disk {
 
     pub(super) async fn remove(&self, path: &str) -> io::Result<()> {
         let path = self.0.root.join(path);
-        self.run(Lane::Meta, move || fs::remove_file(path)).await
+        self.run(QueueKind::Meta, move || fs::remove_file(path)).await
     }
 
     pub(super) async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let dir = self.0.root.join(dir);
-        self.run_opening(Lane::Sync, move || {
+        self.run_opening(QueueKind::Sync, move || {
             OpenOptions::new().read(true).custom_flags(libc::O_DIRECTORY).open(&dir)?.sync_all()
         })
         .await
@@ -256,17 +256,17 @@ impl Disk {
 
     pub(super) async fn exists(&self, path: &str) -> io::Result<bool> {
         let path = self.0.root.join(path);
-        self.run(Lane::Meta, move || path.try_exists()).await
+        self.run(QueueKind::Meta, move || path.try_exists()).await
     }
 
     pub(super) async fn is_link(&self, path: &str) -> io::Result<bool> {
         let path = self.0.root.join(path);
-        self.run(Lane::Meta, move || Ok(fs::symlink_metadata(&path)?.is_symlink())).await
+        self.run(QueueKind::Meta, move || Ok(fs::symlink_metadata(&path)?.is_symlink())).await
     }
 
     pub(super) async fn space(&self) -> io::Result<Space> {
         let shared = self.0.clone();
-        self.run(Lane::Meta, move || space(&shared.root)).await
+        self.run(QueueKind::Meta, move || space(&shared.root)).await
     }
 
     pub(super) async fn start_write_back(&self, files: Vec<File>) {
@@ -276,7 +276,7 @@ impl Disk {
             }
             Ok(())
         };
-        let _only_a_hint = self.run(Lane::Sync, start_all).await;
+        let _only_a_hint = self.run(QueueKind::Sync, start_all).await;
     }
 
     pub(super) async fn run_together<F>(&self, f: F) -> io::Result<F::Output>
@@ -289,17 +289,17 @@ impl Disk {
 
     async fn run<T: Send + 'static>(
         &self,
-        lane: Lane,
+        kind: QueueKind,
         op: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
-        self.0.pool.run(lane, op).await
+        self.0.pool.run(kind, op).await
     }
 
     /// Like [`Disk::run`], for an `op` that begins by opening a file. If no descriptor is free, `op` has done nothing yet, and is
     /// tried again for a while.
     async fn run_opening<T: Send + 'static>(
         &self,
-        lane: Lane,
+        kind: QueueKind,
         op: impl Fn() -> io::Result<T> + Send + Sync + 'static,
     ) -> io::Result<T> {
         let op = Arc::new(op);
@@ -307,7 +307,7 @@ impl Disk {
         let mut deadline = None;
         loop {
             let this_time = op.clone();
-            let error = match self.run(lane, move || this_time()).await {
+            let error = match self.run(kind, move || this_time()).await {
                 Err(error) if descriptors::ran_out(&error) => error,
                 done => {
                     if deadline.is_some() {
@@ -381,7 +381,7 @@ impl File {
 
     pub(super) async fn write_at(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let opened = self.0.clone();
-        self.0.disk.run(Lane::Write, move || opened.write(pos, bufs)).await
+        self.0.disk.run(QueueKind::Write, move || opened.write(pos, bufs)).await
     }
 
     pub(super) async fn write_with_others(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
@@ -389,7 +389,7 @@ impl File {
         let opened = self.0.clone();
         let write = move || opened.write_named(pos, bufs);
         if is_long {
-            return self.0.disk.run(Lane::Write, write).await;
+            return self.0.disk.run(QueueKind::Write, write).await;
         }
         let Shared { pool, rounds, .. } = &*self.0.disk.0;
         rounds.write(pool, Box::new(write)).await
@@ -404,23 +404,23 @@ impl File {
         let written = self.0.clone();
         let sync = self.0.clone();
         let write = move || written.write_named(pos, bufs);
-        self.0.disk.0.pool.run_then(Lane::Write, write, move || sync.sync_data()).await
+        self.0.disk.0.pool.run_then(QueueKind::Write, write, move || sync.sync_data()).await
     }
 
     pub(super) async fn write_and_sync(&self, pos: u64, bufs: Vec<Bytes>) -> io::Result<()> {
         let opened = self.0.clone();
         let both = move || opened.write_named(pos, bufs).and_then(|()| opened.sync_data());
-        self.0.disk.run(Lane::Write, both).await
+        self.0.disk.run(QueueKind::Write, both).await
     }
 
     pub(super) async fn sync_data(&self) -> io::Result<()> {
         let opened = self.0.clone();
-        self.0.disk.run(Lane::Sync, move || opened.sync_data()).await
+        self.0.disk.run(QueueKind::Sync, move || opened.sync_data()).await
     }
 
     pub(super) async fn check_name(&self) -> io::Result<()> {
         let opened = self.0.clone();
-        self.0.disk.run(Lane::Write, move || opened.check_name()).await
+        self.0.disk.run(QueueKind::Write, move || opened.check_name()).await
     }
 
     pub(super) fn sync_has_failed(&self) -> bool {
@@ -428,15 +428,15 @@ impl File {
     }
 
     pub(super) async fn truncate(&self, len: u64) -> io::Result<()> {
-        self.run(Lane::Meta, move |file| file.set_len(len)).await
+        self.run(QueueKind::Meta, move |file| file.set_len(len)).await
     }
 
     pub(super) async fn allocate(&self, len: u64) -> io::Result<()> {
-        self.run(Lane::Meta, move |file| allocate(file, len)).await
+        self.run(QueueKind::Meta, move |file| allocate(file, len)).await
     }
 
     pub(super) async fn len(&self) -> io::Result<u64> {
-        self.run(Lane::Meta, |file| Ok(file.metadata()?.len())).await
+        self.run(QueueKind::Meta, |file| Ok(file.metadata()?.len())).await
     }
 
     /// Closes the file on a thread that also opens files, so that opens cannot outpace closes.
@@ -449,7 +449,7 @@ impl File {
             }
             Ok(())
         };
-        let _dropped_without_a_thread = disk.run(Lane::Meta, close).await;
+        let _dropped_without_a_thread = disk.run(QueueKind::Meta, close).await;
     }
 
     pub(super) fn path(&self) -> &str {
@@ -470,16 +470,16 @@ impl File {
     ) -> io::Result<T> {
         let pending = self.0.disk.0.reads.add(&self.0.path);
         let opened = self.0.clone();
-        self.0.disk.run(Lane::Read, move || pending.run(|| op(&opened))).await
+        self.0.disk.run(QueueKind::Read, move || pending.run(|| op(&opened))).await
     }
 
     async fn run<T: Send + 'static>(
         &self,
-        lane: Lane,
+        kind: QueueKind,
         op: impl FnOnce(&fs::File) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         let opened = self.0.clone();
-        self.0.disk.run(lane, move || op(&opened.file)).await
+        self.0.disk.run(kind, move || op(&opened.file)).await
     }
 }
 

@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
-use super::pool::{answer, is_run_together, Lane, Pool};
+use super::pool::{await_result, is_run_together, Pool, QueueKind};
 use crate::clock::{self, Duration};
 use crate::sync::Mutex;
 
@@ -62,7 +62,7 @@ impl Rounds {
             // The batch runs in its own task, because any caller may be cancelled and its write must still run.
             tokio::spawn(run(round, pool.clone()));
         }
-        answer(result).await
+        await_result(result).await
     }
 
     /// Adds a write to the open batch. Returns the batch if this call created it.
@@ -90,7 +90,7 @@ async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
     };
     if !is_alone {
         let shared = round.clone();
-        let written = pool.run(Lane::Write, move || {
+        let written = pool.run(QueueKind::Write, move || {
             write_in_turn(&shared);
             Ok(())
         });
@@ -104,7 +104,7 @@ async fn run(round: Arc<Mutex<Round>>, pool: Arc<Pool>) {
     }
     let pool = &pool;
     let alone = |(write, reply): (Write, Reply)| async move {
-        let _caller_left = reply.send(pool.run(Lane::Write, write).await);
+        let _caller_left = reply.send(pool.run(QueueKind::Write, write).await);
     };
     join_all(waiting.into_iter().map(alone).collect::<Vec<_>>()).await;
 }

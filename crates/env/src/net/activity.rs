@@ -22,9 +22,9 @@ impl Activity {
     pub fn has_unread(&self) -> bool {
         let traffic = self.0.lock();
         let Some(fd) = traffic.socket else { return false };
-        let mut asked = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
+        let mut requested = libc::pollfd { fd, events: libc::POLLIN, revents: 0 };
         // SAFETY: the lock keeps the descriptor open, and the one entry is a local. The call does not wait.
-        unsafe { libc::poll(&mut asked, 1, 0) > 0 }
+        unsafe { libc::poll(&mut requested, 1, 0) > 0 }
     }
 
     /// Returns the time at which this process last read from the connection.

@@ -1,7 +1,7 @@
 //! Remembers the addresses of names, so that a connection does not depend on a slow or failing name server.
 //!
 //! Each connection begins a lookup, unless a lookup of the same name is running. The lookup has a task of its own and outlives
-//! the caller's deadline: the C library waits 5 s for a dead name server, and the next attempt uses the late answer.
+//! the caller's deadline: the C library waits 5 s for a dead name server, and the next attempt uses the late response.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -188,9 +188,9 @@ fn a_client_needs_a_trusted_certificate_if_the_server_says_so() {
         let (client, accepted) = handshake(&anonymous, &server, ClientAuth::Required).await;
         assert_fails(accepted, "presented no certificate");
         assert_fails(read_to_end(client.unwrap().split().0).await, "it requires a certificate");
-        let stranger = TlsOptions { roots: server.roots.clone(), ..Authority::new("theirs").options() };
+        let unknown_peer = TlsOptions { roots: server.roots.clone(), ..Authority::new("theirs").options() };
         assert_fails(
-            handshake(&stranger, &server, ClientAuth::Requested).await.1,
+            handshake(&unknown_peer, &server, ClientAuth::Requested).await.1,
             "not from a trusted authority",
         );
     });

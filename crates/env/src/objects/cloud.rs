@@ -161,7 +161,7 @@ fn s3(
     if stated.iter().any(|(key, _)| is_endpoint(key)) {
         all.retain(|(key, _)| !is_endpoint(key));
     }
-    // The crate panics if the answer to a bulk delete names another object than those of the request.
+    // The crate panics if the response to a bulk delete names another object than those of the request.
     all.push((S3Key::DisableBulkDelete, "true"));
     all.extend(stated);
 

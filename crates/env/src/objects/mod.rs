@@ -275,14 +275,14 @@ impl ObjectStore {
     ) -> Result<T, StoreError> {
         let what = || format!("the object store to {verb} {name:?}");
         // A process that was paused must not start a request whose deadline has already passed.
-        let answer = if clock::now() < deadline {
+        let response = if clock::now() < deadline {
             task::wait(what, clock::timeout_at(deadline, request)).await
         } else {
             Err(clock::Elapsed)
         };
-        let answer =
-            answer.unwrap_or_else(|_| Err(StoreError::new(StoreErrorKind::TimedOut, "no answer in time")));
-        answer.map_err(|cause| {
+        let response =
+            response.unwrap_or_else(|_| Err(StoreError::new(StoreErrorKind::TimedOut, "no answer in time")));
+        response.map_err(|cause| {
             let text = format!("cannot {verb} {name:?} in {}: {cause}", self.shown);
             StoreError { text, ..cause }
         })

@@ -362,7 +362,7 @@ impl Backend {
             Place::Directory(_) => pool.in_directory.acquire().await.ok(),
             Place::Bucket { .. } => None,
         };
-        let (mut reply, answer) = oneshot::channel();
+        let (mut reply, response) = oneshot::channel();
         pool.runtime().map_err(|error| explain_io(&error))?.spawn(async move {
             let outcome = crate::select! {
                 outcome = request => outcome,
@@ -370,7 +370,7 @@ impl Backend {
             };
             let _ = reply.send(outcome);
         });
-        let outcome = answer.await.unwrap_or_else(|_| Err(Failure::Io(ErrorKind::Interrupted.into())));
+        let outcome = response.await.unwrap_or_else(|_| Err(Failure::Io(ErrorKind::Interrupted.into())));
         outcome.map_err(|failure| self.explain(failure))
     }
 

@@ -38,8 +38,8 @@ pub struct ObjectFaults {
     /// A get returns a flipped bit.
     pub corrupts_reads: f64,
     /// A request takes effect, and then fails.
-    pub loses_answers: f64,
-    /// A put gets no answer, and takes effect up to `late_by` after its deadline.
+    pub loses_responses: f64,
+    /// A put gets no response, and takes effect up to `late_by` after its deadline.
     pub late_puts: f64,
     pub late_by: Duration,
 }
@@ -290,7 +290,7 @@ struct Request {
     store: ObjectsCtl,
     random: Stream,
     faults: ObjectFaults,
-    /// When it takes effect, and when its answer is back.
+    /// When it takes effect, and when its response is back.
     due: Instant,
     answered: Instant,
 }
@@ -324,20 +324,20 @@ impl Request {
             return Ok(request);
         }
         request
-            .answer(|_| Err(StoreError::new(StoreErrorKind::Denied, "the credentials only permit reads")))
+            .respond(|_| Err(StoreError::new(StoreErrorKind::Denied, "the credentials only permit reads")))
             .await?
     }
 
-    async fn answer<T>(&self, read: impl FnOnce(&ObjectsCtl) -> T) -> Result<T, StoreError> {
+    async fn respond<T>(&self, read: impl FnOnce(&ObjectsCtl) -> T) -> Result<T, StoreError> {
         clock::sleep_until(self.due).await;
         self.store.apply_due();
         let visible = if self.store.is_unmounted() { ObjectsCtl::default() } else { self.store.clone() };
-        let answer = read(&visible);
+        let response = read(&visible);
         clock::sleep_until(self.answered).await;
-        if self.random.chance(self.faults.loses_answers) {
+        if self.random.chance(self.faults.loses_responses) {
             Err(StoreError::new(StoreErrorKind::Unavailable, "the connection was reset"))
         } else {
-            Ok(answer)
+            Ok(response)
         }
     }
 }
@@ -372,7 +372,7 @@ impl Backend {
         let Request { store, random, faults, due, .. } = &request;
         let is_full = store.state().is_full;
         if is_full || store.is_unmounted() {
-            request.answer(|_| ()).await?;
+            request.respond(|_| ()).await?;
             return Err(StoreError::lasting(if is_full {
                 "the store is full"
             } else {
@@ -387,12 +387,12 @@ impl Backend {
             return std::future::pending().await;
         }
         store.queue(change);
-        request.answer(|_| ()).await
+        request.respond(|_| ()).await
     }
 
     pub async fn get(&self, name: &str, wanted: Wanted) -> Result<Vec<Bytes>, StoreError> {
         let request = Request::begin(&self.url).await?;
-        let object = request.answer(|store| store.get(name)).await?.ok_or_else(StoreError::not_found)?;
+        let object = request.respond(|store| store.get(name)).await?.ok_or_else(StoreError::not_found)?;
         if request.store.misses_falsely(name, &request.random) {
             return Err(StoreError::not_found());
         }
@@ -420,7 +420,7 @@ impl Backend {
     pub async fn list(&self, folder: &str, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
         crate::observe!(RequestedListing { folder: folder.to_owned(), after: after.to_owned() });
         let request = Request::begin(&self.url).await?;
-        let all = request.answer(|store| store.listed(folder)).await?;
+        let all = request.respond(|store| store.listed(folder)).await?;
         Ok(all.into_iter().filter(|object| object.name.as_str() > after).take(limit).collect())
     }
 
@@ -456,6 +456,6 @@ impl Backend {
                 });
             }
         }
-        request.answer(|_| ()).await
+        request.respond(|_| ()).await
     }
 }

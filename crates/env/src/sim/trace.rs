@@ -36,10 +36,10 @@ pub enum Event {
 
 impl Event {
     /// Folds the event into the hash. The first word gives the number of the following ones.
-    fn fold_into(&self, lanes: &mut Lanes) {
+    fn fold_into(&self, state: &mut HashState) {
         let mut fold = |words: &[u64]| {
             for word in words {
-                lanes.fold(*word);
+                state.fold(*word);
             }
         };
         match *self {
@@ -68,9 +68,9 @@ impl fmt::Display for TraceHash {
 /// The state of the hash: two 64-bit lanes. Each step is a bijection of the state, and for one state an injection of
 /// the word. So a different word always gives a different state, which later equal events cannot make equal again.
 #[derive(Clone, Copy)]
-struct Lanes(u64, u64);
+struct HashState(u64, u64);
 
-impl Lanes {
+impl HashState {
     const START: Self = Self(0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7344);
 
     fn fold(&mut self, word: u64) {
@@ -91,39 +91,39 @@ const BLOCKS_FROM: usize = 128;
 /// Hashes content.
 pub fn digest(bytes: &[u8]) -> u64 {
     let word = |word: &[u8]| u64::from_le_bytes(word.try_into().expect("chunks of eight"));
-    let mut lanes = Lanes::START;
+    let mut state = HashState::START;
     let (blocks, rest) = if bytes.len() < BLOCKS_FROM {
         bytes.split_at(0)
     } else {
         bytes.split_at(bytes.len() / BLOCK * BLOCK)
     };
     if !blocks.is_empty() {
-        let mut apart = [Lanes::START; BLOCK / 8];
+        let mut apart = [HashState::START; BLOCK / 8];
         for block in blocks.chunks_exact(BLOCK) {
-            for (lanes, bytes) in apart.iter_mut().zip(block.chunks_exact(8)) {
-                lanes.fold(word(bytes));
+            for (state, bytes) in apart.iter_mut().zip(block.chunks_exact(8)) {
+                state.fold(word(bytes));
             }
         }
-        for Lanes(a, b) in apart {
-            lanes.fold(a);
-            lanes.fold(b);
+        for HashState(a, b) in apart {
+            state.fold(a);
+            state.fold(b);
         }
     }
 
     let mut words = rest.chunks_exact(8);
     for bytes in &mut words {
-        lanes.fold(word(bytes));
+        state.fold(word(bytes));
     }
 
     let mut last = [0; 8];
     last[..words.remainder().len()].copy_from_slice(words.remainder());
-    lanes.fold(u64::from_le_bytes(last));
-    lanes.fold(bytes.len() as u64);
-    lanes.value()
+    state.fold(u64::from_le_bytes(last));
+    state.fold(bytes.len() as u64);
+    state.value()
 }
 
 struct State {
-    lanes: Lanes,
+    state: HashState,
     events: u64,
     chain: Vec<u64>,
     captured_range: Range<u64>,
@@ -147,7 +147,7 @@ impl Trace {
     /// A trace without a clock.
     pub(crate) fn detached() -> Self {
         let state = State {
-            lanes: Lanes::START,
+            state: HashState::START,
             events: 0,
             chain: vec![],
             captured_range: 0..0,
@@ -188,8 +188,8 @@ impl Trace {
     /// Folds an event at `at`, the current time.
     pub(crate) fn fold_at(&self, at: Duration, event: Event) {
         let mut state = self.state.lock();
-        state.lanes.fold(at.as_nanos() as u64);
-        event.fold_into(&mut state.lanes);
+        state.state.fold(at.as_nanos() as u64);
+        event.fold_into(&mut state.state);
         state.activity.count(&event);
         if state.captured_range.contains(&state.events) {
             let index = state.events;
@@ -197,7 +197,7 @@ impl Trace {
         }
         state.events += 1;
         if state.events.is_multiple_of(CHAIN_EVERY) {
-            let value = state.lanes.value();
+            let value = state.state.value();
             state.chain.push(value);
         }
     }
@@ -209,7 +209,7 @@ impl Trace {
     /// The hash so far.
     pub fn hash(&self) -> TraceHash {
         let state = self.state.lock();
-        TraceHash { hash: state.lanes.value(), events: state.events }
+        TraceHash { hash: state.state.value(), events: state.events }
     }
 }
 

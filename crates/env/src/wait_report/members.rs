@@ -20,9 +20,9 @@ pub struct Members(mpsc::Receiver<Question>);
 
 /// A reader's request to list what the members wait for.
 #[derive(Debug)]
-pub struct Question(pub(super) MembersAnswer);
+pub struct Question(pub(super) MemberWaitsSlot);
 
-pub(super) type MembersAnswer = Arc<OnceLock<Vec<MemberWait>>>;
+pub(super) type MemberWaitsSlot = Arc<OnceLock<Vec<MemberWait>>>;
 
 /// What one member waits for.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Members {
     }
 
     /// Waits for a reader. Cancel-safe.
-    pub async fn asked(&mut self) -> Question {
+    pub async fn requested(&mut self) -> Question {
         match self.0.recv().await {
             Some(question) => question,
             None => std::future::pending().await,
@@ -52,7 +52,7 @@ impl Members {
 
 impl Question {
     /// Gives the reader an entry for each wait.
-    pub fn answer(self, waits: Vec<MemberWait>) {
+    pub fn respond(self, waits: Vec<MemberWait>) {
         self.0.get_or_init(|| waits);
     }
 }

@@ -67,29 +67,29 @@ pub async fn snapshot() -> Vec<TaskWait> {
     let mut of_members = vec![];
     for task in Registry::current().tasks() {
         task.ask(&mut questions);
-        of_members.extend(task.ask_members().map(|answer| (task, answer)));
+        of_members.extend(task.ask_members().map(|response| (task, response)));
     }
 
     let deadline = clock::now() + DESCRIBED_WITHIN;
     // A wait drops its reference when it answers or ends.
     let is_pending = || {
-        questions.iter().any(|(_, answer)| Arc::strong_count(answer) > 1)
-            || of_members.iter().any(|(_, answer)| Arc::strong_count(answer) > 1)
+        questions.iter().any(|(_, response)| Arc::strong_count(response) > 1)
+            || of_members.iter().any(|(_, response)| Arc::strong_count(response) > 1)
     };
     while is_pending() && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
     }
 
-    let answered = questions.into_iter().filter_map(|(wait, answer)| {
-        let is_pending = Arc::strong_count(&answer) > 1;
-        let (waits_for, on_nodes) = answer.get().cloned().unzip();
+    let answered = questions.into_iter().filter_map(|(wait, response)| {
+        let is_pending = Arc::strong_count(&response) > 1;
+        let (waits_for, on_nodes) = response.get().cloned().unzip();
         let has_ended = !is_pending && waits_for.is_none() && wait.waits_at.is_some();
         if has_ended {
             return None;
         }
         Some(TaskWait { waits_for, on_nodes: on_nodes.unwrap_or_default(), ..wait })
     });
-    answered.chain(of_members.iter().flat_map(|(task, answer)| task.member_entries(answer))).collect()
+    answered.chain(of_members.iter().flat_map(|(task, response)| task.member_entries(response))).collect()
 }
 
 /// The names of the tasks of a simulated node. Unlike [`snapshot`], this wakes none of them.
@@ -166,8 +166,8 @@ mod tests {
                 let mut members = members();
                 let since = clock::now();
                 loop {
-                    let question = members.asked().await;
-                    question.answer(vec![
+                    let question = members.requested().await;
+                    question.respond(vec![
                         MemberWait::named("busy member".into(), "an ack".into(), since).on_nodes(vec![3]),
                         MemberWait::idle("idle member".into(), "work".into(), since),
                     ]);

@@ -12,7 +12,7 @@ use slab::Slab;
 use tokio::sync::mpsc;
 
 use super::{
-    members::{Members, MembersAnswer, Question},
+    members::{MemberWaitsSlot, Members, Question},
     TaskWait, WaitKind,
 };
 use crate::clock;
@@ -39,7 +39,7 @@ pub(super) fn explained<T>(poll: impl FnOnce() -> T) -> (T, bool) {
 }
 
 /// Where a wait writes its description, and the nodes that it waits on, for one reader.
-pub(super) type Answer = Arc<OnceLock<(String, Vec<i32>)>>;
+pub(super) type DescriptionSlot = Arc<OnceLock<(String, Vec<i32>)>>;
 
 /// The tasks of a process, or of a simulated world.
 #[derive(Default)]
@@ -97,7 +97,7 @@ struct PendingWait {
     /// The start of the poll in which the wait began.
     since: Instant,
     waker: Waker,
-    questions: Vec<Answer>,
+    questions: Vec<DescriptionSlot>,
 }
 
 impl Task {
@@ -111,19 +111,19 @@ impl Task {
     }
 
     /// Asks what the task's members wait for, if it has any.
-    pub(super) fn ask_members(&self) -> Option<MembersAnswer> {
+    pub(super) fn ask_members(&self) -> Option<MemberWaitsSlot> {
         let members = self.members.get()?;
-        let answer = MembersAnswer::default();
-        members.try_send(Question(answer.clone())).ok()?;
-        Some(answer)
+        let response = MemberWaitsSlot::default();
+        members.try_send(Question(response.clone())).ok()?;
+        Some(response)
     }
 
-    pub(super) fn member_entries(&self, answer: &MembersAnswer) -> Vec<TaskWait> {
-        answer.get().into_iter().flatten().map(|wait| wait.entry(&self.node, self.spawned_at)).collect()
+    pub(super) fn member_entries(&self, response: &MemberWaitsSlot) -> Vec<TaskWait> {
+        response.get().into_iter().flatten().map(|wait| wait.entry(&self.node, self.spawned_at)).collect()
     }
 
     /// Wakes each wait to describe itself, and adds it to `questions`.
-    pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, Answer)>) {
+    pub(super) fn ask(&self, questions: &mut Vec<(TaskWait, DescriptionSlot)>) {
         let now = clock::now();
         let entry = |waits_at, kind, since| TaskWait {
             node: self.node.clone(),
@@ -140,15 +140,15 @@ impl Task {
         let mut wakers = vec![];
         for (_, wait) in self.waits.lock().iter_mut() {
             // Drop the requests of readers that have left, or they would accumulate on a task that never runs.
-            wait.questions.retain(|answer| Arc::strong_count(answer) > 1);
-            let answer = Answer::default();
-            wait.questions.push(answer.clone());
-            questions.push((entry(Some(wait.at), wait.kind, wait.since), answer));
+            wait.questions.retain(|response| Arc::strong_count(response) > 1);
+            let response = DescriptionSlot::default();
+            wait.questions.push(response.clone());
+            questions.push((entry(Some(wait.at), wait.kind, wait.since), response));
             wakers.push(wait.waker.clone());
         }
         if wakers.is_empty() {
             let kind = if self.is_explained.load(Relaxed) { WaitKind::Idle } else { WaitKind::Unnamed };
-            questions.push((entry(None, kind, self.polled_at()), Answer::default()));
+            questions.push((entry(None, kind, self.polled_at()), DescriptionSlot::default()));
         }
         wakers.into_iter().for_each(Waker::wake);
     }
@@ -244,7 +244,7 @@ impl WaitEntry {
     }
 
     /// Stores the waker of a later poll, and returns the questions that have arrived since the last.
-    pub(super) fn take_questions(&mut self, waker: &Waker) -> Vec<Answer> {
+    pub(super) fn take_questions(&mut self, waker: &Waker) -> Vec<DescriptionSlot> {
         if self.waker == identity(waker) && !self.task.has_news.load(Relaxed) {
             return vec![];
         }

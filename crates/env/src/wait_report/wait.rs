@@ -5,7 +5,7 @@ use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use super::registry::{explained, note_explained, Answer, WaitEntry};
+use super::registry::{explained, note_explained, DescriptionSlot, WaitEntry};
 use super::WaitKind;
 
 pin_project_lite::pin_project! {
@@ -60,14 +60,14 @@ struct Listing {
 
 impl Listing {
     /// Answers the readers of the report. An unnamed wait returns their questions instead, since an inner wait may replace it.
-    fn before_poll(&mut self, waker: &Waker, describe: Describe<'_>) -> Vec<Answer> {
+    fn before_poll(&mut self, waker: &Waker, describe: Describe<'_>) -> Vec<DescriptionSlot> {
         let Some(entry) = &mut self.entry else { return vec![] };
         let questions = entry.take_questions(waker);
         if self.kind == WaitKind::Unnamed {
             return questions;
         }
         // Answer before polling: a future whose wake-up was lost completes in this poll, and the report must still show it.
-        answer(questions, describe);
+        respond(questions, describe);
         vec![]
     }
 
@@ -76,13 +76,13 @@ impl Listing {
         &mut self,
         waker: &Waker,
         describe: Describe<'_>,
-        questions: Vec<Answer>,
+        questions: Vec<DescriptionSlot>,
         is_ready: bool,
         is_explained: bool,
     ) {
         let is_replaced = is_explained && self.kind == WaitKind::Unnamed;
         if !is_replaced {
-            answer(questions, describe);
+            respond(questions, describe);
         }
         if is_ready || is_replaced {
             self.entry = None;
@@ -96,7 +96,7 @@ impl Listing {
     }
 }
 
-fn answer(questions: Vec<Answer>, describe: Describe<'_>) {
+fn respond(questions: Vec<DescriptionSlot>, describe: Describe<'_>) {
     for question in questions {
         question.get_or_init(describe);
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use norn_protocol::types::Offset;
 
 use super::error::RewriteError;
-use crate::durability::SyncTicket;
+use crate::durability::SyncFuture;
 use crate::partition::view::LogView;
 use crate::segment::{age::Arrivals, Opened, Segment};
 
@@ -86,7 +86,7 @@ impl fmt::Debug for CleaningStep {
 pub enum Applied {
     Done,
     /// The step is complete once this flush future resolves. The log's owner does not wait for it.
-    Flushing(SyncTicket),
+    Flushing(SyncFuture),
     /// The log has changed since the step's view.
     Cancelled,
     /// The disk is full.
@@ -103,7 +103,7 @@ impl Applied {
         match self {
             Applied::Done => Ok(()),
             // The owner reports a failed sync.
-            Applied::Flushing(ticket) => ticket.await.map(drop).map_err(|_| RewriteError::Cancelled),
+            Applied::Flushing(flush) => flush.await.map(drop).map_err(|_| RewriteError::Cancelled),
             Applied::Cancelled => Err(RewriteError::Cancelled),
             Applied::Full => Err(RewriteError::Full),
         }

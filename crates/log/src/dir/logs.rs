@@ -152,10 +152,10 @@ impl LogDir {
 
     /// The current state of a log that this process has opened before.
     pub(super) async fn current_state(&self, log: LogKey) -> Result<LogState, LogError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.push(log, Submission::Describe(reply));
-        let answer = task::wait(|| "group commit: the state of a log".to_owned(), answer).await;
-        answer.map_err(|_| LogError::from(SyncError::ended()))
+        let response = task::wait(|| "group commit: the state of a log".to_owned(), response).await;
+        response.map_err(|_| LogError::from(SyncError::ended()))
     }
 
     /// Waits for a permit to close a log, which bounds the number of concurrent closes.

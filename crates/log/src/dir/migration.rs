@@ -21,7 +21,7 @@ use super::journal::entry::{self, JournalFrame};
 use super::journal::{replay, replay_plan, ring_files};
 use super::log_state::{LogState, LogStates, RecoveryPoint};
 use super::meta_properties::{self, Meta, METADATA_DIR, MIGRATING};
-use crate::checkpoint_file::{self, Found};
+use crate::checkpoint_file::{self, CheckpointContent};
 use crate::format_version::{FORMAT_VERSION, META_FILE};
 use crate::log_id::LogId;
 use crate::partition::SNAPSHOT_SUFFIX;
@@ -210,7 +210,9 @@ impl OlderDir {
         for file in &snapshots {
             let path = format!("{log}/{}", file.name);
             let found = checkpoint_file::read(self.disk(), log, &file.name).await;
-            let Found::Body(older) = found.map_err(self.files.error("reading", &path))? else { continue };
+            let CheckpointContent::Body(older) = found.map_err(self.files.error("reading", &path))? else {
+                continue;
+            };
             if let Some(converted) = convert(&older) {
                 let written = checkpoint_file::write(self.disk(), log, &file.name, &converted).await;
                 written.map_err(self.files.error("writing", &path))?;

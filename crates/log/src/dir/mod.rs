@@ -322,9 +322,9 @@ impl LogDir {
     /// Records in the journal that the log's directory is about to be removed, so that no replay writes its ranges into another
     /// log of that name.
     async fn forget_log(&self, log: LogKey) -> Result<(), SyncError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.push(log, Submission::Delete(reply));
-        task::wait(|| "group commits: a log's removal".to_owned(), answer)
+        task::wait(|| "group commits: a log's removal".to_owned(), response)
             .await
             .unwrap_or_else(|_| Err(SyncError::ended()))
     }

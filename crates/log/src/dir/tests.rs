@@ -8,7 +8,7 @@ mod power_loss;
 mod truncation;
 
 use super::*;
-use crate::durability::{DirtyRange, FileChange, SyncRequest, SyncTicket};
+use crate::durability::{DirtyRange, FileChange, SyncFuture, SyncRequest};
 use crate::log_id::{LogId, RenameReason};
 use bytes::Bytes;
 use norn_env::disk::File;
@@ -52,7 +52,7 @@ impl Writer {
         Writer { dir: dir.clone(), key, file, position }
     }
 
-    async fn append(&mut self, bytes: &[u8]) -> SyncTicket {
+    async fn append(&mut self, bytes: &[u8]) -> SyncFuture {
         let request = self.write(bytes).await;
         self.dir.group_commit().submit(request)
     }
@@ -118,9 +118,9 @@ async fn fill(dir: &LogDir, logs: usize, rounds: usize) -> Vec<(String, Vec<u8>)
 
         // Submitted together, so that one group commit has them all.
         let submitted = requests.into_iter().map(|request| (request.end, dir.group_commit().submit(request)));
-        let tickets: Vec<_> = submitted.collect();
-        for (end, ticket) in tickets {
-            assert_eq!(ticket.await.unwrap(), end);
+        let flushes: Vec<_> = submitted.collect();
+        for (end, flush) in flushes {
+            assert_eq!(flush.await.unwrap(), end);
         }
 
         // The first file of the ring is prepared during the first appends.
@@ -309,7 +309,7 @@ fn a_clean_shutdown_marker_is_used_once() {
 }
 
 #[test]
-fn all_tickets_fail_when_the_directory_goes_offline() {
+fn all_flushes_fail_when_the_directory_goes_offline() {
     run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (dir, task) = open(root.path()).await;

@@ -7,7 +7,7 @@ use norn_protocol::types::Offset;
 
 use super::open::{LastShutdown, OpenLog};
 use super::producer_snapshots::SNAPSHOT_SUFFIX;
-use crate::checkpoint_file::{self, Found};
+use crate::checkpoint_file::{self, CheckpointContent};
 use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
 use crate::error::{none_if_missing, LogError};
 use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
@@ -120,8 +120,8 @@ impl FoundCleaning {
 async fn read_checkpoint(open: &OpenLog) -> Result<CleanerCheckpoint, LogError> {
     let found = checkpoint_file::read(&open.disk, &open.dir, CLEANER_FILE).await;
     let checkpoint = match found.map_err(LogError::io("read the cleaner's checkpoint of", &*open.dir))? {
-        Found::Body(text) => CleanerCheckpoint::decode(&text),
-        Found::Missing | Found::Corrupt => None,
+        CheckpointContent::Body(text) => CleanerCheckpoint::decode(&text),
+        CheckpointContent::Missing | CheckpointContent::Corrupt => None,
     };
     if checkpoint.is_none() {
         tracing::warn!(log = %open.id, "the cleaner's checkpoint is corrupt: the log is cleaned again from its start");

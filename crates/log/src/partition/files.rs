@@ -13,7 +13,7 @@ use crate::error::{is_full, none_if_missing, LogError};
 use crate::log_id::LogId;
 use crate::observation::LogObservation;
 
-/// The reason why a log is offline, once set. The log shares it with its tickets.
+/// The reason why a log is offline, once set. The log shares it with its flush futures.
 #[derive(Clone, Default)]
 pub(super) struct Fault(Arc<OnceLock<Arc<str>>>);
 

@@ -13,7 +13,7 @@ use super::epoch_recovery::EpochSource;
 use super::files::LogFiles;
 use super::EPOCHS_FILE;
 use crate::checkpoint_file;
-use crate::durability::EpochTicket;
+use crate::durability::EpochFuture;
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChange;
 use crate::error::LogError;
@@ -25,7 +25,7 @@ const CHANGES_MAX: usize = 32;
 pub(super) struct LeaderEpochs {
     cache: Arc<EpochCache>,
     /// Changes that may not be durable yet.
-    tickets: Vec<EpochTicket>,
+    flushes: Vec<EpochFuture>,
     /// The number of changes since the checkpoint file was written.
     unsaved_changes: usize,
     /// The checkpoint file is missing, and the journal has not recorded that.
@@ -35,7 +35,7 @@ pub(super) struct LeaderEpochs {
 impl LeaderEpochs {
     /// Starts without epochs, until [`LeaderEpochs::restore`] is called. `unsaved_changes` counts the changes in the journal.
     pub fn new(unsaved_changes: usize) -> LeaderEpochs {
-        LeaderEpochs { cache: Arc::default(), tickets: Vec::new(), unsaved_changes, is_file_missing: false }
+        LeaderEpochs { cache: Arc::default(), flushes: Vec::new(), unsaved_changes, is_file_missing: false }
     }
 
     /// Installs the recovered epochs of a log with these `offsets`.
@@ -65,7 +65,7 @@ impl LeaderEpochs {
 
     /// Returns whether all changes are known to be durable.
     pub fn is_flushed(&self) -> bool {
-        self.tickets.is_empty()
+        self.flushes.is_empty()
     }
 
     /// Adds an epoch to the cache and records it. An epoch below the log's latest takes the log offline: its records
@@ -116,17 +116,17 @@ impl LeaderEpochs {
 
     fn record(&mut self, files: &LogFiles, change: EpochChange) {
         self.unsaved_changes += 1;
-        self.tickets.push(files.group_commit.change_epochs(files.key, change));
+        self.flushes.push(files.group_commit.change_epochs(files.key, change));
     }
 
     /// Waits until all changes of the epochs are durable.
     pub async fn flush(&mut self, files: &LogFiles) -> Result<(), LogError> {
         let mut is_recorded = true;
-        if !self.tickets.is_empty() {
+        if !self.flushes.is_empty() {
             files.group_commit.commit_now();
         }
-        for ticket in std::mem::take(&mut self.tickets) {
-            is_recorded &= ticket.await.map_err(|error| {
+        for flush in std::mem::take(&mut self.flushes) {
+            is_recorded &= flush.await.map_err(|error| {
                 files.fault.set(&error.reason);
                 LogError::from(error)
             })?;

@@ -10,7 +10,7 @@ use norn_protocol::types::Offset;
 use super::files::LogFiles;
 use super::open::OpenLog;
 use super::START_FILE;
-use crate::checkpoint_file::{self, Found};
+use crate::checkpoint_file::{self, CheckpointContent};
 use crate::error::{self, LogError};
 use crate::segment::{parse_name, path, SegmentName};
 
@@ -39,9 +39,9 @@ pub(super) async fn read(open: &OpenLog) -> Result<Offset, LogError> {
     let OpenLog { disk, dir, id, .. } = open;
     let found = checkpoint_file::read(disk, dir, START_FILE).await;
     let start = match found.map_err(LogError::io("read the start of", &**dir))? {
-        Found::Missing => return Ok(Offset::ZERO),
-        Found::Corrupt => None,
-        Found::Body(text) => decode_start(&text),
+        CheckpointContent::Missing => return Ok(Offset::ZERO),
+        CheckpointContent::Corrupt => None,
+        CheckpointContent::Body(text) => decode_start(&text),
     };
     if start.is_none() {
         tracing::error!(

@@ -1,7 +1,7 @@
 //! The log of one partition. Only its owner writes its files.
 //!
 //! Appended records are visible through [`PartitionLog::view`] once their write has returned. They are durable once
-//! the ticket of a later [`PartitionLog::sync`] has resolved. After a failed write or sync the log is offline until
+//! the flush future of a later [`PartitionLog::sync`] has resolved. After a failed write or sync the log is offline until
 //! it is opened again: what its files contain above the flushed offset is unknown, nothing is tried again, and no
 //! offset is used twice.
 //!
@@ -50,7 +50,7 @@ use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::config::{FlushMode, LogConfig};
-use crate::durability::{LogKey, SyncError, SyncRequest, SyncTicket};
+use crate::durability::{LogKey, SyncError, SyncFuture, SyncRequest};
 use crate::epoch_cache::EpochStart;
 use crate::error::LogError;
 use crate::format_version::DirFormat;
@@ -100,7 +100,7 @@ pub struct PartitionLog {
     dirty: DirtyRanges,
     recent: RecentEnds,
     /// The pending fsyncs that no caller waits for. They belong to segments that were rolled before their records were synced.
-    background_syncs: Vec<SyncTicket>,
+    background_syncs: Vec<SyncFuture>,
 
     epochs: LeaderEpochs,
     snapshots: ProducerSnapshots,
@@ -213,13 +213,13 @@ impl PartitionLog {
         self.append_showing(batches, epoch, log_append_time, None).await
     }
 
-    /// Like [`PartitionLog::append`], and adds each batch to `shown` once it is written.
+    /// Like [`PartitionLog::append`], and adds each batch to `observed` once it is written.
     pub async fn append_showing(
         &mut self,
         batches: &[(Batch, Offset)],
         epoch: LeaderEpoch,
         log_append_time: Option<i64>,
-        mut shown: Option<&mut Vec<WrittenBatch>>,
+        mut observed: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
         let Some(&(_, first)) = batches.first() else { return Ok(()) };
         self.begin_operation()?;
@@ -239,7 +239,7 @@ impl PartitionLog {
             if now.is_empty() {
                 Box::pin(self.roll_segment()).await?;
             } else {
-                self.write(now, epoch, log_append_time, shown.as_deref_mut()).await?;
+                self.write(now, epoch, log_append_time, observed.as_deref_mut()).await?;
             }
             rest = later;
         }
@@ -253,7 +253,7 @@ impl PartitionLog {
         batches: &[(Batch, Offset)],
         epoch: LeaderEpoch,
         time: Option<i64>,
-        shown: Option<&mut Vec<WrittenBatch>>,
+        observed: Option<&mut Vec<WrittenBatch>>,
     ) -> Result<(), LogError> {
         let position = self.writer.segment().size();
         let mut headers = Vec::with_capacity(batches.len());
@@ -280,8 +280,8 @@ impl PartitionLog {
         let segment = self.writer.segment();
         written.map_err(|e| self.files.failed("write", segment.file().path(), e))?;
 
-        if let Some(shown) = shown {
-            shown.extend(written::from_write(segment.file(), position, &headers, &bytes));
+        if let Some(observed) = observed {
+            observed.extend(written::from_write(segment.file(), position, &headers, &bytes));
         }
         let at = FilePosition { segment: segment.base(), byte: position + len };
         self.recent.push(end, at);
@@ -296,21 +296,21 @@ impl PartitionLog {
         Ok(())
     }
 
-    /// Submits everything written since the last call to the disk's next group commit. The ticket resolves with the
+    /// Submits everything written since the last call to the disk's next group commit. The flush future resolves with the
     /// new flushed offset, which the owner passes to [`PartitionLog::synced`].
-    pub fn sync(&mut self) -> SyncTicket {
+    pub fn sync(&mut self) -> SyncFuture {
         if let Some(reason) = self.fault() {
-            return SyncTicket::new(async { Err(SyncError { reason }) });
+            return SyncFuture::new(async { Err(SyncError { reason }) });
         }
 
         let ranges = self.dirty.take();
-        let ticket =
+        let flush =
             self.files.group_commit.submit(SyncRequest { log: self.files.key, ranges, end: self.end });
         let fault = self.files.fault.clone();
-        let limit = self.truncations.ticket_limit();
+        let limit = self.truncations.flush_limit();
         let LogId { topic_id, partition, .. } = self.files.id;
-        SyncTicket::new(async move {
-            let flushed = ticket.await.map(limit);
+        SyncFuture::new(async move {
+            let flushed = flush.await.map(limit);
             if let Ok(end) = &flushed {
                 norn_env::observe!(Observation::Log(topic_id, partition, LogObservation::Flushed(*end)));
             }
@@ -323,7 +323,7 @@ impl PartitionLog {
         self.dirty.take();
     }
 
-    /// Stores the flushed offset that a ticket resolved with.
+    /// Stores the flushed offset that a flush future resolved with.
     pub fn synced(&mut self, flushed_offset: Offset) {
         assert!(flushed_offset <= self.end, "nothing is durable beyond the end of {}", self.id());
         self.flushed_offset = self.flushed_offset.max(flushed_offset);
@@ -331,8 +331,8 @@ impl PartitionLog {
 
     /// Begins a sync whose failure a later operation reports.
     fn sync_in_background(&mut self) {
-        let ticket = self.sync();
-        self.background_syncs.push(ticket);
+        let flush = self.sync();
+        self.background_syncs.push(flush);
     }
 
     /// The file position of `offset`, a batch boundary such as the high watermark. Exact for the log end offset and
@@ -448,8 +448,8 @@ impl PartitionLog {
 
     /// Begins an operation that changes files. The operation ends by clearing `in_operation`.
     fn begin_operation(&mut self) -> Result<(), LogError> {
-        // A ticket that fails sets the fault.
-        self.background_syncs.retain_mut(|ticket| ticket.now_or_never().is_none());
+        // A flush future that fails sets the fault.
+        self.background_syncs.retain_mut(|flush| flush.now_or_never().is_none());
         if self.in_operation {
             self.files.fault.set("an operation on the log was cancelled before it completed");
         }

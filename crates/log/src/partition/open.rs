@@ -19,7 +19,7 @@ use super::recent_ends::RecentEnds;
 use super::segment_recovery::{RecoveredSegment, SegmentRecovery};
 use super::truncation_history::TruncationHistory;
 use super::{log_start, metadata, PartitionLog, EPOCHS_FILE, METADATA_FILE, START_FILE};
-use crate::checkpoint_file::{self, Found};
+use crate::checkpoint_file::{self, CheckpointContent};
 use crate::config::LogConfig;
 use crate::durability::{GroupCommitHandle, LogKey};
 use crate::epoch_cache::EpochCache;
@@ -313,9 +313,11 @@ impl LogOpener {
         } else if has_file {
             let found = checkpoint_file::read(disk, dir, EPOCHS_FILE).await;
             match found.map_err(LogError::io("read the epochs of", &**dir))? {
-                Found::Missing => Stored::Missing,
-                Found::Corrupt => Stored::Corrupt,
-                Found::Body(text) => EpochCache::decode(&text).map_or(Stored::Corrupt, Stored::Valid),
+                CheckpointContent::Missing => Stored::Missing,
+                CheckpointContent::Corrupt => Stored::Corrupt,
+                CheckpointContent::Body(text) => {
+                    EpochCache::decode(&text).map_or(Stored::Corrupt, Stored::Valid)
+                }
             }
         } else {
             Stored::Missing

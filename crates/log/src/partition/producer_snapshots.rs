@@ -9,7 +9,7 @@ use norn_protocol::types::Offset;
 
 use super::files::LogFiles;
 use super::view;
-use crate::checkpoint_file::{self, Found};
+use crate::checkpoint_file::{self, CheckpointContent};
 use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
 use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
@@ -150,7 +150,7 @@ impl ProducerSnapshots {
             let name = file_name(at, SNAPSHOT_SUFFIX);
             let found = checkpoint_file::read(&files.disk, &files.dir, &name).await;
             let found = found.map_err(LogError::io("read a producer snapshot in", &*files.dir))?;
-            if let Found::Body(bytes) = found {
+            if let CheckpointContent::Body(bytes) = found {
                 let has_gap = at < first_stored;
                 let mut is_rejected = false;
                 visit(Visit::Snapshot { at, bytes: &bytes, has_gap, is_rejected: &mut is_rejected });

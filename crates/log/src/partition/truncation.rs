@@ -28,7 +28,7 @@ impl PartitionLog {
     /// later are removed, even if no record is (KAFKA-10706). Durable when it returns: no replay of the journal restores
     /// the removed records.
     ///
-    /// Returns the new end, which pending tickets do not exceed either. If the log start offset was in the removed batch,
+    /// Returns the new end, which pending flush futures do not exceed either. If the log start offset was in the removed batch,
     /// it becomes the new end too. Fails, and changes nothing, below the [reach](CleanerCheckpoint::reach) of the cleaner.
     pub async fn truncate_to(&mut self, offset: Offset) -> Result<Offset, LogError> {
         if offset < self.start {

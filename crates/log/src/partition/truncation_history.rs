@@ -1,5 +1,5 @@
 //! The truncations of a log since it was opened. After a truncation, the same offsets may refer to different records, so earlier
-//! views and flush futures (tickets) must detect it.
+//! views and flush futures must detect it.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use norn_protocol::types::Offset;
 pub(super) struct TruncationHistory {
     /// Shared with the log's readers; see [`LogView::is_truncated`](super::LogView::is_truncated).
     begun: Arc<AtomicUsize>,
-    /// The ends that truncations gave the log, in order of time. Shared with its tickets.
+    /// The ends that truncations gave the log, in order of time. Shared with its flush futures.
     ends: Arc<Mutex<Vec<Offset>>>,
-    /// The length of `ends`, so that issuing a ticket takes no lock.
+    /// The length of `ends`, so that issuing a flush future takes no lock.
     ended: usize,
 }
 
@@ -38,8 +38,8 @@ impl TruncationHistory {
         &self.begun
     }
 
-    /// A function for a ticket that is issued now. It lowers the ticket's flushed offset to the ends of all later truncations.
-    pub fn ticket_limit(&self) -> impl FnOnce(Offset) -> Offset {
+    /// A function for a flush future that is issued now. It lowers the future's flushed offset to the ends of all later truncations.
+    pub fn flush_limit(&self) -> impl FnOnce(Offset) -> Offset {
         let ends = self.ends.clone();
         let known = self.ended;
         move |flushed| ends.lock().iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))

@@ -25,7 +25,7 @@ pub enum Check<'a> {
 pub enum Validity {
     /// A batch starts here with the expected offset.
     Valid(BatchHeader),
-    /// The answer needs this many bytes from the position on. The segment has them.
+    /// The response needs this many bytes from the position on. The segment has them.
     NeedsBytes(usize),
     /// No batch that belongs here: zeros, a torn write, flipped bits, or bytes of an earlier file.
     Corrupt,

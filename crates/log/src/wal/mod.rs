@@ -88,7 +88,7 @@ impl Wal {
         accept: impl FnOnce(&WalRecovery) -> Result<(), E>,
     ) -> Result<(Wal, WalRecovery), E> {
         create_dir(&disk, dir).await?;
-        let Found { mut segments, last, next_sequence, report } =
+        let RecoveredSegments { mut segments, last, next_sequence, report } =
             read_segments(&disk, dir, Open::Write, visit).await?;
         accept(&report)?;
 
@@ -202,7 +202,7 @@ pub async fn read(
 }
 
 /// What the segments on disk contain, beside their records.
-struct Found {
+struct RecoveredSegments {
     segments: VecDeque<Segment>,
     last: Option<LastSegment>,
     next_sequence: u64,
@@ -223,10 +223,10 @@ async fn read_segments(
     dir: &str,
     how: Open,
     visit: &mut (dyn FnMut(Record) + Send),
-) -> Result<Found, WalError> {
+) -> Result<RecoveredSegments, WalError> {
     let entries = disk.list(dir).await.map_err(WalError::disk("listing", dir))?;
     let names: Vec<u64> = entries.iter().filter_map(|entry| segment::parse_name(&entry.name)).collect();
-    let mut found = Found {
+    let mut found = RecoveredSegments {
         segments: VecDeque::with_capacity(names.len()),
         last: None,
         next_sequence: names.first().copied().unwrap_or(1),

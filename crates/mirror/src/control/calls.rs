@@ -9,7 +9,7 @@ use norn_core::{
     mirror::{definition::Selection, progress::Copied, status::Copies},
 };
 use norn_env::clock::{self, Duration, Instant};
-use norn_node::rpc::{Answer, Handler, MirrorCall};
+use norn_node::rpc::{CallResult, Handler, MirrorCall};
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 use serde::{de::DeserializeOwned, Deserialize, Serialize};
 use tonic::Status;
@@ -67,7 +67,7 @@ fn encoded(message: &impl Serialize) -> MirrorCall {
 }
 
 impl Handler<MirrorCall> for Mirrors {
-    async fn handle(&self, call: MirrorCall, deadline: Instant) -> Answer<MirrorCall> {
+    async fn handle(&self, call: MirrorCall, deadline: Instant) -> CallResult<MirrorCall> {
         let call = serde_json::from_slice(&call.json)
             .map_err(|_| Status::invalid_argument("unknown mirror call"))?;
         Ok(match call {
@@ -105,8 +105,8 @@ impl Mirrors {
         call: Call,
         deadline: Instant,
     ) -> Option<T> {
-        let answer = self.controller.calls().ask(node, encoded(&call), deadline).await?;
-        serde_json::from_slice(&answer.json).ok()
+        let response = self.controller.calls().ask(node, encoded(&call), deadline).await?;
+        serde_json::from_slice(&response.json).ok()
     }
 
     async fn probe_here(

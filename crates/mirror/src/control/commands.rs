@@ -10,7 +10,7 @@ use norn_core::{
         acceptance,
         api::{Command, MirrorStatus},
         definition::{self, one_line, MirrorError},
-        difference::Differences,
+        incompatibility::Incompatibilities,
         losses,
         status::{describe, forced_alone, Copies, Report},
     },
@@ -57,8 +57,8 @@ impl Mirrors {
         let mirrors = match command {
             Command::Create { name, options, replace, dry_run, exclude_topics, exclude_groups, accept } => {
                 let exclusions = definition::exclusions(&image, &name, exclude_topics, exclude_groups);
-                let asked = Creation { name, options, exclusions, accept, replace, dry_run };
-                vec![creation::create(self, &image, asked, deadline).await?]
+                let requested = Creation { name, options, exclusions, accept, replace, dry_run };
+                vec![creation::create(self, &image, requested, deadline).await?]
             }
             Command::Status { name: Some(name) } => {
                 vec![self.status(&image, definition::find(&image, &name)?).await]
@@ -75,8 +75,11 @@ impl Mirrors {
             Command::Delete { name, force } => {
                 return self.delete(&image, definition::find(&image, &name)?, force, deadline).await;
             }
-            Command::Accept { name, differences } => {
-                vec![self.accept(&image, definition::find(&image, &name)?, &differences, deadline).await?]
+            Command::Accept { name, incompatibilities } => {
+                vec![
+                    self.accept(&image, definition::find(&image, &name)?, &incompatibilities, deadline)
+                        .await?,
+                ]
             }
             Command::Recopy { name, topics } => {
                 let mirror = definition::find(&image, &name)?.id;
@@ -118,10 +121,10 @@ impl Mirrors {
     async fn inquire(&self, image: &Image, mirror: &Mirror, order: Option<Order>) -> (Reply, Copies) {
         let call_id = order.is_some().then(rand::u64);
         let call = Call::Report { mirror: mirror.id, order, call_id };
-        let asked = async {
+        let requested = async {
             self.ask::<Reply>(image.mirror_supervisor()?, call, clock::now() + REPORT_TIMEOUT).await
         };
-        let (reply, copies) = join(asked, self.copies(image, &mirror.name)).await;
+        let (reply, copies) = join(requested, self.copies(image, &mirror.name)).await;
         let mut reply = reply.unwrap_or_else(|| Reply {
             report: Report { errors: vec![SILENT.to_owned()], ..Report::default() },
             verdict: Verdict::waiting(SILENT),
@@ -129,8 +132,8 @@ impl Mirrors {
             ..Reply::default()
         });
 
-        for loss in losses::differences(image, &mirror.name, &losses::skipped(&copies)) {
-            reply.differences.add(loss);
+        for loss in losses::incompatibilities(image, &mirror.name, &losses::skipped(&copies)) {
+            reply.incompatibilities.add(loss);
         }
         reply.report.warnings.extend(reply.coverage.warning().map(str::to_owned));
         (reply, copies)
@@ -139,7 +142,7 @@ impl Mirrors {
     async fn status(&self, image: &Image, mirror: &Mirror) -> MirrorStatus {
         let (reply, copies) = self.inquire(image, mirror, None).await;
         let mut status = describe(image, mirror, &reply.report, &copies);
-        status.list_differences(image, &reply.differences, &BTreeSet::new());
+        status.list_incompatibilities(image, &reply.incompatibilities, &BTreeSet::new());
         status
     }
 
@@ -152,11 +155,11 @@ impl Mirrors {
     ) -> Result<MirrorStatus, Failure> {
         let (reply, copies) = self.inquire(image, mirror, None).await;
         reply.coverage.check_reported(&mirror.name)?;
-        let names = acceptance::resolve(image, &mirror.name, &reply.differences, words)?;
+        let names = acceptance::resolve(image, &mirror.name, &reply.incompatibilities, words)?;
         self.store_notes(mirror.id, &names, NoteChange::Accept, deadline).await?;
 
         let mut status = describe(image, mirror, &reply.report, &copies);
-        status.list_differences(image, &reply.differences, &names);
+        status.list_incompatibilities(image, &reply.incompatibilities, &names);
         Ok(status)
     }
 
@@ -172,11 +175,11 @@ impl Mirrors {
         definition::check_unused(image, name)?;
         let (reply, copies) = self.inquire(image, mirror, None).await;
         let mut last = describe(image, mirror, &reply.report, &copies);
-        last.list_differences(image, &reply.differences, &BTreeSet::new());
+        last.list_incompatibilities(image, &reply.incompatibilities, &BTreeSet::new());
 
         if !is_forced && !acceptance::is_abandoned(image, name) {
             reply.coverage.check_reported(name)?;
-            if let Err(error) = acceptance::check_deletion(image, name, &reply.differences) {
+            if let Err(error) = acceptance::check_deletion(image, name, &reply.incompatibilities) {
                 return Ok(Executed {
                     mirrors: vec![last],
                     failure: Some(error.into()),
@@ -225,14 +228,14 @@ impl Mirrors {
         }
 
         status.topics.retain(|topic| order.topics.is_empty() || order.topics.contains(&topic.name));
-        let differences: Differences = reply
-            .differences
+        let incompatibilities: Incompatibilities = reply
+            .incompatibilities
             .iter()
-            .filter(|difference| difference.concerns(&order.topics))
+            .filter(|incompatibility| incompatibility.concerns(&order.topics))
             .cloned()
             .collect();
         // In the later image, the incompatibilities of the topics that were just force-promoted no longer apply.
-        status.list_differences(image, &differences, &accepted.unwrap_or_default());
+        status.list_incompatibilities(image, &incompatibilities, &accepted.unwrap_or_default());
         let failure = refusal.map(Failure::from);
         Ok(Executed { mirrors: vec![status], waits, failure, begins_promotion: reply.is_new_order })
     }

@@ -10,7 +10,7 @@ use norn_core::{
         acceptance,
         api::MirrorStatus,
         definition::{self, one_line, Selection},
-        difference::Differences,
+        incompatibility::Incompatibilities,
         losses,
         status::{describe, Copies},
     },
@@ -55,12 +55,13 @@ pub(super) async fn create(
     };
     definition::check_excluding(image, &mirror, &exclusions, replace)?;
 
-    let lost = losses::differences(image, &name, &BTreeSet::new());
-    let differences: Differences = probed.differences.into_iter().flatten().chain(lost).collect();
-    let accepted = acceptance::resolve(image, &name, &differences, &accept)?;
+    let lost = losses::incompatibilities(image, &name, &BTreeSet::new());
+    let incompatibilities: Incompatibilities =
+        probed.incompatibilities.into_iter().flatten().chain(lost).collect();
+    let accepted = acceptance::resolve(image, &name, &incompatibilities, &accept)?;
     let described = describe(image, &mirror, &probed.report, &Copies::new());
     let mut status = MirrorStatus { acls: probed.acls, exclusions: exclusions.clone(), ..described };
-    status.list_differences(image, &differences.bounded(image, &name), &accepted);
+    status.list_incompatibilities(image, &incompatibilities.bounded(image, &name), &accepted);
     if dry_run {
         return Ok(status);
     }
@@ -98,13 +99,13 @@ async fn probe_all(
 
     let retry = |message: String| Failure { code: ErrorCode::RequestTimedOut, message };
     let mut first: Option<Probed> = None;
-    for (answer, node) in join_all(calls).await.into_iter().zip(nodes) {
+    for (response, node) in join_all(calls).await.into_iter().zip(nodes) {
         let unusable = |reason: &str| Failure {
             code: ErrorCode::BrokerNotAvailable,
             message: one_line(&format!("broker {node} cannot use the source: {reason}")),
         };
-        let answer = answer.ok_or_else(|| retry(format!("broker {node} does not answer")))?;
-        let probed = answer.map_err(|ProbeFailure(reason)| unusable(&reason))?;
+        let response = response.ok_or_else(|| retry(format!("broker {node} does not answer")))?;
+        let probed = response.map_err(|ProbeFailure(reason)| unusable(&reason))?;
         if first.as_ref().is_some_and(|first| first.cluster_id != probed.cluster_id) {
             return Err(unusable(
                 "it finds another cluster at that address than the one that the other brokers find",

@@ -38,9 +38,9 @@ impl KnownDefaults {
             .iter()
             .map(|(node, _)| mirrors.ask::<ConfigMap>(*node, Call::Defaults, deadline))
             .collect();
-        let answers = join_all(calls).await;
-        for (registration, answer) in unknown.into_iter().zip(answers) {
-            self.0.extend(answer.map(|file| (registration, file)));
+        let responses = join_all(calls).await;
+        for (registration, response) in unknown.into_iter().zip(responses) {
+            self.0.extend(response.map(|file| (registration, file)));
         }
 
         let mut files = vec![(own, for_this_broker(mirrors))];

@@ -24,7 +24,7 @@ pub(super) async fn follow_epochs(round: &mut Round<'_>) -> Result<(), RoundErro
         }
         let Some(source) = original(&round.view.topics, topic) else { continue };
         raises.extend(epochs::raises(topic, &source.leaders));
-        if !source.leaders.iter().all(|(_, epoch)| epochs::has_era_after(*epoch)) {
+        if !source.leaders.iter().all(|(_, epoch)| epochs::has_epoch_range_after(*epoch)) {
             round.findings.warning(format!(
                 "topic {} has exhausted its leader epochs at the source: restart its consumers when they \
                  move to this cluster",

@@ -12,7 +12,7 @@ use norn_core::{
     mirror::{
         acceptance,
         definition::one_line,
-        difference::{Difference, Differences},
+        incompatibility::{Incompatibilities, Incompatibility},
         losses,
         status::{lines_by_text, Copies},
     },
@@ -29,7 +29,7 @@ pub(super) struct Findings {
     obstacles: ByTopic,
     /// The first error that is a missing grant.
     pub denial: Option<String>,
-    differences: Differences,
+    incompatibilities: Incompatibilities,
     warnings: Vec<String>,
     health_issues: Vec<String>,
     /// The incompatibilities that the round's promotion request accepts, in addition to those accepted in the metadata.
@@ -52,8 +52,8 @@ impl Findings {
         self.obstacles.entry(topic.map(str::to_owned)).or_insert_with(|| one_line(&text.to_string()));
     }
 
-    pub fn difference(&mut self, difference: Difference) {
-        self.differences.add(difference);
+    pub fn difference(&mut self, incompatibility: Incompatibility) {
+        self.incompatibilities.add(incompatibility);
     }
 
     /// Adds a line to the status, and to the output of any promotion.
@@ -105,13 +105,16 @@ impl Findings {
         !self.errors.contains_key(&None::<String>) && !topics.iter().any(|topic| self.has_error(topic))
     }
 
-    pub fn differences(&self) -> Vec<Difference> {
-        self.differences.iter().cloned().collect()
+    pub fn incompatibilities(&self) -> Vec<Incompatibility> {
+        self.incompatibilities.iter().cloned().collect()
     }
 
     /// Returns the incompatibilities, including those for records that the mirror's topics have lost.
-    pub fn differences_and_losses(&self, image: &Image, mirror: &str) -> Differences {
-        self.differences().into_iter().chain(losses::differences(image, mirror, &self.skipped)).collect()
+    pub fn incompatibilities_and_losses(&self, image: &Image, mirror: &str) -> Incompatibilities {
+        self.incompatibilities()
+            .into_iter()
+            .chain(losses::incompatibilities(image, mirror, &self.skipped))
+            .collect()
     }
 
     /// Returns all warnings, starting with those that are health issues.
@@ -130,9 +133,9 @@ impl Findings {
     /// Returns whether a planned promotion of these topics is allowed. An empty list means all topics. `image` must include
     /// what the round has stored.
     pub fn permits(&self, image: &Image, mirror: &str, topics: &[String]) -> bool {
-        let differences = self.differences_and_losses(image, mirror);
+        let incompatibilities = self.incompatibilities_and_losses(image, mirror);
         self.waits(topics).is_empty()
-            && acceptance::check_promotion(image, mirror, &differences, &self.accepted, topics).is_ok()
+            && acceptance::check_promotion(image, mirror, &incompatibilities, &self.accepted, topics).is_ok()
     }
 
     pub fn errors(&self) -> Vec<String> {

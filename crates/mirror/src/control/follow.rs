@@ -135,7 +135,7 @@ pub(super) async fn change(
     Ok(())
 }
 
-/// Returns the controller's answer to each update.
+/// Returns the controller's response to each update.
 async fn send(
     round: &mut Round<'_>,
     updates: &[(String, TopicUpdate)],
@@ -200,8 +200,8 @@ async fn halt_gone(round: &mut Round<'_>, image: &Image, mut names: Vec<String>)
 async fn follow_acls(round: &mut Round<'_>, image: &Image, defaults: &Defaults) -> Result<(), RoundError> {
     let view = round.view;
     let wanted = round.reader.acls(None, round.findings).await?;
-    for difference in acls::differences(image, defaults, &wanted.known, wanted.unknown) {
-        round.findings.difference(difference);
+    for incompatibility in acls::incompatibilities(image, defaults, &wanted.known, wanted.unknown) {
+        round.findings.difference(incompatibility);
     }
 
     let (added, removed) = acls::changes(image, &round.mirror.name, &wanted.known);
@@ -227,8 +227,8 @@ async fn compare_denials(round: &mut Round<'_>, image: &Image) -> Result<(), Rou
         return Ok(());
     }
     let listed = round.reader.acls(None, round.findings).await?;
-    for difference in acls::missing_denials(image, &round.mirror.name, &listed.known) {
-        round.findings.difference(difference);
+    for incompatibility in acls::missing_denials(image, &round.mirror.name, &listed.known) {
+        round.findings.difference(incompatibility);
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use norn_core::{
     mirror::acceptance,
 };
 use norn_env::clock;
-use norn_node::status::{Board, MirrorHealth};
+use norn_node::status::{MirrorHealth, SharedStatus};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -60,14 +60,14 @@ const GAUGES: [(&str, &str, Measure); 8] = [
 
 #[derive(Debug)]
 pub struct MirrorGauges {
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub images: watch::Receiver<Arc<Image>>,
 }
 
 impl Collector for MirrorGauges {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let image = self.images.borrow().clone();
-        let mirrors = self.board.mirrors.borrow().clone();
+        let mirrors = self.shared_status.mirrors.borrow().clone();
         let origins = |name: &String| {
             image.topics_of_mirror(name).into_iter().map(|(_, origin)| origin).collect::<Vec<_>>()
         };
@@ -84,7 +84,7 @@ impl Collector for MirrorGauges {
         let mut family =
             encoder.encode_descriptor("norn_mirror_unaccepted_differences", help, None, MetricType::Gauge)?;
         for (mirror, health) in &mirrors {
-            let count = acceptance::open(&image, mirror, &health.differences).len();
+            let count = acceptance::open(&image, mirror, &health.incompatibilities).len();
             ConstGauge::new(count as i64).encode(family.encode_family(&[("mirror", mirror.as_str())])?)?;
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The golden bytes of mirror calls and their answers. [`norn_golden`] explains how to add a sample.
+//! The golden bytes of mirror calls and their responses. [`norn_golden`] explains how to add a sample.
 
 use norn_core::{group::LocalOffset, metadata::ConfigMap, mirror::progress::Copied};
 use norn_protocol::types::PartitionId;
@@ -11,7 +11,7 @@ use super::{
 use norn_golden::Golden;
 
 #[test]
-fn calls_and_answers_keep_their_encoding() {
+fn calls_and_responses_keep_their_encoding() {
     let mut golden = Golden::open("mirror-calls");
     golden.json::<Call>("Call");
     golden.json::<Result<Probed, ProbeFailure>>("Probe-answer");

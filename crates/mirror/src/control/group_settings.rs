@@ -5,7 +5,7 @@ use norn_client::str_bytes;
 use norn_core::{
     acl::Operation,
     metadata::{GroupSettings, OffsetReset},
-    mirror::difference::{Difference, DifferenceKind},
+    mirror::incompatibility::{Incompatibility, IncompatibilityKind},
 };
 use norn_protocol::{types::NodeId, ErrorCode};
 
@@ -37,8 +37,8 @@ pub(super) async fn compare(
     for (id, topics) in groups {
         let result = response.results.iter().find(|result| result.resource_name.as_str() == id.as_str());
         let result = result.ok_or_else(|| RoundError::GroupOmitted { group: id.clone() })?;
-        let difference = |subject: &str, text: &str| {
-            Difference::new(DifferenceKind::Group, &format!("{id}:{subject}"), topics.clone(), text)
+        let incompatibility = |subject: &str, text: &str| {
+            Incompatibility::new(IncompatibilityKind::Group, &format!("{id}:{subject}"), topics.clone(), text)
         };
         if let Some(code) = ErrorCode::try_from_code(result.error_code) {
             let text = format!(
@@ -49,7 +49,7 @@ pub(super) async fn compare(
             if code.is_retriable() {
                 findings.error(None, text);
             } else {
-                findings.difference(difference("settings", &text));
+                findings.difference(incompatibility("settings", &text));
             }
             continue;
         }
@@ -62,7 +62,7 @@ pub(super) async fn compare(
                     "share group {id} has {name}={value} only at the source: set it in this cluster with \
                      `norn group config`"
                 );
-                findings.difference(difference(name, &text));
+                findings.difference(incompatibility(name, &text));
             }
         }
     }

@@ -6,7 +6,7 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as AskedShareGroup,
+    describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedShareGroup,
     describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup as ShareGroup,
     list_groups_response::ListedGroup, offset_fetch_request::OffsetFetchRequestGroup,
     DescribeShareGroupOffsetsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
@@ -15,7 +15,7 @@ use norn_core::{
     acl::Operation,
     mirror::{
         definition::Selection,
-        difference::{Difference, DifferenceKind},
+        incompatibility::{Incompatibility, IncompatibilityKind},
         progress::Commit,
     },
 };
@@ -54,7 +54,7 @@ pub(super) struct GroupCounts {
     pub with_offsets: usize,
 }
 
-/// Reads the groups as the first round of a new mirror would, and adds their differences.
+/// Reads the groups as the first round of a new mirror would, and adds their incompatibilities.
 pub(super) async fn probe(
     mirrors: &Mirrors,
     reader: &mut Reader,
@@ -223,7 +223,7 @@ impl<'a> GroupReader<'a> {
         let text =
             format!("group {id} uses the {kind} protocol, which this cluster does not serve: {advice}");
         let topics = topics.cloned().unwrap_or_default();
-        self.findings.difference(Difference::new(DifferenceKind::Group, id, topics, &text));
+        self.findings.difference(Incompatibility::new(IncompatibilityKind::Group, id, topics, &text));
     }
 
     pub async fn read_offsets(&mut self, broker: NodeId, ids: &[GroupId]) -> Result<(), RoundError> {
@@ -269,11 +269,11 @@ impl<'a> GroupReader<'a> {
             return Ok(());
         }
 
-        let asked = ids
+        let requested = ids
             .iter()
-            .map(|id| AskedShareGroup::default().with_group_id(id.clone()).with_topics(None))
+            .map(|id| RequestedShareGroup::default().with_group_id(id.clone()).with_topics(None))
             .collect();
-        let request = DescribeShareGroupOffsetsRequest::default().with_groups(asked);
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(requested);
         let response = self.reader.call(Some(broker), &request).await?;
         let mut readers = vec![];
         for id in ids {
@@ -368,12 +368,12 @@ fn omitted(id: &str) -> RoundError {
     RoundError::GroupOmitted { group: id.to_owned() }
 }
 
-fn unreadable_starts(id: &str) -> Difference {
+fn unreadable_starts(id: &str) -> Incompatibility {
     let text = format!(
         "the source does not describe the start offsets of share group {id}, which needs Kafka 4.1: stop its members, and set \
          the offsets here with `norn group reset-offsets --share`"
     );
-    Difference::new(DifferenceKind::Group, id, vec![], &text)
+    Incompatibility::new(IncompatibilityKind::Group, id, vec![], &text)
 }
 
 fn offsets_request(ids: &[GroupId], is_batched: bool) -> OffsetFetchRequest {

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use norn_core::mirror::{acceptance::AcceptError, difference::Differences, status::Report};
+use norn_core::mirror::{acceptance::AcceptError, incompatibility::Incompatibilities, status::Report};
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
@@ -35,7 +35,7 @@ pub(super) struct Order {
     pub accept: Vec<String>,
 }
 
-/// How completely a supervisor has checked its mirror for incompatibilities (differences).
+/// How completely a supervisor has checked its mirror for incompatibilities.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) enum Coverage {
     /// No broker sends this. It is part of the pinned encoding of version 0.6.
@@ -59,7 +59,7 @@ impl Coverage {
         }
     }
 
-    /// Fails until the supervisor has had its chance to find the differences.
+    /// Fails until the supervisor has had its chance to find the incompatibilities.
     pub fn check_reported(self, mirror: &str) -> Result<(), AcceptError> {
         if self == Coverage::Pending {
             return Err(AcceptError::NotCompared { mirror: mirror.to_owned() });
@@ -68,7 +68,7 @@ impl Coverage {
     }
 }
 
-/// The answer to a command.
+/// The response to a command.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Reply {
     pub report: Report,
@@ -76,7 +76,8 @@ pub(super) struct Reply {
     #[serde(flatten)]
     pub verdict: Verdict,
     pub is_new_order: bool,
-    pub differences: Differences,
+    #[serde(rename = "differences")]
+    pub incompatibilities: Incompatibilities,
     pub coverage: Coverage,
 }
 
@@ -84,7 +85,7 @@ pub(super) struct Reply {
 pub(super) struct Published {
     pub report: Report,
     pub contact_at: Option<Instant>,
-    pub differences: Arc<Differences>,
+    pub incompatibilities: Arc<Incompatibilities>,
     pub coverage: Coverage,
 }
 
@@ -93,7 +94,7 @@ impl Published {
         let last_contact_ms = self.contact_at.map(|at| now.saturating_duration_since(at).as_millis() as u64);
         Reply {
             report: Report { last_contact_ms, ..self.report.clone() },
-            differences: Differences::clone(&self.differences),
+            incompatibilities: Incompatibilities::clone(&self.incompatibilities),
             coverage: self.coverage,
             ..Reply::default()
         }
@@ -214,7 +215,7 @@ impl Mailboxes {
         (clock::now() < pending.until && pending.verdict.refusal.is_none()).then(|| pending.order.clone())
     }
 
-    /// The differences that the order accepts, once they are known.
+    /// The incompatibilities that the order accepts, once they are known.
     pub(super) fn accepted(&self, mirror: Uuid, order: &Order) -> Option<BTreeSet<String>> {
         if order.accept.is_empty() {
             return Some(BTreeSet::new());
@@ -252,7 +253,7 @@ mod tests {
             let published = Published {
                 report: Report::default(),
                 contact_at: None,
-                differences: Arc::default(),
+                incompatibilities: Arc::default(),
                 coverage: Coverage::Complete,
             };
             mailboxes.publish(mirror, published, Some((order.clone(), Verdict::default())));

@@ -1,7 +1,7 @@
 //! Mirrors everything except the records: topics, settings, group offsets and ACLs. This module also runs promotions.
 //!
 //! - Any broker accepts the operator's `commands`. Before the `creation` of a mirror, each broker does a `probe` of the source.
-//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `survey`), makes the controller
+//! - One broker runs a `supervisor` for each mirror. In each `round` it reads the source (`reader`, `scan`), makes the controller
 //!   and the coordinators (`positions`) store the changes, and gives its `verdict` on a planned promotion.
 //! - Commands and supervisors communicate through the `mailbox`. All messages between brokers are `calls`.
 //!
@@ -13,7 +13,7 @@
 //! mark. A planned promotion writes all offsets once more, so that no delayed copy can replace them. The
 //! controller rejects the promotion if a leader epoch has changed since the topic was found ready.
 //!
-//! Incompatibilities with the source (differences) are kept in the supervisor's memory. The metadata stores
+//! Incompatibilities with the source are kept in the supervisor's memory. The metadata stores
 //! only what no comparison could find again: acceptances, skipped records, possibly missed tombstones, and
 //! deleted promoted topics.
 
@@ -40,9 +40,9 @@ mod reader;
 mod report;
 mod reserved;
 mod round;
+mod scan;
 mod shares;
 mod supervisor;
-mod survey;
 mod uncopied;
 mod verdict;
 
@@ -53,7 +53,7 @@ use norn_config::GroupProtocols;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::controller::ControllerConfig;
 use norn_env::clock::{Duration, Instant};
-use norn_node::{controller::Controller, status::Board};
+use norn_node::{controller::Controller, status::SharedStatus};
 use norn_partition::partition::PartitionService;
 
 pub use self::commands::Executed;
@@ -77,7 +77,7 @@ pub struct Mirrors {
     pub create_offsets_topic: CreateInternalTopic,
     pub create_share_topic: CreateInternalTopic,
     pub group_protocols: GroupProtocols,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     /// `mirror.sync.interval.ms`
     pub interval: Duration,
     pub mailboxes: Mailboxes,

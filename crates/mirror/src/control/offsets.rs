@@ -40,7 +40,7 @@ const APPENDS_AT_ONCE: usize = 64;
 /// The result of storing a set of offsets.
 pub(super) type Stored = Result<(), ErrorCode>;
 /// A group's offsets in this cluster for a set of partitions. The error is INVALID_GROUP_ID if the group has another type here.
-pub(super) type Found = Result<Vec<LocalOffset>, ErrorCode>;
+pub(super) type LocalOffsets = Result<Vec<LocalOffset>, ErrorCode>;
 
 /// The offsets of all groups in one topic of the source.
 #[derive(Clone, Default)]
@@ -132,18 +132,18 @@ pub(super) async fn store(
 }
 
 /// Returns what this cluster has for each of `all`, and changes nothing.
-pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<Found> {
+pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<LocalOffsets> {
     if mirrors.controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
         return all.iter().map(|offsets| Ok(vec![LocalOffset::Missing; offsets.partitions.len()])).collect();
     }
 
-    let answers: Vec<Result<(i16, Vec<LocalOffset>), ErrorCode>> =
+    let responses: Vec<Result<(i16, Vec<LocalOffset>), ErrorCode>> =
         ask_coordinators(mirrors, all, Call::LookUp).await;
     let of_shares: Vec<_> = all.iter().filter(|offsets| offsets.is_share).cloned().collect();
     let mut states = shares::read(mirrors, &of_shares).await.into_iter();
 
-    let found = all.iter().zip(answers).map(|(offsets, answer)| -> Found {
-        let committed = answer.and_then(|(code, committed)| outcome_of(code).map(|()| committed));
+    let found = all.iter().zip(responses).map(|(offsets, response)| -> LocalOffsets {
+        let committed = response.and_then(|(code, committed)| outcome_of(code).map(|()| committed));
         if !offsets.is_share {
             return committed;
         }
@@ -160,15 +160,15 @@ pub(super) async fn look_up(mirrors: &Mirrors, all: &[GroupOffsets]) -> Vec<Foun
     found.collect()
 }
 
-/// Returns an answer for each of `all`.
+/// Returns a response for each of `all`.
 pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
     mirrors: &Mirrors,
     all: &[GroupOffsets],
     call: impl Fn(Vec<GroupOffsets>) -> Call,
 ) -> Vec<Result<T, ErrorCode>> {
     let image = mirrors.controller.image();
-    let mut answers = vec![Err(ErrorCode::CoordinatorNotAvailable); all.len()];
-    let Some(topic) = image.topic_by_name(OFFSETS_TOPIC) else { return answers };
+    let mut responses = vec![Err(ErrorCode::CoordinatorNotAvailable); all.len()];
+    let Some(topic) = image.topic_by_name(OFFSETS_TOPIC) else { return responses };
     let mut by_node: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (place, offsets) in all.iter().enumerate() {
         let partition = topic.partition(group::partition_for(&offsets.group, topic.partition_count()));
@@ -183,12 +183,12 @@ pub(super) async fn ask_coordinators<T: DeserializeOwned + Clone>(
             let Some(answered) = mirrors.ask::<Vec<T>>(node, call, clock::now() + STORE_TIMEOUT).await else {
                 break;
             };
-            for (place, answer) in places.iter().zip(answered) {
-                answers[*place] = Ok(answer);
+            for (place, response) in places.iter().zip(answered) {
+                responses[*place] = Ok(response);
             }
         }
     }
-    answers
+    responses
 }
 
 /// Returns a code for each of `groups`, with its committed offsets.
@@ -198,20 +198,20 @@ pub(super) async fn look_up_here(
     deadline: Instant,
 ) -> Vec<(i16, Vec<LocalOffset>)> {
     let queries = groups.into_iter().map(|offsets| query(coordinators, offsets, deadline));
-    let answers = join_all(queries).await.into_iter().map(|found| match found {
+    let responses = join_all(queries).await.into_iter().map(|found| match found {
         Ok(committed) => (0, committed),
         Err(error) => (error.code(), vec![]),
     });
-    answers.collect()
+    responses.collect()
 }
 
-async fn query(coordinators: &Coordinators, offsets: GroupOffsets, deadline: Instant) -> Found {
+async fn query(coordinators: &Coordinators, offsets: GroupOffsets, deadline: Instant) -> LocalOffsets {
     let coordinator = coordinators.for_key(&offsets.group)?;
     let response = coordinator.query(deadline, move |state: &Coordinator| committed(state, &offsets)).await?;
     await_response(response, deadline).await??
 }
 
-fn committed(state: &Coordinator, offsets: &GroupOffsets) -> Found {
+fn committed(state: &Coordinator, offsets: &GroupOffsets) -> LocalOffsets {
     if state.group_type(&offsets.group).is_some_and(|kind| (kind == GroupType::Share) != offsets.is_share) {
         return Err(ErrorCode::InvalidGroupId);
     }

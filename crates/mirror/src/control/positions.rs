@@ -11,9 +11,9 @@ use norn_core::{
     health::Partitions,
     metadata::{Image, Mirror},
     mirror::{
-        difference::{Difference, DifferenceKind},
         drift::Uncopied,
         holdback::{Delay, Ends, Holdback},
+        incompatibility::{Incompatibility, IncompatibilityKind},
         status::Copies,
     },
 };
@@ -27,7 +27,7 @@ use super::{
     findings::Findings,
     offsets::{self, GroupOffsets, TopicOffsets},
     round::Round,
-    survey::Survey,
+    scan::SourceScan,
 };
 
 pub(super) type GroupIds = BTreeSet<String>;
@@ -152,8 +152,8 @@ pub(super) fn listed(items: impl IntoIterator<Item = impl std::fmt::Display>) ->
 }
 
 /// Stores the offsets whose groups' output has been copied, and compares the newest offsets with those in this cluster.
-/// `copies` must have been read after `survey`.
-pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey, copies: &Copies) {
+/// `copies` must have been read after `scan`.
+pub(super) async fn follow(round: &mut Round<'_>, image: &Image, scan: &SourceScan, copies: &Copies) {
     let mut copied = Ends::new();
     for (id, reports) in copies {
         let Some(topic) = image.topic(*id) else { continue };
@@ -162,16 +162,16 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
     }
 
     let positions = &mut round.memory.positions;
-    if !survey.is_unchanged && !positions.coordinators.is_subset(&survey.consulted) {
+    if !scan.is_unchanged && !positions.coordinators.is_subset(&scan.consulted) {
         positions.holdback.discard_waiting();
     }
-    let delay = positions.holdback.observe(survey.offsets.clone(), &survey.ends, &copied, clock::now());
+    let delay = positions.holdback.observe(scan.offsets.clone(), &scan.ends, &copied, clock::now());
     if delay.as_ref().is_none_or(|delay| !delay.is_stalled) {
-        positions.coordinators.clone_from(&survey.coordinators);
+        positions.coordinators.clone_from(&scan.coordinators);
     }
 
     let released = positions.holdback.released().clone();
-    let has_newer = survey.offsets.iter().any(|(id, newest)| {
+    let has_newer = scan.offsets.iter().any(|(id, newest)| {
         !newest.commits.is_empty()
             && released.get(id).is_none_or(|released| released.commits != newest.commits)
     });
@@ -185,7 +185,7 @@ pub(super) async fn follow(round: &mut Round<'_>, image: &Image, survey: &Survey
     positions.skipped.clear();
 
     store(round, &released, copies, false).await;
-    let provisional = compare(round, image, survey, is_partial).await;
+    let provisional = compare(round, image, scan, is_partial).await;
     store_parts(round, provisional, false).await;
 }
 
@@ -242,11 +242,11 @@ async fn store_parts(round: &mut Round<'_>, all: Vec<GroupOffsets>, is_last: boo
 async fn compare(
     round: &mut Round<'_>,
     image: &Image,
-    survey: &Survey,
+    scan: &SourceScan,
     is_partial: bool,
 ) -> Vec<GroupOffsets> {
     let mut all = vec![];
-    for (id, offsets) in &survey.offsets {
+    for (id, offsets) in &scan.offsets {
         let Some(topic) = image.topic(*id) else { continue };
         all.extend(GroupOffsets::for_topic(&topic.name, *id, offsets));
     }
@@ -266,7 +266,7 @@ async fn compare(
         let is_held = !positions.has_released(offsets);
         let lacks = match found {
             Ok(here) => {
-                positions.note_drift(offsets, &here, &survey.ends, round.findings);
+                positions.note_drift(offsets, &here, &scan.ends, round.findings);
                 provisional.extend(provisional_starts(image, offsets, &here));
                 let is_provisional =
                     offsets.is_share && is_held && here.contains(&LocalOffset::Copied(Offset::ZERO));
@@ -283,7 +283,7 @@ async fn compare(
     }
     positions.lacking = Some(lacking);
     positions.uncopied.retain(|(topic, group), uncopied| {
-        let may_exist = match survey.offsets.get(topic) {
+        let may_exist = match scan.offsets.get(topic) {
             Some(offsets) => offsets.is_partial || offsets.has_group(group),
             None => image.topic(*topic).is_some_and(|topic| topic.mirrored().is_some()),
         };
@@ -331,7 +331,12 @@ pub(super) fn note_failure(offsets: &GroupOffsets, code: ErrorCode, findings: &m
     findings.difference(difference(offsets, &text));
 }
 
-fn difference(offsets: &GroupOffsets, predicate: &str) -> Difference {
+fn difference(offsets: &GroupOffsets, predicate: &str) -> Incompatibility {
     let GroupOffsets { group, topic, .. } = offsets;
-    Difference::new(DifferenceKind::Group, group, vec![topic.clone()], &format!("group {group} {predicate}"))
+    Incompatibility::new(
+        IncompatibilityKind::Group,
+        group,
+        vec![topic.clone()],
+        &format!("group {group} {predicate}"),
+    )
 }

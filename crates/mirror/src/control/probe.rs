@@ -8,7 +8,7 @@ use norn_core::{
     mirror::{
         acls,
         definition::{prefixes, Selection},
-        difference::Difference,
+        incompatibility::Incompatibility,
         status::{shortened, Report},
         topics::{compare, Listed},
     },
@@ -40,7 +40,8 @@ pub(super) struct Probed {
     pub report: Report,
     pub acls: usize,
     /// The incompatibilities. The encoding of version 0.6 permits `None`, which no broker sends.
-    pub differences: Option<Vec<Difference>>,
+    #[serde(rename = "differences")]
+    pub incompatibilities: Option<Vec<Incompatibility>>,
 }
 
 pub(super) async fn run(
@@ -107,8 +108,8 @@ async fn probe(
         let listed = listed?;
         acls = listed.known.len();
         findings.warning(ALL_ACLS);
-        for difference in acls::differences(&image, &defaults, &listed.known, listed.unknown) {
-            findings.difference(difference);
+        for incompatibility in acls::incompatibilities(&image, &defaults, &listed.known, listed.unknown) {
+            findings.difference(incompatibility);
         }
     } else if listed.is_ok_and(|listed| listed.known.iter().any(|acl| !image.acls().contains(acl))) {
         findings.warning("the source's authorizer has ACLs that this cluster lacks: --acls copies them");
@@ -124,7 +125,12 @@ async fn probe(
         warnings: shortened(findings.warnings()),
         ..Report::default()
     };
-    Ok(Probed { cluster_id: view.cluster_id, report, acls, differences: Some(findings.differences()) })
+    Ok(Probed {
+        cluster_id: view.cluster_id,
+        report,
+        acls,
+        incompatibilities: Some(findings.incompatibilities()),
+    })
 }
 
 /// Explicitly requests the alternatives of the topic pattern for which the source lists no topic.

@@ -16,7 +16,7 @@ use kafka_protocol::{
 };
 use norn_client::{by_topic, str_bytes, until, Client, ClientError};
 use norn_core::{
-    acl::{Acl, Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_ASKED},
+    acl::{Acl, Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_REQUESTED},
     metadata::is_internal,
     mirror::{
         definition::Selection,
@@ -305,19 +305,20 @@ impl Reader {
             for (index, (leader, epoch)) in
                 (0..).zip(&topic.leaders).filter(|(_, (leader, _))| view.brokers.contains(leader))
             {
-                let asked =
+                let requested =
                     ListOffsetsPartition::default().with_partition_index(index).with_timestamp(LATEST);
                 led.entry(*leader)
                     .or_default()
-                    .push((name.as_str(), asked.with_current_leader_epoch(epoch.0)));
+                    .push((name.as_str(), requested.with_current_leader_epoch(epoch.0)));
             }
         }
-        for (leader, asked) in led {
-            let topic = |(name, asked)| ListOffsetsTopic::default().with_name(name).with_partitions(asked);
+        for (leader, requested) in led {
+            let topic =
+                |(name, requested)| ListOffsetsTopic::default().with_name(name).with_partitions(requested);
             let request = ListOffsetsRequest::default()
                 .with_replica_id((-1).into())
                 .with_timeout_ms(SOURCE_TIMEOUT.as_millis() as i32)
-                .with_topics(by_topic(asked).into_iter().map(topic).collect());
+                .with_topics(by_topic(requested).into_iter().map(topic).collect());
             let response =
                 self.call(Some(leader), &request).await.inspect_err(|error| findings.error(None, error));
             for topic in response.unwrap_or_default().topics {
@@ -433,7 +434,7 @@ fn listed(mut topic: MetadataResponseTopic) -> Listed {
         && (0..).zip(&topic.partitions).all(|(index, partition)| partition.partition_index == index);
     let operations = topic.topic_authorized_operations;
     let may_read =
-        matches!(operations, 0 | OPERATIONS_NOT_ASKED) || operations & (1 << Operation::Read.code()) != 0;
+        matches!(operations, 0 | OPERATIONS_NOT_REQUESTED) || operations & (1 << Operation::Read.code()) != 0;
     match ErrorCode::try_from_code(topic.error_code) {
         Some(ErrorCode::UnknownTopicOrPartition) => Listed::Missing,
         Some(ErrorCode::TopicAuthorizationFailed) => Listed::Denied,

@@ -25,7 +25,7 @@ pub(super) fn note_plan(plan: Plan, findings: &mut Findings) {
     for (topic, failure) in &plan.errors {
         findings.error(Some(topic), failure);
     }
-    for difference in plan.differences {
-        findings.difference(difference);
+    for incompatibility in plan.incompatibilities {
+        findings.difference(incompatibility);
     }
 }

@@ -34,7 +34,7 @@ use super::{
     mailbox::Order,
     positions::{self, Positions},
     reader::{Reader, View},
-    survey::{self, Survey},
+    scan::{self, SourceScan},
     Mirrors,
 };
 
@@ -80,17 +80,17 @@ impl Round<'_> {
         followed?;
 
         let image = self.mirrors.controller.image();
-        let mut survey = survey::read(&mut self, &image).await?;
-        let (ready, copies) = self.measure(&image, std::mem::take(&mut survey.readings), began).await;
+        let mut scan = scan::read(&mut self, &image).await?;
+        let (ready, copies) = self.measure(&image, std::mem::take(&mut scan.readings), began).await;
         late().await;
-        positions::follow(&mut self, &image, &survey, &copies).await;
+        positions::follow(&mut self, &image, &scan, &copies).await;
         if cfg!(debug_assertions) {
-            self.check_invariants(&image, &survey, &copies);
+            self.check_invariants(&image, &scan, &copies);
         }
-        late_commits::report(&mut self, &image, &survey.promoted).await;
+        late_commits::report(&mut self, &image, &scan.promoted).await;
         self.note(&image).await?;
         match self.order {
-            Some(order) => self.promote(order, ready, &survey, &copies).await,
+            Some(order) => self.promote(order, ready, &scan, &copies).await,
             None => Ok(()),
         }
     }
@@ -188,7 +188,7 @@ impl Round<'_> {
         &mut self,
         order: &Order,
         mut ready: BTreeMap<String, Promotion>,
-        survey: &Survey,
+        scan: &SourceScan,
         copies: &Copies,
     ) -> Result<(), RoundError> {
         ready.retain(|name, _| order.topics.is_empty() || order.topics.contains(name));
@@ -210,7 +210,7 @@ impl Round<'_> {
 
         let mut last = BTreeMap::new();
         for Promotion { topic, .. } in ready.values() {
-            let offsets = survey.offsets.get(topic).expect("a topic that is ready has been read");
+            let offsets = scan.offsets.get(topic).expect("a topic that is ready has been read");
             last.insert(*topic, offsets.clone());
         }
         positions::store_last(self, last, copies).await;

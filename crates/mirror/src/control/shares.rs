@@ -158,7 +158,7 @@ pub(super) async fn unlisted_here(
     deadline: Instant,
 ) -> Vec<bool> {
     let queries = groups.into_iter().map(|offsets| is_unlisted(coordinators, offsets, deadline));
-    join_all(queries).await.into_iter().map(|answer| answer != Ok(false)).collect()
+    join_all(queries).await.into_iter().map(|response| response != Ok(false)).collect()
 }
 
 async fn is_unlisted(

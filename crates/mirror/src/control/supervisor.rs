@@ -21,7 +21,7 @@ use norn_core::{
         acceptance,
         api::TopicState,
         definition::Selection,
-        difference::Differences,
+        incompatibility::Incompatibilities,
         losses,
         progress::Tracker,
         status::{self, shortened, Copies},
@@ -29,8 +29,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     task::{self, Handle},
+    watched_task::WatchedTask,
 };
 use norn_node::status::MirrorHealth;
 use norn_protocol::types::{NodeId, TopicId};
@@ -73,7 +73,7 @@ pub async fn supervise(mirrors: Arc<Mirrors>) {
             task.abort();
             let _ = task.await;
             mirrors.mailboxes.close(id);
-            mirrors.board.mirrors.send_modify(|all| {
+            mirrors.shared_status.mirrors.send_modify(|all| {
                 all.remove(&mirror.name);
             });
         }
@@ -131,7 +131,7 @@ struct Supervisor {
     failing_since: Option<Instant>,
     unhealthy_since: Option<Instant>,
     logged_halts: BTreeSet<TopicId>,
-    differences: Arc<Differences>,
+    incompatibilities: Arc<Incompatibilities>,
     coverage: Coverage,
     /// The warnings of the last round that has run to its end. A forced promotion needs them when the source is gone.
     warnings: Vec<String>,
@@ -153,7 +153,7 @@ impl Supervisor {
             failing_since: None,
             unhealthy_since: None,
             logged_halts: BTreeSet::new(),
-            differences: Arc::default(),
+            incompatibilities: Arc::default(),
             coverage: Coverage::Pending,
             warnings: vec![],
             skipped: BTreeSet::new(),
@@ -161,9 +161,9 @@ impl Supervisor {
     }
 
     async fn run(mut self, ordered: Arc<Notify>) {
-        let duty = Duty::new("mirror rounds");
+        let watched_task = WatchedTask::new("mirror rounds");
         loop {
-            duty.due_in(self.mirrors.interval);
+            watched_task.due_in(self.mirrors.interval);
             let order = self.mirrors.mailboxes.begin_round(self.mirror.id);
             let pause = if order.is_some() {
                 PROMOTION_PAUSE.min(self.mirrors.interval)
@@ -205,8 +205,8 @@ impl Supervisor {
 
         let image = self.mirrors.controller.image();
         debug_assert_eq!(
-            losses::differences(&image, &self.mirror.name, findings.skipped()),
-            losses::differences(&image, &self.mirror.name, &self.skipped),
+            losses::incompatibilities(&image, &self.mirror.name, findings.skipped()),
+            losses::incompatibilities(&image, &self.mirror.name, &self.skipped),
             "each recorded loss must persist after the round that found it"
         );
         self.memory.positions.report(
@@ -215,8 +215,8 @@ impl Supervisor {
             round::tolerance(self.mirrors.interval),
             &mut findings,
         );
-        let mut present = findings.differences_and_losses(&image, &self.mirror.name);
-        present.carry_over(&self.differences, |topics| findings.has_compared(topics));
+        let mut present = findings.incompatibilities_and_losses(&image, &self.mirror.name);
+        present.carry_over(&self.incompatibilities, |topics| findings.has_compared(topics));
         let mut decided = None;
         if let Some(order) = order {
             let verdict =
@@ -311,24 +311,29 @@ impl Supervisor {
         mirrors.store_notes(mirror.id, &self.skipped, NoteChange::Skipped, deadline).await
     }
 
-    /// Replaces the known differences, and logs if a new one is not accepted.
-    fn replace_differences(&mut self, image: &Image, present: Differences) {
+    /// Replaces the known incompatibilities, and logs if a new one is not accepted.
+    fn replace_incompatibilities(&mut self, image: &Image, present: Incompatibilities) {
         let name = &self.mirror.name;
         let present = present.bounded(image, name);
-        let new: Differences = present
+        let new: Incompatibilities = present
             .iter()
-            .filter(|difference| !self.differences.contains(&difference.name))
+            .filter(|incompatibility| !self.incompatibilities.contains(&incompatibility.name))
             .cloned()
             .collect();
         if let Some(problem) = acceptance::problem(image, name, &new) {
             warn!("{problem}");
         }
-        self.differences = Arc::new(present);
+        self.incompatibilities = Arc::new(present);
     }
 
-    fn publish(&mut self, findings: &Findings, present: Differences, verdict: Option<(Order, Verdict)>) {
+    fn publish(
+        &mut self,
+        findings: &Findings,
+        present: Incompatibilities,
+        verdict: Option<(Order, Verdict)>,
+    ) {
         let image = self.mirrors.controller.image();
-        self.replace_differences(&image, present);
+        self.replace_incompatibilities(&image, present);
         if self.coverage != Coverage::Complete {
             self.coverage = if findings.has_compared(&[]) { Coverage::Complete } else { Coverage::Partial };
         }
@@ -345,7 +350,7 @@ impl Supervisor {
         let published = Published {
             report: report.clone(),
             contact_at: *contact_at,
-            differences: self.differences.clone(),
+            incompatibilities: self.incompatibilities.clone(),
             coverage: self.coverage,
         };
         self.mirrors.mailboxes.publish(self.mirror.id, published, verdict);
@@ -353,7 +358,7 @@ impl Supervisor {
 
         let health = self.health(&image, findings);
         let name = &self.mirror.name;
-        self.mirrors.board.mirrors.send_modify(|all| {
+        self.mirrors.shared_status.mirrors.send_modify(|all| {
             let before = all.get(name).map_or(0, |former| former.problems.len());
             match health.problems.len() {
                 0 if before > 0 => info!("mirror {name} no longer has problems with its source"),
@@ -451,7 +456,7 @@ impl Supervisor {
             late_offsets: late.fold(0, u64::saturating_add),
             is_failing: error.is_some(),
             lasting_warnings: health_issues.len(),
-            differences: self.differences.clone(),
+            incompatibilities: self.incompatibilities.clone(),
             problems,
         }
     }

@@ -8,7 +8,7 @@ use norn_core::{
     metadata::{Image, Mirror},
     mirror::{
         acceptance::{self, AcceptError},
-        difference::Differences,
+        incompatibility::Incompatibilities,
     },
 };
 use norn_env::clock;
@@ -46,7 +46,7 @@ pub(super) async fn conclude(
     order: &Order,
     accepted: Option<BTreeSet<String>>,
     findings: &Findings,
-    present: &Differences,
+    present: &Incompatibilities,
 ) -> Verdict {
     let mut waits = findings.waits(&order.topics);
     let accepted = match accepted {
@@ -63,24 +63,26 @@ pub(super) async fn conclude(
         return Verdict::refused(error, Some(accepted));
     }
 
-    // The round may have stopped at a difference that another command has accepted since.
+    // The round may have stopped at an incompatibility that another command has accepted since.
     if waits.is_empty() && !order.dry_run && !is_executed(&image, &mirror.name, order) {
         waits.push(COMPARING.to_owned());
     }
     Verdict { waits, accepted: Some(accepted), refusal: None }
 }
 
-/// Finds the differences that the order accepts. They are stored, except in a dry run.
+/// Finds the incompatibilities that the order accepts. They are stored, except in a dry run.
 async fn accept(
     mirrors: &Mirrors,
     mirror: &Mirror,
     order: &Order,
-    present: &Differences,
+    present: &Incompatibilities,
 ) -> Result<BTreeSet<String>, Verdict> {
     let image = mirrors.controller.image();
-    let meant: Differences = present
+    let meant: Incompatibilities = present
         .iter()
-        .filter(|difference| difference.concerns(&order.topics) || order.accept.contains(&difference.name))
+        .filter(|incompatibility| {
+            incompatibility.concerns(&order.topics) || order.accept.contains(&incompatibility.name)
+        })
         .cloned()
         .collect();
     let mut words = order.accept.clone();

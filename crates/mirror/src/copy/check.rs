@@ -15,7 +15,7 @@ use norn_protocol::{
 };
 
 use super::{
-    exchange::{accept, Answer, RequestedPartition},
+    exchange::{accept, RequestedPartition, SourceResponse},
     leaders,
 };
 
@@ -29,20 +29,20 @@ const NO_EPOCHS: [i16; 2] =
 
 /// One partition's data in a single response.
 #[derive(Clone, Copy)]
-struct Found {
+struct SourcePosition {
     code: i16,
     epoch: LeaderEpoch,
     offset: Offset,
 }
 
-const UNDEFINED: Found = Found { code: 0, epoch: LeaderEpoch::NONE, offset: Offset(-1) };
+const UNDEFINED: SourcePosition = SourcePosition { code: 0, epoch: LeaderEpoch::NONE, offset: Offset(-1) };
 
 /// One partition's data from all responses.
 struct Said {
-    epoch_end: Found,
-    start: Found,
-    high_watermark: Found,
-    end: Found,
+    epoch_end: SourcePosition,
+    start: SourcePosition,
+    high_watermark: SourcePosition,
+    end: SourcePosition,
     is_same_topic: bool,
 }
 
@@ -50,49 +50,51 @@ struct Said {
 /// it was read, and it cannot exceed an end offset that is read later.
 pub(super) async fn check(
     connection: &mut Connection,
-    asked: &[RequestedPartition],
-) -> Result<Vec<Answer>, ClientError> {
-    let epoch_ends = end_offsets(connection, asked, |asked| asked.at.epoch).await?;
-    let starts = list_offsets(connection, asked, EARLIEST).await?;
-    let mut ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
-    let mut high_watermarks = vec![UNDEFINED; asked.len()];
+    requested: &[RequestedPartition],
+) -> Result<Vec<SourceResponse>, ClientError> {
+    let epoch_ends = end_offsets(connection, requested, |requested| requested.at.epoch).await?;
+    let starts = list_offsets(connection, requested, EARLIEST).await?;
+    let mut ends = end_offsets(connection, requested, |requested| requested.leader_epoch).await?;
+    let mut high_watermarks = vec![UNDEFINED; requested.len()];
     if ends.iter().any(|end| end.code == 0 && end.offset <= Offset::ZERO) {
-        high_watermarks = list_offsets(connection, asked, LATEST).await?;
+        high_watermarks = list_offsets(connection, requested, LATEST).await?;
         // An empty log may just have received records, and must not be mistaken for a log without epochs.
-        ends = end_offsets(connection, asked, |asked| asked.leader_epoch).await?;
+        ends = end_offsets(connection, requested, |requested| requested.leader_epoch).await?;
     }
 
     // The requests above carry no topic id. The start offset of a recreated topic would delete the copy of the previous topic.
-    let request = leaders::request(asked.iter().map(|asked| &asked.original.topic).collect::<BTreeSet<_>>());
+    let request = leaders::request(
+        requested.iter().map(|requested| &requested.original.topic).collect::<BTreeSet<_>>(),
+    );
     let metadata = connection.call(&request).await?;
     let ids: BTreeSet<_> =
         metadata.topics.iter().map(|topic| TopicId(topic.topic_id)).chain([TopicId::NONE]).collect();
-    let answers = asked.iter().enumerate().map(|(at, asked)| {
+    let responses = requested.iter().enumerate().map(|(at, requested)| {
         let said = Said {
             epoch_end: epoch_ends[at],
             start: starts[at],
             high_watermark: high_watermarks[at],
             end: ends[at],
-            is_same_topic: ids.contains(&asked.original.topic_id),
+            is_same_topic: ids.contains(&requested.original.topic_id),
         };
-        answer(asked, said).unwrap_or_else(Answer::Failed)
+        source_response(requested, said).unwrap_or_else(SourceResponse::Failed)
     });
-    Ok(answers.collect())
+    Ok(responses.collect())
 }
 
-fn answer(asked: &RequestedPartition, said: Said) -> Result<Answer, ClientError> {
+fn source_response(requested: &RequestedPartition, said: Said) -> Result<SourceResponse, ClientError> {
     let Said { epoch_end, start, high_watermark, end, is_same_topic } = said;
-    let require = |holds: bool, code: ErrorCode| if holds { Ok(()) } else { accept(asked, code.code()) };
+    let require = |holds: bool, code: ErrorCode| if holds { Ok(()) } else { accept(requested, code.code()) };
     for found in [epoch_end, start, end] {
-        accept(asked, found.code)?;
+        accept(requested, found.code)?;
     }
     require(is_same_topic, ErrorCode::InconsistentTopicId)?;
     // Once a source has reported leader epochs, it is not copied without the fencing that they provide.
-    require(asked.leader_epoch.0 >= 0 || asked.at.epoch.0 < 0, ErrorCode::UnknownLeaderEpoch)?;
+    require(requested.leader_epoch.0 >= 0 || requested.at.epoch.0 < 0, ErrorCode::UnknownLeaderEpoch)?;
 
-    let is_known = asked.at.epoch.0 >= 0 && epoch_end.epoch.0 >= 0 && epoch_end.offset >= Offset::ZERO;
+    let is_known = requested.at.epoch.0 >= 0 && epoch_end.epoch.0 >= 0 && epoch_end.offset >= Offset::ZERO;
     let named = SourceLog {
-        leader_epoch: asked.leader_epoch,
+        leader_epoch: requested.leader_epoch,
         start: start.offset,
         end: end.offset,
         epoch_end: is_known.then_some((epoch_end.epoch, epoch_end.offset)),
@@ -100,40 +102,45 @@ fn answer(asked: &RequestedPartition, said: Said) -> Result<Answer, ClientError>
     let mut without_epochs = None;
     if named.end <= Offset::ZERO {
         // A new leader's high watermark may lie below the copy's end. Until it has caught up, Kafka answers with an error (KIP-207).
-        accept(asked, high_watermark.code)?;
+        accept(requested, high_watermark.code)?;
         require(high_watermark.offset >= Offset::ZERO, ErrorCode::OffsetNotAvailable)?;
         without_epochs = named.without_epochs(high_watermark.offset);
     }
 
     let log = without_epochs.unwrap_or(named);
     require((Offset::ZERO..=log.end).contains(&log.start), ErrorCode::OffsetNotAvailable)?;
-    Ok(Answer::Log { log, has_epochs: without_epochs.is_none() })
+    Ok(SourceResponse::Log { log, has_epochs: without_epochs.is_none() })
 }
 
-fn in_order<'a>(asked: &'a [RequestedPartition], found: BTreeMap<(&'a str, i32), Found>) -> Vec<Found> {
-    let missing = Found { code: ErrorCode::UnknownTopicOrPartition.code(), ..UNDEFINED };
-    let keys = asked.iter().map(|asked| (&*asked.original.topic, asked.original.index));
+fn in_order<'a>(
+    requested: &'a [RequestedPartition],
+    found: BTreeMap<(&'a str, i32), SourcePosition>,
+) -> Vec<SourcePosition> {
+    let missing = SourcePosition { code: ErrorCode::UnknownTopicOrPartition.code(), ..UNDEFINED };
+    let keys = requested.iter().map(|requested| (&*requested.original.topic, requested.original.index));
     keys.map(|key| found.get(&key).copied().unwrap_or(missing)).collect()
 }
 
 async fn end_offsets(
     connection: &mut Connection,
-    asked: &[RequestedPartition],
+    requested: &[RequestedPartition],
     epoch: fn(&RequestedPartition) -> LeaderEpoch,
-) -> Result<Vec<Found>, ClientError> {
+) -> Result<Vec<SourcePosition>, ClientError> {
     let is_offered = connection.version_of::<OffsetForLeaderEpochRequest>().is_ok();
-    if !is_offered || asked.iter().all(|asked| asked.leader_epoch.0 < 0) {
-        return Ok(vec![UNDEFINED; asked.len()]);
+    if !is_offered || requested.iter().all(|requested| requested.leader_epoch.0 < 0) {
+        return Ok(vec![UNDEFINED; requested.len()]);
     }
 
     let mut request = OffsetForLeaderEpochRequest::default().with_replica_id(NodeId::NONE.0.into());
-    let partition = |asked: &RequestedPartition| {
+    let partition = |requested: &RequestedPartition| {
         OffsetForLeaderPartition::default()
-            .with_partition(asked.original.index)
-            .with_current_leader_epoch(asked.leader_epoch.0)
-            .with_leader_epoch(epoch(asked).0)
+            .with_partition(requested.original.index)
+            .with_current_leader_epoch(requested.leader_epoch.0)
+            .with_leader_epoch(epoch(requested).0)
     };
-    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
+    for (name, partitions) in
+        by_topic(requested.iter().map(|requested| (&*requested.original.topic, partition(requested))))
+    {
         request.topics.push(OffsetForLeaderTopic::default().with_topic(name).with_partitions(partitions));
     }
 
@@ -143,7 +150,7 @@ async fn end_offsets(
         for partition in &topic.partitions {
             let end = match partition.error_code {
                 code if NO_EPOCHS.contains(&code) => UNDEFINED,
-                code => Found {
+                code => SourcePosition {
                     code,
                     epoch: LeaderEpoch(partition.leader_epoch),
                     offset: Offset(partition.end_offset),
@@ -152,23 +159,25 @@ async fn end_offsets(
             found.insert((topic.topic.as_str(), partition.partition), end);
         }
     }
-    Ok(in_order(asked, found))
+    Ok(in_order(requested, found))
 }
 
 async fn list_offsets(
     connection: &mut Connection,
-    asked: &[RequestedPartition],
+    requested: &[RequestedPartition],
     timestamp: i64,
-) -> Result<Vec<Found>, ClientError> {
+) -> Result<Vec<SourcePosition>, ClientError> {
     let mut request =
         ListOffsetsRequest::default().with_replica_id(NodeId::NONE.0.into()).with_timeout_ms(LIST_TIMEOUT_MS);
-    let partition = |asked: &RequestedPartition| {
+    let partition = |requested: &RequestedPartition| {
         ListOffsetsPartition::default()
-            .with_partition_index(asked.original.index)
-            .with_current_leader_epoch(asked.leader_epoch.0)
+            .with_partition_index(requested.original.index)
+            .with_current_leader_epoch(requested.leader_epoch.0)
             .with_timestamp(timestamp)
     };
-    for (name, partitions) in by_topic(asked.iter().map(|asked| (&*asked.original.topic, partition(asked)))) {
+    for (name, partitions) in
+        by_topic(requested.iter().map(|requested| (&*requested.original.topic, partition(requested))))
+    {
         request.topics.push(ListOffsetsTopic::default().with_name(name).with_partitions(partitions));
     }
 
@@ -176,9 +185,10 @@ async fn list_offsets(
     let mut found = BTreeMap::new();
     for topic in &response.topics {
         for partition in &topic.partitions {
-            let listed = Found { code: partition.error_code, offset: Offset(partition.offset), ..UNDEFINED };
+            let listed =
+                SourcePosition { code: partition.error_code, offset: Offset(partition.offset), ..UNDEFINED };
             found.insert((topic.name.as_str(), partition.partition_index), listed);
         }
     }
-    Ok(in_order(asked, found))
+    Ok(in_order(requested, found))
 }

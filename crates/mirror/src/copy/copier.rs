@@ -22,14 +22,14 @@ use norn_client::{Client, ClientError, Connection, Connector};
 use norn_core::{metadata::Mirror, mirror::Position};
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
 
 use super::{
-    cursor::{Cursor, Need, Ticket},
-    exchange::{Answer, Exchange, Exchanged, RequestedPartition},
+    cursor::{Cursor, Need, OperationId},
+    exchange::{Exchange, Exchanged, RequestedPartition, SourceResponse},
     failure::Failure,
     in_flight::InFlight,
     leaders::{self, Leaders, Original},
@@ -50,7 +50,7 @@ const READS_MAX: usize = 16;
 enum Outcome {
     Located {
         id: PartitionId,
-        read: Ticket,
+        read: OperationId,
         position: Result<Position, ErrorCode>,
     },
     LookedUp {
@@ -61,23 +61,23 @@ enum Outcome {
     Cancelled(Sent),
     Appended {
         id: PartitionId,
-        read: Option<Ticket>,
+        read: Option<OperationId>,
         bytes: u64,
         records: u64,
         result: Result<(), ErrorCode>,
     },
     Trimmed(PartitionId),
-    HaltAsked,
+    HaltRequested,
 }
 
 /// The parameters with which an exchange (a request to a source broker) was started.
 struct Sent {
     broker: i32,
     connector: Arc<Connector>,
-    ticket: Ticket,
+    operation_id: OperationId,
     at: Instant,
     is_fetch: bool,
-    asked: Vec<RequestedPartition>,
+    requested: Vec<RequestedPartition>,
 }
 
 /// A broker of the source.
@@ -124,7 +124,7 @@ struct Copier {
     reads: usize,
     is_halting: bool,
     has_warned_of_epochs: bool,
-    ticket: Ticket,
+    operation_id: OperationId,
 }
 
 pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
@@ -141,12 +141,12 @@ pub(super) async fn run(node: Arc<Node>, mirror: Arc<Mirror>) {
         reads: 0,
         is_halting: false,
         has_warned_of_epochs: false,
-        ticket: 0,
+        operation_id: 0,
     };
     let mut tick_at = clock::now();
-    let duty = Duty::new("mirror copier ticks");
+    let watched_task = WatchedTask::new("mirror copier ticks");
     loop {
-        duty.due_at(Some(tick_at));
+        watched_task.due_at(Some(tick_at));
         let now = clock::now();
         if tick_at <= now {
             tick_at = now + TICK;
@@ -179,7 +179,7 @@ impl Copier {
         self.begin_lookup(now);
         self.begin_halt(now);
         for exchange in self.brokers.values().filter_map(|broker| broker.in_flight.as_ref()) {
-            let awaited = self.cursors.values().filter_map(Cursor::exchange_ticket);
+            let awaited = self.cursors.values().filter_map(Cursor::exchange_id);
             let outdated = self.cursors.values().filter_map(|cursor| cursor.outdated);
             exchange.cancel_if_outdated(awaited, outdated, now);
         }
@@ -239,8 +239,8 @@ impl Copier {
     }
 
     fn begin_reads(&mut self, from: PartitionId, now: Instant) {
-        self.ticket += 1;
-        let read = self.ticket;
+        self.operation_id += 1;
+        let read = self.operation_id;
         for (&id, cursor) in self.cursors.range_mut(from..) {
             if self.reads == READS_MAX {
                 return;
@@ -288,7 +288,7 @@ impl Copier {
         let mirror = self.mirror.clone();
         self.spawn("halt", async move {
             leaders::halt_if_confirmed(&node, &mirror, suspicion).await;
-            Outcome::HaltAsked
+            Outcome::HaltRequested
         });
     }
 
@@ -328,12 +328,14 @@ impl Copier {
         let is_any_missing = led.len() < count;
         let behind = led.iter().filter(|(_, cursor)| cursor.is_behind()).count();
 
-        self.ticket += 1;
-        let ticket = self.ticket;
-        let asked = led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(ticket)).collect();
+        self.operation_id += 1;
+        let operation_id = self.operation_id;
+        let requested =
+            led.into_iter().filter_map(|(_, cursor)| cursor.begin_exchange(operation_id)).collect();
         let connector = broker.connector.clone();
-        let sent = Sent { broker: id, connector, ticket, at: now, is_fetch: turn == Need::Fetch, asked };
-        let (in_flight, registration) = InFlight::new(ticket, now);
+        let sent =
+            Sent { broker: id, connector, operation_id, at: now, is_fetch: turn == Need::Fetch, requested };
+        let (in_flight, registration) = InFlight::new(operation_id, now);
         broker.in_flight = Some(in_flight);
         broker.ready_at = None;
         broker.has_checked = turn == Need::Check;
@@ -346,7 +348,7 @@ impl Copier {
             fetch: (turn == Need::Fetch).then(|| self.pace.size(behind, is_any_missing)),
         };
         self.spawn("fetch", async move {
-            let result = Abortable::new(exchange.run(&sent.asked), registration).await;
+            let result = Abortable::new(exchange.run(&sent.requested), registration).await;
             match result {
                 Ok(result) => Outcome::Exchanged(sent, Box::new(result)),
                 Err(_) => Outcome::Cancelled(sent),
@@ -358,7 +360,7 @@ impl Copier {
         match outcome {
             Outcome::Located { id, read, position } => {
                 if let Some(cursor) =
-                    self.cursors.get_mut(&id).filter(|cursor| cursor.read_ticket() == Some(read))
+                    self.cursors.get_mut(&id).filter(|cursor| cursor.read_id() == Some(read))
                 {
                     cursor.located(position);
                 }
@@ -374,15 +376,14 @@ impl Copier {
             },
             Outcome::Cancelled(sent) => self.exchange_cancelled(&sent),
             Outcome::Appended { id, read, bytes, records, result } => {
-                if let Some(cursor) = self.cursors.get_mut(&id).filter(|cursor| cursor.read_ticket() == read)
-                {
+                if let Some(cursor) = self.cursors.get_mut(&id).filter(|cursor| cursor.read_id() == read) {
                     cursor.appended(bytes, records, result);
                 }
             }
             Outcome::Trimmed(id) => {
                 let _ = self.cursors.entry(id).and_modify(|cursor| cursor.is_trimming = false);
             }
-            Outcome::HaltAsked => self.is_halting = false,
+            Outcome::HaltRequested => self.is_halting = false,
         }
     }
 
@@ -415,14 +416,15 @@ impl Copier {
         }
     }
 
-    fn exchanged(&mut self, sent: Sent, Exchanged { connection, answers, mut permit }: Exchanged) {
+    fn exchanged(&mut self, sent: Sent, Exchanged { connection, responses, mut permit }: Exchanged) {
         let mut total = 0;
-        for (&RequestedPartition { id, at, .. }, answer) in sent.asked.iter().zip(answers) {
+        for (&RequestedPartition { id, at, .. }, response) in sent.requested.iter().zip(responses) {
             let Some(cursor) = self.cursors.get_mut(&id) else { continue };
-            if !cursor.end_exchange(sent.ticket) {
+            if !cursor.end_exchange(sent.operation_id) {
                 continue;
             }
-            if !self.has_warned_of_epochs && matches!(answer, Answer::Log { has_epochs: false, .. }) {
+            if !self.has_warned_of_epochs && matches!(response, SourceResponse::Log { has_epochs: false, .. })
+            {
                 self.has_warned_of_epochs = true;
                 tracing::warn!(
                     "the source of mirror {} has no leader epochs for partitions such as {}: the mirror \
@@ -432,11 +434,11 @@ impl Copier {
                     cursor.local
                 );
             }
-            for run in cursor.answered(&self.mirror.name, at, answer) {
-                let read = cursor.read_ticket();
+            for run in cursor.answered(&self.mirror.name, at, response) {
+                let read = cursor.read_id();
                 let bytes = run.bytes.len() as u64;
                 let records = run.records;
-                cursor.served = sent.ticket;
+                cursor.served = sent.operation_id;
                 total += bytes;
                 let committed = cursor.local.append(run, permit.split(bytes as usize));
                 self.work.push(
@@ -446,7 +448,7 @@ impl Copier {
                 );
             }
         }
-        let ready_at = self.pace.received(sent.at, sent.asked.len(), total);
+        let ready_at = self.pace.received(sent.at, sent.requested.len(), total);
         if let Some(broker) = self.brokers.get_mut(&sent.broker) {
             if Arc::ptr_eq(&broker.connector, &sent.connector) {
                 broker.connection = Some(connection);
@@ -457,7 +459,7 @@ impl Copier {
 
     fn exchange_cancelled(&mut self, sent: &Sent) {
         for cursor in self.cursors.values_mut() {
-            cursor.end_exchange(sent.ticket);
+            cursor.end_exchange(sent.operation_id);
         }
         self.brokers.entry(sent.broker).and_modify(|broker| broker.end_exchange(clock::now()));
     }
@@ -465,14 +467,14 @@ impl Copier {
     fn exchange_failed(&mut self, sent: Sent, error: &ClientError) {
         let failure = Failure::for_request(&self.mirror.name, error);
         let is_too_long = matches!(error, ClientError::Frame { source: FrameError::TooLarge { .. }, .. });
-        let is_split = is_too_long && sent.is_fetch && sent.asked.len() > 1;
-        for asked in &sent.asked {
-            let Some(cursor) = self.cursors.get_mut(&asked.id) else { continue };
-            if !cursor.end_exchange(sent.ticket) {
+        let is_split = is_too_long && sent.is_fetch && sent.requested.len() > 1;
+        for requested in &sent.requested {
+            let Some(cursor) = self.cursors.get_mut(&requested.id) else { continue };
+            if !cursor.end_exchange(sent.operation_id) {
                 continue;
             }
             if is_split {
-                cursor.group_max = sent.asked.len() / 2;
+                cursor.group_max = sent.requested.len() / 2;
             } else {
                 cursor.source_failed(failure.clone());
             }

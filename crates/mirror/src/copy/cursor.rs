@@ -14,7 +14,7 @@ use norn_core::mirror::{
 };
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration, Instant};
-use norn_env::rescue::{Awaited, Kind, Work};
+use norn_env::stall::{Awaited, Kind, Work};
 use norn_protocol::{
     types::{Offset, PartitionIndex},
     ErrorCode,
@@ -22,7 +22,7 @@ use norn_protocol::{
 use tracing::{debug, warn};
 
 use super::{
-    exchange::{Answer, RequestedPartition},
+    exchange::{RequestedPartition, SourceResponse},
     failure::Failure,
     leaders::{Leader, Original, Suspicion},
     local::Local,
@@ -37,7 +37,7 @@ const SLOW_PAUSE_MAX: Duration = Duration::from_secs(10);
 const APPENDS_MAX: usize = 16;
 
 /// The sequence number of an operation that a copier starts. A cursor uses it to ignore results that it no longer waits for.
-pub(super) type Ticket = u64;
+pub(super) type OperationId = u64;
 
 #[derive(Clone, PartialEq)]
 enum Stage {
@@ -62,16 +62,16 @@ pub(super) struct Cursor {
     /// The position after all appends under way; `None` until it is read from the log.
     at: Option<Position>,
     /// The read that determined the position on which the appends build.
-    read: Option<Ticket>,
+    read: Option<OperationId>,
     appends: usize,
     append_bytes: u64,
     leader: Option<Leader>,
     stage: Stage,
-    exchange: Option<Ticket>,
+    exchange: Option<OperationId>,
     /// The last exchange during which the source reported another leader or epoch.
-    pub outdated: Option<Ticket>,
+    pub outdated: Option<OperationId>,
     /// The last exchange that brought records. Partitions with an earlier one come first in a fetch.
-    pub served: Ticket,
+    pub served: OperationId,
     /// The maximum number of partitions in a fetch that includes this one. It is halved repeatedly to find the partition whose
     /// batch makes responses too large.
     pub group_max: usize,
@@ -142,8 +142,8 @@ impl Cursor {
         self.at.map(|at| at.end) < self.progress.source_stable
     }
 
-    /// Returns whether the position has to be read now, under this ticket.
-    pub fn begin_read(&mut self, ticket: Ticket, now: Instant) -> bool {
+    /// Returns whether the position has to be read now, under this operation id.
+    pub fn begin_read(&mut self, operation_id: OperationId, now: Instant) -> bool {
         // An append of an earlier cursor, or the tier, may have moved the end. With an idle source no append would reveal that.
         if self.appends == 0 && self.at.is_some_and(|at| at.end != self.local.partition.view().log.end) {
             self.at = None;
@@ -152,11 +152,11 @@ impl Cursor {
             self.stage = Stage::Unchecked;
         }
         let is_due = self.read.is_none() && self.retry_at <= now;
-        self.read = self.read.or(is_due.then_some(ticket));
+        self.read = self.read.or(is_due.then_some(operation_id));
         is_due
     }
 
-    pub fn read_ticket(&self) -> Option<Ticket> {
+    pub fn read_id(&self) -> Option<OperationId> {
         self.read
     }
 
@@ -201,33 +201,33 @@ impl Cursor {
         }
     }
 
-    pub fn begin_exchange(&mut self, ticket: Ticket) -> Option<RequestedPartition> {
+    pub fn begin_exchange(&mut self, operation_id: OperationId) -> Option<RequestedPartition> {
         let id = (self.local.partition.topic_id(), PartitionIndex(self.original.index));
         let at = self.at?;
         let leader = self.leader?;
-        self.exchange = Some(ticket);
+        self.exchange = Some(operation_id);
         Some(RequestedPartition { id, original: self.original.clone(), leader_epoch: leader.epoch, at })
     }
 
-    pub fn exchange_ticket(&self) -> Option<Ticket> {
+    pub fn exchange_id(&self) -> Option<OperationId> {
         self.exchange
     }
 
     /// Returns whether the cursor has waited for this exchange.
-    pub fn end_exchange(&mut self, ticket: Ticket) -> bool {
-        self.exchange.take_if(|awaited| *awaited == ticket).is_some()
+    pub fn end_exchange(&mut self, operation_id: OperationId) -> bool {
+        self.exchange.take_if(|awaited| *awaited == operation_id).is_some()
     }
 
-    /// Processes the source's answer for the position `at`, and returns the runs of batches to append.
-    pub fn answered(&mut self, mirror: &str, at: Position, answer: Answer) -> Vec<Run> {
-        let converted = match answer {
-            Answer::Nothing => return vec![],
-            Answer::Failed(error) => {
+    /// Processes the source's response for the position `at`, and returns the runs of batches to append.
+    pub fn answered(&mut self, mirror: &str, at: Position, response: SourceResponse) -> Vec<Run> {
+        let converted = match response {
+            SourceResponse::Nothing => return vec![],
+            SourceResponse::Failed(error) => {
                 self.source_failed(Failure::for_partition(mirror, &error));
                 return vec![];
             }
-            Answer::Log { log, .. } => self.compare(at, log),
-            Answer::Records { start, last_stable, high_watermark, converted } => {
+            SourceResponse::Log { log, .. } => self.compare(at, log),
+            SourceResponse::Records { start, last_stable, high_watermark, converted } => {
                 self.source_start = start;
                 self.group_max = usize::MAX;
                 self.progress.source_stable = Some(last_stable);

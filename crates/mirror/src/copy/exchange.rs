@@ -45,8 +45,8 @@ pub(super) struct RequestedPartition {
     pub at: Position,
 }
 
-/// A broker's answer for one partition.
-pub(super) enum Answer {
+/// A broker's response for one partition.
+pub(super) enum SourceResponse {
     Log {
         log: SourceLog,
         has_epochs: bool,
@@ -74,32 +74,32 @@ pub(super) struct Exchange {
 
 pub(super) struct Exchanged {
     pub connection: Connection,
-    /// The answers, in the order of the requested partitions.
-    pub answers: Vec<Answer>,
+    /// The responses, in the order of the requested partitions.
+    pub responses: Vec<SourceResponse>,
     /// The memory permit for the size of a fetch's response.
     pub permit: Permit,
 }
 
 impl Exchange {
-    pub async fn run(self, asked: &[RequestedPartition]) -> Result<Exchanged, ClientError> {
+    pub async fn run(self, requested: &[RequestedPartition]) -> Result<Exchanged, ClientError> {
         let Exchange { mirror, address, connector, connection, budget, fetch } = self;
         let mut connection = match connection {
             Some(connection) => connection,
             None => Box::pin(open(&address, &connector, &mirror)).await?,
         };
         let Some(size) = fetch else {
-            let answers = Box::pin(check(&mut connection, asked)).await?;
-            return Ok(Exchanged { connection, answers, permit: budget.acquire_beyond(0) });
+            let responses = Box::pin(check(&mut connection, requested)).await?;
+            return Ok(Exchanged { connection, responses, permit: budget.acquire_beyond(0) });
         };
-        let (response, permit) = connection.fetch(&fetch_request(asked, size), &budget).await?;
+        let (response, permit) = connection.fetch(&fetch_request(requested, size), &budget).await?;
         ClientError::check(|| format!("{address} rejected a fetch"), response.error_code, None)?;
         connection.throttle(response.throttle_time_ms.min(THROTTLE_MS_MAX));
 
-        let answers = convert_all(asked, response, permit.amount() as usize);
+        let responses = convert_all(requested, response, permit.amount() as usize);
         if let Some(delay) = norn_env::fail_point!("mirror append is late") {
             clock::idle_for(delay).await;
         }
-        Ok(Exchanged { connection, answers, permit })
+        Ok(Exchanged { connection, responses, permit })
     }
 }
 
@@ -112,24 +112,24 @@ async fn open(address: &str, connector: &Arc<Connector>, mirror: &Mirror) -> Res
     Ok(connection)
 }
 
-pub(super) fn accept(asked: &RequestedPartition, code: i16) -> Result<(), ClientError> {
-    Grant::topic(Operation::Read, &asked.original.topic).check(
+pub(super) fn accept(requested: &RequestedPartition, code: i16) -> Result<(), ClientError> {
+    Grant::topic(Operation::Read, &requested.original.topic).check(
         || "its leader at the source".to_owned(),
         code,
         None,
     )
 }
 
-/// Builds a Fetch request. A broker fills its response in request order, so the request keeps the order of `asked`.
-fn fetch_request(asked: &[RequestedPartition], size: FetchSize) -> FetchRequest {
-    let partition = |asked: &RequestedPartition| {
+/// Builds a Fetch request. A broker fills its response in request order, so the request keeps the order of `requested`.
+fn fetch_request(requested: &[RequestedPartition], size: FetchSize) -> FetchRequest {
+    let partition = |requested: &RequestedPartition| {
         FetchPartition::default()
-            .with_partition(asked.original.index)
-            .with_current_leader_epoch(asked.leader_epoch.0)
-            .with_fetch_offset(asked.at.end.0)
+            .with_partition(requested.original.index)
+            .with_current_leader_epoch(requested.leader_epoch.0)
+            .with_fetch_offset(requested.at.end.0)
             .with_partition_max_bytes(size.partition_bytes as i32)
     };
-    let topics = asked.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
+    let topics = requested.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
         FetchTopic::default()
             .with_topic(topic_name(&same[0].original.topic))
             .with_topic_id(same[0].original.topic_id.0)
@@ -143,9 +143,15 @@ fn fetch_request(asked: &[RequestedPartition], size: FetchSize) -> FetchRequest 
         .with_topics(topics.collect())
 }
 
-fn convert_all(asked: &[RequestedPartition], response: FetchResponse, bytes: usize) -> Vec<Answer> {
-    let names: BTreeMap<_, _> =
-        asked.iter().map(|asked| (asked.original.topic_id.0, &*asked.original.topic)).collect();
+fn convert_all(
+    requested: &[RequestedPartition],
+    response: FetchResponse,
+    bytes: usize,
+) -> Vec<SourceResponse> {
+    let names: BTreeMap<_, _> = requested
+        .iter()
+        .map(|requested| (requested.original.topic_id.0, &*requested.original.topic))
+        .collect();
     let mut sent: BTreeMap<(&str, i32), &PartitionData> = BTreeMap::new();
     for topic in &response.responses {
         let by_id = if topic.topic_id.is_nil() { None } else { names.get(&topic.topic_id).copied() };
@@ -156,23 +162,23 @@ fn convert_all(asked: &[RequestedPartition], response: FetchResponse, bytes: usi
     // Gaps and a split batch can make the result larger than the response. The partitions that exceed the response's size are
     // fetched again.
     let mut space = bytes;
-    let answers = asked.iter().map(|asked| {
+    let responses = requested.iter().map(|requested| {
         if space == 0 {
-            return Answer::Nothing;
+            return SourceResponse::Nothing;
         }
-        let data = sent.get(&(&*asked.original.topic, asked.original.index));
-        let answer = data.map_or(Answer::Nothing, |data| convert_one(asked, data));
-        if let Answer::Records { converted: Ok(converted), .. } = &answer {
+        let data = sent.get(&(&*requested.original.topic, requested.original.index));
+        let reply = data.map_or(SourceResponse::Nothing, |data| convert_one(requested, data));
+        if let SourceResponse::Records { converted: Ok(converted), .. } = &reply {
             space = space.saturating_sub(converted.runs.iter().map(|run| run.bytes.len()).sum());
         }
-        answer
+        reply
     });
-    task::compute(bytes > LONG_BYTES, || answers.collect())
+    task::compute(bytes > LONG_BYTES, || responses.collect())
 }
 
-fn convert_one(asked: &RequestedPartition, data: &PartitionData) -> Answer {
-    if let Err(error) = accept(asked, data.error_code) {
-        return Answer::Failed(error);
+fn convert_one(requested: &RequestedPartition, data: &PartitionData) -> SourceResponse {
+    if let Err(error) = accept(requested, data.error_code) {
+        return SourceResponse::Failed(error);
     }
 
     // A service without transactions may name no last stable offset.
@@ -186,11 +192,11 @@ fn convert_one(asked: &RequestedPartition, data: &PartitionData) -> Answer {
             .map(|transaction| (ProducerId(transaction.producer_id.0), Offset(transaction.first_offset)))
             .collect(),
         last_stable,
-        leader_epoch: asked.leader_epoch,
+        leader_epoch: requested.leader_epoch,
     };
-    let may_decompress = asked.at.epoch == LeaderEpoch::NONE && !fetched.records.is_empty();
-    let converted = task::compute(may_decompress, || convert(asked.at, &fetched));
+    let may_decompress = requested.at.epoch == LeaderEpoch::NONE && !fetched.records.is_empty();
+    let converted = task::compute(may_decompress, || convert(requested.at, &fetched));
     // A start offset above the offset being read is contradictory, and must not cause records to be deleted.
-    let start = if start <= asked.at.end { start } else { Offset::ZERO };
-    Answer::Records { start, last_stable, high_watermark, converted }
+    let start = if start <= requested.at.end { start } else { Offset::ZERO };
+    SourceResponse::Records { start, last_stable, high_watermark, converted }
 }

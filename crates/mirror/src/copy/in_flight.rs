@@ -6,27 +6,27 @@
 use futures::future::{AbortHandle, AbortRegistration};
 use norn_env::clock::{Duration, Instant};
 
-use super::cursor::Ticket;
+use super::cursor::OperationId;
 
 /// A healthy broker answers even an idle fetch within this time, and so keeps its connection.
 const ANSWERED_WITHIN: Duration = Duration::from_secs(1);
 
 /// An exchange that has not ended yet.
 pub(super) struct InFlight {
-    ticket: Ticket,
+    operation_id: OperationId,
     sent_at: Instant,
     abort: AbortHandle,
 }
 
 impl InFlight {
     /// Starts tracking an exchange. The exchange must run under the returned abort registration.
-    pub fn new(ticket: Ticket, sent_at: Instant) -> (InFlight, AbortRegistration) {
+    pub fn new(operation_id: OperationId, sent_at: Instant) -> (InFlight, AbortRegistration) {
         let (abort, registration) = AbortHandle::new_pair();
-        (InFlight { ticket, sent_at, abort }, registration)
+        (InFlight { operation_id, sent_at, abort }, registration)
     }
 
-    pub fn ticket(&self) -> Ticket {
-        self.ticket
+    pub fn operation_id(&self) -> OperationId {
+        self.operation_id
     }
 
     /// Cancels an overdue exchange if no partition awaits it, or if one of its partitions has a new leader. A local failure of
@@ -34,12 +34,12 @@ impl InFlight {
     /// response.
     pub fn cancel_if_outdated(
         &self,
-        mut awaited: impl Iterator<Item = Ticket>,
-        mut outdated: impl Iterator<Item = Ticket>,
+        mut awaited: impl Iterator<Item = OperationId>,
+        mut outdated: impl Iterator<Item = OperationId>,
         now: Instant,
     ) {
         let is_late = self.sent_at + ANSWERED_WITHIN <= now;
-        let is_own = |ticket: Ticket| ticket == self.ticket;
+        let is_own = |operation_id: OperationId| operation_id == self.operation_id;
         if is_late && (outdated.any(is_own) || !awaited.any(is_own)) {
             self.abort.abort();
         }
@@ -52,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    fn is_cancelled(awaited: &[Ticket], outdated: &[Ticket], after: Duration) -> bool {
+    fn is_cancelled(awaited: &[OperationId], outdated: &[OperationId], after: Duration) -> bool {
         let sent_at = clock::now();
         let (exchange, _registration) = InFlight::new(7, sent_at);
         exchange.cancel_if_outdated(awaited.iter().copied(), outdated.iter().copied(), sent_at + after);

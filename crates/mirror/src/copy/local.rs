@@ -82,13 +82,13 @@ impl Local {
             reply,
         });
         async move {
-            let answer = task::wait(
+            let response = task::wait(
                 || format!("the copied records of {local}"),
                 clock::timeout_at(deadline, receiver),
             )
             .await;
             drop(permit);
-            answer
+            response
                 .map_err(|_| ErrorCode::RequestTimedOut)?
                 .map_err(|_| ErrorCode::NotLeaderOrFollower)?
                 .map(drop)

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     fn budgets(dirs: &[&str]) -> Budgets {
-        let threads = Threads { workers: 1, lanes: 1, disk: Default::default() };
+        let threads = Threads { workers: 1, replication_connections: 1, disk: Default::default() };
         let plan = MemoryPlan::new(None, Some(1 << 30), threads, dirs.len());
         Budgets::new(plan, dirs.iter().map(|dir| (*dir).to_owned()))
     }

@@ -276,7 +276,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn threads(workers: usize) -> Threads {
-        Threads { workers, lanes: 1, disk: Default::default() }
+        Threads { workers, replication_connections: 1, disk: Default::default() }
     }
 
     #[test]

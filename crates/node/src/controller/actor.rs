@@ -16,17 +16,17 @@ use futures::{
 };
 use norn_core::{
     controller::{
-        Action, Asked, Controller, ControllerConfig, Event, Response, SessionEvent, Ticket, PROBE_TIMEOUT,
-        SESSION_TICK,
+        Action, Controller, ControllerConfig, CorrelationId, Event, IncomingRequest, Response, SessionEvent,
+        PROBE_TIMEOUT, SESSION_TICK,
     },
     metadata::{Batch, Endpoint, Record, State},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     pending::PendingWork,
     select,
     task::{self, Handle},
+    watched_task::WatchedTask,
 };
 use norn_protocol::types::{BrokerEpoch, NodeId};
 use norn_quorum::{ProposeError, Quorum, Status};
@@ -54,7 +54,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Proposal = BoxFuture<'static, Result<Bytes, ProposeError>>;
 
-type Confirmation = BoxFuture<'static, (Ticket, Result<Response, NotController>)>;
+type Confirmation = BoxFuture<'static, (CorrelationId, Result<Response, NotController>)>;
 
 struct ControllerActor {
     controller: Controller,
@@ -72,14 +72,14 @@ struct ControllerActor {
     dials: FuturesUnordered<BoxFuture<'static, Option<Event>>>,
     next_tick: Instant,
     /// The reply channels of requests without a response.
-    unanswered: BTreeMap<Ticket, oneshot::Sender<Reply>>,
-    next_ticket: u64,
+    unanswered: BTreeMap<CorrelationId, oneshot::Sender<Reply>>,
+    next_correlation_id: u64,
     /// The proposed batches, in the order in which they were proposed and will be committed.
     proposals: FuturesOrdered<Proposal>,
     next_committed: u64,
     /// Responses to requests without a batch, each waiting for a ReadIndex.
     confirmations: FuturesUnordered<Confirmation>,
-    shown: PendingWork,
+    pending_work: PendingWork,
 }
 
 /// The error that means that the quorum has stopped.
@@ -117,11 +117,11 @@ pub fn start(setup: ControllerSetup) -> (RequestSender, Handle<()>) {
         dials: FuturesUnordered::new(),
         next_tick: clock::now(),
         unanswered: BTreeMap::new(),
-        next_ticket: 0,
+        next_correlation_id: 0,
         proposals: FuturesOrdered::new(),
         next_committed: 0,
         confirmations: FuturesUnordered::new(),
-        shown: PendingWork::of("the controller"),
+        pending_work: PendingWork::of("the controller"),
     };
     let sender = RequestSender { queue, reports: reporter, remote };
     (sender, task::spawn("controller", actor.run()))
@@ -175,9 +175,9 @@ impl ControllerActor {
             };
         }
         let in_flight_max = norn_env::limit!("the controller's batches in flight", IN_FLIGHT_MAX, 6..12);
-        let duty = Duty::new("controller ticks");
+        let watched_task = WatchedTask::new("controller ticks");
         loop {
-            duty.due_at(Some(self.next_tick));
+            watched_task.due_at(Some(self.next_tick));
             self.show_pending();
             debug_assert_eq!(
                 self.proposals.len(),
@@ -220,8 +220,8 @@ impl ControllerActor {
                     self.next_tick = clock::now() + SESSION_TICK;
                     self.step(Event::Tick);
                 }
-                Some((ticket, reply)) = self.confirmations.next(), if !self.confirmations.is_empty() => {
-                    self.answer(ticket, reply);
+                Some((correlation_id, reply)) = self.confirmations.next(), if !self.confirmations.is_empty() => {
+                    self.respond(correlation_id, reply);
                 }
                 Some(submission) = self.requests.recv(), if has_capacity => {
                     if let Some(delay) = norn_env::fail_point!("controller is slow") {
@@ -263,7 +263,7 @@ impl ControllerActor {
     }
 
     fn show_pending(&self) {
-        self.shown.show(|| {
+        self.pending_work.show(|| {
             [
                 ("unanswered requests", self.unanswered.len()),
                 ("batches in flight", self.controller.in_flight()),
@@ -280,18 +280,18 @@ impl ControllerActor {
         self.step(Event::Deposed);
         self.confirmations = FuturesUnordered::new();
         self.dials = FuturesUnordered::new();
-        let unanswered: Vec<Ticket> = self.unanswered.keys().copied().collect();
-        for ticket in unanswered {
-            self.answer(ticket, Err(NotController));
+        let unanswered: Vec<CorrelationId> = self.unanswered.keys().copied().collect();
+        for correlation_id in unanswered {
+            self.respond(correlation_id, Err(NotController));
         }
     }
 
     fn request(&mut self, submission: Submission) {
-        let ticket = Ticket(self.next_ticket);
-        self.next_ticket += 1;
+        let correlation_id = CorrelationId(self.next_correlation_id);
+        self.next_correlation_id += 1;
         let Submission { header, request, reply } = submission;
-        self.unanswered.insert(ticket, reply);
-        self.step(Event::Requested(Asked { ticket, header, request }));
+        self.unanswered.insert(correlation_id, reply);
+        self.step(Event::Requested(IncomingRequest { correlation_id, header, request }));
     }
 
     /// Passes an event to the state machine, and executes its actions.
@@ -304,9 +304,13 @@ impl ControllerActor {
                     let proposal = self.quorum.propose_in(term, entry, clock::now() + PROPOSAL_TIMEOUT);
                     self.proposals.push_back(proposal.boxed());
                 }
-                Action::Answer { ticket, response, confirm: false } => self.answer(ticket, Ok(response)),
-                Action::Answer { ticket, response, confirm: true } => self.confirm(ticket, response),
-                Action::NotController { ticket } => self.answer(ticket, Err(NotController)),
+                Action::Respond { correlation_id, response, confirm: false } => {
+                    self.respond(correlation_id, Ok(response))
+                }
+                Action::Respond { correlation_id, response, confirm: true } => {
+                    self.confirm(correlation_id, response)
+                }
+                Action::NotController { correlation_id } => self.respond(correlation_id, Err(NotController)),
                 Action::Dial { node, broker_epoch, .. } if node == self.node => {
                     let event = SessionEvent::Hello { incarnation: self.incarnation };
                     self.step(Event::Session { node, broker_epoch, event });
@@ -328,11 +332,11 @@ impl ControllerActor {
     }
 
     /// Sends the response after a ReadIndex, which proves that this node was still the leader when it decided.
-    fn confirm(&mut self, ticket: Ticket, response: Response) {
+    fn confirm(&mut self, correlation_id: CorrelationId, response: Response) {
         let quorum = self.quorum.clone();
         let confirmation = async move {
             let read = quorum.read(clock::now() + CONFIRM_TIMEOUT).await;
-            (ticket, read.map(|_| response).map_err(|_| NotController))
+            (correlation_id, read.map(|_| response).map_err(|_| NotController))
         };
         self.confirmations.push(confirmation.boxed());
     }
@@ -399,8 +403,8 @@ impl ControllerActor {
         self.dials.push(probe.boxed());
     }
 
-    fn answer(&mut self, ticket: Ticket, reply: Result<Response, NotController>) {
-        if let Some(sender) = self.unanswered.remove(&ticket) {
+    fn respond(&mut self, correlation_id: CorrelationId, reply: Result<Response, NotController>) {
+        if let Some(sender) = self.unanswered.remove(&correlation_id) {
             let applied = self.state.borrow().image().applied();
             // The sender of the request may have timed out.
             let _ = sender.send(reply.map(|response| Decided { response, applied }));

@@ -12,7 +12,7 @@ use futures::{
 use norn_env::clock::{self, Duration};
 use norn_env::sync::Mutex;
 
-/// How long a batch waits for the previous one, whose answer may be lost.
+/// How long a batch waits for the previous one, whose response may be lost.
 const GATHERING_MAX: Duration = Duration::from_millis(50);
 
 /// The maximum number of items per batch. The controller decides on that many in a few milliseconds.

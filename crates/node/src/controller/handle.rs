@@ -17,7 +17,7 @@ use norn_core::{
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task::wait,
 };
 use norn_protocol::{
@@ -43,7 +43,7 @@ const DECISION_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the response to a change, or a shutdown, waits for brokers to learn of their partitions. A hanging broker must not
 /// keep the result from the client.
 pub const LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an answer may wait for the latest metadata.
+/// How long a response may wait for the latest metadata.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for other quorum members to report their log end indexes.
 const LOG_ENDS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -1,9 +1,9 @@
-//! Changes the members of the metadata quorum from any node: sends the change to the leader until it has an answer.
+//! Changes the members of the metadata quorum from any node: sends the change to the leader until it has a response.
 
 use norn_core::{controller::Failure, metadata::Endpoint};
 use norn_env::{
     clock::{self, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task::wait,
 };
 use norn_protocol::{types::NodeId, ErrorCode};
@@ -15,7 +15,7 @@ use super::{
     request::{Remote, RETRY_PAUSE},
     Controller, RequestError,
 };
-use crate::rpc::{Answer, ChangeRequest, ChangeResponse, Handler};
+use crate::rpc::{CallResult, ChangeRequest, ChangeResponse, Handler};
 
 impl Controller {
     /// Promotes a node to voter, demotes it, or ends its membership. Returns when the change is durable and this node has
@@ -77,14 +77,14 @@ impl Remote {
 
 /// Makes the change, if this node leads.
 impl Handler<ChangeRequest> for Remote {
-    async fn handle(&self, asked: ChangeRequest, deadline: Instant) -> Answer<ChangeRequest> {
+    async fn handle(&self, request: ChangeRequest, deadline: Instant) -> CallResult<ChangeRequest> {
         let unknown = || {
             Status::invalid_argument(format!(
                 "unknown membership change kind {}: upgrade this node",
-                asked.kind
+                request.kind
             ))
         };
-        let change = asked.change().ok_or_else(unknown)?;
+        let change = request.change().ok_or_else(unknown)?;
         let (node, made) = match change {
             Change::Promote(node) => (node, "is now a voter in"),
             Change::Demote(node) => (node, "is now a non-voter in"),

@@ -12,8 +12,8 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
     select,
+    stall::{Awaited, Retries},
     task::wait,
 };
 use norn_protocol::{
@@ -30,7 +30,7 @@ use crate::{
     peers::{PeerContext, PeerReport},
     queue::{self, SendError},
     rpc::{
-        Answer, AwaitLeadersRequest, Calls, ChangeRequest, ForwardRequest, ForwardResponse, Handler,
+        AwaitLeadersRequest, CallResult, Calls, ChangeRequest, ForwardRequest, ForwardResponse, Handler,
         LogEndRequest, LogEndResponse, Method, Service,
     },
 };
@@ -116,7 +116,7 @@ const ELECTIONS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long clients still see a broker after its process has ended. librdkafka drops the connection to a broker that is not
 /// listed, and may then take a second to notice that its partitions have new leaders.
 const LISTED_AFTER_END: Duration = Duration::from_secs(5);
-/// The timeout of each attempt, for requests that are repeated until they have an answer.
+/// The timeout of each attempt, for requests that are repeated until they have a response.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The senders of the controller's task on this node. Clones are cheap.
@@ -200,8 +200,8 @@ impl RequestSender {
 }
 
 impl Handler<ForwardRequest> for RequestSender {
-    async fn handle(&self, asked: ForwardRequest, deadline: Instant) -> Answer<ForwardRequest> {
-        let reply = match Forwarded::decode(&asked.request) {
+    async fn handle(&self, request: ForwardRequest, deadline: Instant) -> CallResult<ForwardRequest> {
+        let reply = match Forwarded::decode(&request.request) {
             Ok(forwarded) => {
                 if let Some(delay) = norn_env::fail_point!("forwarded request is late") {
                     clock::idle_for(delay).await;
@@ -230,7 +230,7 @@ impl Handler<ForwardRequest> for RequestSender {
 }
 
 impl Handler<LogEndRequest> for Remote {
-    async fn handle(&self, _: LogEndRequest, _: Instant) -> Answer<LogEndRequest> {
+    async fn handle(&self, _: LogEndRequest, _: Instant) -> CallResult<LogEndRequest> {
         let directory = self.peers.directory().as_bytes().to_vec();
         Ok(LogEndResponse { directory, last: self.status.borrow().last })
     }
@@ -327,11 +327,11 @@ impl Remote {
         nodes: impl Iterator<Item = u64>,
         deadline: Instant,
     ) -> BTreeMap<(u64, Uuid), u64> {
-        let asked = nodes.filter(|node| *node != self.node.0 as u64).map(|node| async move {
+        let requested = nodes.filter(|node| *node != self.node.0 as u64).map(|node| async move {
             let end = self.calls.call(NodeId(node as i32), LogEndRequest {}, deadline).await.ok()?;
             Some(((node, Uuid::from_slice(&end.directory).ok()?), end.last))
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(requested).await.into_iter().flatten().collect()
     }
 
     /// Calls the leader of the quorum. `None` once another node leads, since the former leader may never answer.
@@ -340,10 +340,10 @@ impl Remote {
         leader: NodeId,
         request: M,
         deadline: Instant,
-    ) -> Option<Answer<M>> {
+    ) -> Option<CallResult<M>> {
         let mut status = self.status.clone();
         select! {
-            answer = self.calls.call(leader, request, deadline) => Some(answer),
+            response = self.calls.call(leader, request, deadline) => Some(response),
             _ = status.wait_for(|status| status.leader.is_some_and(|now| now != leader.0 as u64)) => None,
         }
     }
@@ -352,18 +352,18 @@ impl Remote {
     /// caller repeats the request under the same id.
     async fn forward(&self, leader: NodeId, request: &Forwarded, deadline: Instant) -> Reply {
         let request = ForwardRequest { request: request.encode() };
-        let answer = self.call_leader(leader, request, deadline).await.ok_or(NotController)?;
-        let answer = answer.map_err(|status| {
+        let reply = self.call_leader(leader, request, deadline).await.ok_or(NotController)?;
+        let reply = reply.map_err(|status| {
             norn_env::sometimes!("forwarded request lost");
             debug!(%leader, "the controller did not answer: {status}");
             NotController
         })?;
-        let response = Response::decode(&answer.response.ok_or(NotController)?);
+        let response = Response::decode(&reply.response.ok_or(NotController)?);
         let mut image = self.image.clone();
-        let applied = clock::timeout_at(deadline, image.wait_for(|image| image.applied() >= answer.applied));
-        let applied = wait(|| format!("entry {} of the metadata log", answer.applied), applied).await;
+        let applied = clock::timeout_at(deadline, image.wait_for(|image| image.applied() >= reply.applied));
+        let applied = wait(|| format!("entry {} of the metadata log", reply.applied), applied).await;
         if applied.is_ok_and(|applied| applied.is_ok()) {
-            Ok(Decided { response, applied: answer.applied })
+            Ok(Decided { response, applied: reply.applied })
         } else {
             Err(NotController)
         }

@@ -1,4 +1,4 @@
-//! Numbers a broker's requests to the controller, and tracks those without an answer.
+//! Numbers a broker's requests to the controller, and tracks those without a response.
 //!
 //! The controller keeps the outcome of every request from the oldest unanswered one onward, and rejects requests beyond a
 //! limit. The broker must therefore bound the distance from its oldest request to its newest, not just the number of unanswered

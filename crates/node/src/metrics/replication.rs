@@ -87,13 +87,14 @@ impl ReplicationMetrics {
             return;
         }
 
-        let difference =
+        let incompatibility =
             |of: fn(&Replication) -> i64| now.as_ref().map_or(0, of) - before.as_ref().map_or(0, of);
-        self.lag.inc_by(difference(|partition| partition.lag));
-        self.moving.inc_by(difference(|partition| partition.move_lag.is_some().into()));
-        self.move_lag.inc_by(difference(|partition| partition.move_lag.unwrap_or(0)));
-        self.under_replicated.inc_by(difference(|partition| (partition.in_sync < partition.replicas).into()));
-        self.under_min_isr.inc_by(difference(|partition| (!partition.has_min_isr).into()));
+        self.lag.inc_by(incompatibility(|partition| partition.lag));
+        self.moving.inc_by(incompatibility(|partition| partition.move_lag.is_some().into()));
+        self.move_lag.inc_by(incompatibility(|partition| partition.move_lag.unwrap_or(0)));
+        self.under_replicated
+            .inc_by(incompatibility(|partition| (partition.in_sync < partition.replicas).into()));
+        self.under_min_isr.inc_by(incompatibility(|partition| (!partition.has_min_isr).into()));
         match (before, now) {
             (Some(before), Some(now)) if before.epoch == now.epoch => {
                 if now.in_sync < before.in_sync {

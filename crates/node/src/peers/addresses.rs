@@ -1,14 +1,14 @@
 //! Chooses the address at which to connect to another node. It has no I/O. In order of preference:
 //!
 //! 1. Its address in `controller.quorum.voters`, which may be a route for this node alone, unless the node has moved since.
-//! 2. The address in its last handshake (*greeting*), or at which it last responded.
+//! 2. The address in its last handshake, or at which it last responded.
 //! 3. The address in the newest quorum membership. If that fails, it alternates with the configured address, because all nodes
 //!    may have moved at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Endpoint;
-use norn_quorum::{founding::Hello, Address, Member, Members};
+use norn_quorum::{bootstrap::Hello, Address, Member, Members};
 
 /// The longest name in the DNS.
 const HOST_LEN_MAX: usize = 255;
@@ -26,7 +26,7 @@ pub(super) struct Addresses {
     members: Members,
     /// The addresses from handshakes. They are keyed by data directory, so that a second process with a member's node id cannot
     /// overwrite the member's address.
-    pub greeted: BTreeMap<Member, Endpoint>,
+    pub introduced: BTreeMap<Member, Endpoint>,
     pub reached: BTreeMap<u64, Endpoint>,
     /// The nodes whose last connection failure was not at their configured address, so that address is tried next.
     stated_is_next: BTreeSet<u64>,
@@ -64,7 +64,7 @@ impl Addresses {
 
     /// Returns the address that the member's admitted process advertises.
     pub fn advertised(&self, member: &Member) -> Option<Endpoint> {
-        self.greeted.get(member).cloned().or_else(|| stored(&self.members, member))
+        self.introduced.get(member).cloned().or_else(|| stored(&self.members, member))
     }
 
     /// Returns the stored address of a member that has the node id of `own`, and another data directory.
@@ -99,7 +99,8 @@ impl Addresses {
     /// address either. The settings then belong to a cluster that was moved or cloned.
     pub fn stated_elsewhere(&self, own: &Member) -> BTreeMap<u64, Endpoint> {
         let members = &self.members;
-        let is_displaced = stored(members, own).is_some_and(|stored| self.greeted.get(own) != Some(&stored));
+        let is_displaced =
+            stored(members, own).is_some_and(|stored| self.introduced.get(own) != Some(&stored));
         if !is_displaced && !members.has_moved(own.node) {
             return BTreeMap::new();
         }
@@ -124,7 +125,7 @@ impl Addresses {
     ) -> bool {
         let Some(ours) = stored(&self.members, member) else { return false };
         // While the member moves, nodes may disagree.
-        if self.greeted.get(member).is_some_and(|greeted| *greeted != ours) {
+        if self.introduced.get(member).is_some_and(|introduced| *introduced != ours) {
             return false;
         }
 
@@ -145,29 +146,29 @@ impl Addresses {
     /// the previous one.
     pub fn learn(&mut self, members: &Members) {
         if members.last_raft_id() > self.members.last_raft_id()
-            || members.founders() != self.members.founders()
+            || members.initial_voters() != self.members.initial_voters()
         {
             self.members = members.clone();
         }
     }
 
-    /// Notes the address in a greeting. Returns whether it is new.
-    pub fn greeted(&mut self, member: Member, endpoint: Endpoint) -> bool {
+    /// Notes the address in a handshake. Returns whether it is new.
+    pub fn introduced(&mut self, member: Member, endpoint: Endpoint) -> bool {
         let members = &self.members;
-        self.greeted.retain(|other, _| {
+        self.introduced.retain(|other, _| {
             other.node != member.node
                 || *other == member
                 || members.raft_id(other.node, other.directory).is_some()
         });
-        let previous = self.greeted.insert(member, endpoint.clone());
+        let previous = self.introduced.insert(member, endpoint.clone());
         previous != Some(endpoint)
     }
 
     /// Records the outcome of a handshake attempt with `node`. `own` is this node's Hello.
-    pub fn note_answer(&mut self, node: u64, endpoint: Endpoint, own: &Hello, answer: Option<&Hello>) {
-        match answer.filter(|answer| answer.from.node == node && own.accept(answer).is_ok()) {
-            Some(answer) => {
-                if let Some(members) = answer.members() {
+    pub fn note_response(&mut self, node: u64, endpoint: Endpoint, own: &Hello, response: Option<&Hello>) {
+        match response.filter(|response| response.from.node == node && own.accept(response).is_ok()) {
+            Some(response) => {
+                if let Some(members) = response.members() {
                     self.learn(members);
                 }
                 self.reached(node, endpoint);
@@ -196,32 +197,32 @@ impl Addresses {
     pub fn for_node(&self, node: u64) -> Option<Endpoint> {
         let raft_id = self.members.of_node(node).max_by_key(|id| (self.members.is_voter(*id), *id));
         let member = raft_id.and_then(|raft_id| self.members.get(raft_id));
-        match member.or_else(|| self.greeted.keys().find(|member| member.node == node)) {
+        match member.or_else(|| self.introduced.keys().find(|member| member.node == node)) {
             Some(member) => self.for_member(member),
             None => self.choose(node, None, None),
         }
     }
 
     pub fn for_member(&self, member: &Member) -> Option<Endpoint> {
-        self.choose(member.node, self.greeted.get(member), stored(&self.members, member))
+        self.choose(member.node, self.introduced.get(member), stored(&self.members, member))
     }
 
     pub fn choose(
         &self,
         node: u64,
-        greeted: Option<&Endpoint>,
+        introduced: Option<&Endpoint>,
         stored: Option<Endpoint>,
     ) -> Option<Endpoint> {
         let stated = self.stated.get(&node);
         let unmoved = if self.members.has_moved(node) { None } else { stated };
-        let certain = unmoved.or(greeted).or(self.reached.get(&node));
+        let certain = unmoved.or(introduced).or(self.reached.get(&node));
         let stored = if self.stated_is_next.contains(&node) { None } else { stored };
         certain.cloned().or(stored).or_else(|| stated.cloned())
     }
 
     /// Returns the addresses that nodes have advertised for themselves, to be stored in the membership.
     pub fn to_store(&self) -> BTreeMap<Member, Address> {
-        let valid = self.greeted.iter().filter(|(_, at)| (1..=HOST_LEN_MAX).contains(&at.host.len()));
+        let valid = self.introduced.iter().filter(|(_, at)| (1..=HOST_LEN_MAX).contains(&at.host.len()));
         valid.map(|(member, at)| (member.clone(), Address { host: at.host.clone(), port: at.port })).collect()
     }
 }
@@ -244,16 +245,17 @@ mod tests {
     }
 
     #[test]
-    fn neither_a_greeting_nor_a_second_process_changes_the_route_to_a_member() {
+    fn neither_a_handshake_nor_a_second_process_changes_the_route_to_a_member() {
         let member = |node, id| Member { node, directory: Uuid::from_u128(id) };
         let mut addresses = Addresses { stated: [(1, at(10))].into(), ..Addresses::default() };
-        addresses.learn(&Members::founded_by(&[(1, Uuid::from_u128(1)), (2, Uuid::from_u128(2))].into()));
+        addresses
+            .learn(&Members::bootstrapped_with(&[(1, Uuid::from_u128(1)), (2, Uuid::from_u128(2))].into()));
         assert_eq!(addresses.for_node(2), None);
         addresses.reached(2, at(20));
         assert_eq!(addresses.for_node(2), Some(at(20)));
         for (member, port) in [(member(1, 1), 11), (member(2, 2), 21), (member(2, 8), 28), (member(2, 9), 29)]
         {
-            assert!(addresses.greeted(member, at(port)));
+            assert!(addresses.introduced(member, at(port)));
         }
         assert_eq!([1, 2].map(|node| addresses.for_node(node)), [Some(at(10)), Some(at(21))]);
         assert_eq!(

@@ -16,14 +16,14 @@ use norn_env::{
     task::{idle, wait},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{founding::Hello, Change, Incoming, Member, ProposeError, SnapshotFiles};
+use norn_quorum::{bootstrap::Hello, Change, Incoming, Member, ProposeError, SnapshotFiles};
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
     addresses::Addresses,
     connection::{FrameSink, FrameSource, Purpose},
-    greeting::{Answer, Greeting, Refusal},
+    handshake::{HandshakeRequest, HandshakeResponse, Refusal},
     levels::Levels,
     liveness::Liveness,
     lost_data::{LogCheck, Side},
@@ -37,13 +37,13 @@ use crate::{
 };
 
 /// The maximum number of handshakes that wait for a response.
-const GREETINGS_MAX: usize = 64;
+const HANDSHAKES_MAX: usize = 64;
 /// The maximum number of messages queued for the quorum. At this limit their connections are not read.
 const INCOMING_MAX: usize = 256;
 /// The length of the queue for reports to the controller. A full queue already contains recent reports.
 pub const REPORTS_MAX: usize = 256;
-/// How long a node may take to answer a greeting.
-pub(super) const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node may take to answer a handshake.
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A liveness report about another node's process, sent by the connections to the controller.
 #[derive(Clone, Copy, Debug)]
@@ -57,9 +57,9 @@ pub enum PeerReport {
 }
 
 /// A received handshake that waits for its response.
-pub(super) struct Greeted {
-    pub greeting: Greeting,
-    pub reply: oneshot::Sender<Answer>,
+pub(super) struct ReceivedHandshake {
+    pub handshake: HandshakeRequest,
+    pub reply: oneshot::Sender<HandshakeResponse>,
 }
 
 /// The shared state of the connections between nodes, and the queues that they send to.
@@ -67,16 +67,16 @@ pub struct PeerContext {
     /// Where other nodes connect to this one.
     pub endpoint: Endpoint,
     pub transport: PeerTransport,
-    /// The addresses of other nodes. Receivers wake only for a new address in a greeting.
+    /// The addresses of other nodes. Receivers wake only for a new address in a handshake.
     pub(super) addresses: watch::Sender<Addresses>,
     /// The process of each member. A caller that also borrows `addresses` borrows that first.
     pub(super) processes: watch::Sender<Processes>,
     pub image: watch::Receiver<Arc<Image>>,
     /// This node's current Hello, with which it identifies itself.
     hello: Mutex<Hello>,
-    greetings: mpsc::Sender<Greeted>,
+    handshakes: mpsc::Sender<ReceivedHandshake>,
     /// The nodes that have completed a handshake with this process, by Raft id.
-    greeted: watch::Sender<BTreeMap<u64, Member>>,
+    introduced: watch::Sender<BTreeMap<u64, Member>>,
     pub(super) incoming: mpsc::Sender<Incoming>,
     pub(super) files: SnapshotFiles,
     /// Numbers the snapshots that this process has received.
@@ -86,7 +86,7 @@ pub struct PeerContext {
     pub log_check: LogCheck,
     pub liveness: Liveness,
     pub repairs: MetadataRepairs,
-    pub strangers: UnknownPeers,
+    pub unknown_peers: UnknownPeers,
     pub services: Arc<Services>,
     /// The handler for incoming replication connections.
     pub replication: Slot<(FrameSource, FrameSink, Arc<PeerContext>), io::Result<()>>,
@@ -96,7 +96,7 @@ pub struct PeerContext {
 
 /// The receiving ends of the queues that connections send to.
 pub(super) struct Received {
-    pub greetings: mpsc::Receiver<Greeted>,
+    pub handshakes: mpsc::Receiver<ReceivedHandshake>,
     pub incoming: mpsc::Receiver<Incoming>,
 }
 
@@ -124,12 +124,12 @@ impl PeerContext {
     ) -> (PeerContext, Received) {
         let OwnPort { endpoint, transport } = port;
         let OwnLog { hello, files, check: log_check } = log;
-        let (greetings, greeted) = mpsc::channel(GREETINGS_MAX);
+        let (handshakes, introduced) = mpsc::channel(HANDSHAKES_MAX);
         let (incoming, received) = mpsc::channel(INCOMING_MAX);
         if let Some(members) = hello.members() {
             addresses.learn(members);
         }
-        addresses.greeted(hello.member(), endpoint.clone());
+        addresses.introduced(hello.member(), endpoint.clone());
 
         let context = PeerContext {
             levels: Levels::new(&hello.from, image.clone()),
@@ -140,20 +140,20 @@ impl PeerContext {
             processes: watch::Sender::default(),
             image,
             hello: Mutex::new(hello),
-            greetings,
-            greeted: watch::Sender::default(),
+            handshakes,
+            introduced: watch::Sender::default(),
             incoming,
             files,
             last_snapshot: AtomicU64::new(0),
             reports,
             liveness: Liveness::default(),
             repairs: MetadataRepairs::default(),
-            strangers: UnknownPeers::default(),
+            unknown_peers: UnknownPeers::default(),
             services: Arc::default(),
             replication: Slot::empty(),
             request_timeout,
         };
-        (context, Received { greetings: greeted, incoming: received })
+        (context, Received { handshakes: introduced, incoming: received })
     }
 
     /// The incarnation of the node's registered broker, unless that broker is fenced.
@@ -218,10 +218,10 @@ impl PeerContext {
 
     /// Records the address that a node has advertised in its handshake.
     pub(super) fn set_endpoint(&self, member: Member, endpoint: Endpoint) {
-        self.addresses.send_if_modified(|addresses| addresses.greeted(member, endpoint));
+        self.addresses.send_if_modified(|addresses| addresses.introduced(member, endpoint));
     }
 
-    /// Passes the addresses in greetings to the quorum, for as long as that runs.
+    /// Passes the addresses in handshakes to the quorum, for as long as that runs.
     pub(super) async fn report_addresses(self: Arc<Self>) {
         let mut addresses = self.addresses.subscribe();
         loop {
@@ -237,10 +237,10 @@ impl PeerContext {
 
     /// Asks this node's quorum to change the membership, which succeeds only on the leader.
     pub async fn change_members(&self, change: Change, deadline: Instant) -> Result<(), ProposeError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         let answered = async {
             self.incoming.send(Incoming::Change(change, reply)).await.ok()?;
-            answer.await.ok()
+            response.await.ok()
         };
         match wait(|| "a change of the quorum's members".into(), clock::timeout_at(deadline, answered)).await
         {
@@ -252,12 +252,13 @@ impl PeerContext {
 
     /// Remembers which node has a Raft id. If this node's metadata log lags, the other node may not be a known member yet. It
     /// must be answered nevertheless, since it may be the leader.
-    pub(super) fn set_greeted(&self, raft_id: u64, member: Member) {
-        self.greeted.send_if_modified(|greeted| greeted.insert(raft_id, member.clone()) != Some(member));
+    pub(super) fn set_introduced(&self, raft_id: u64, member: Member) {
+        self.introduced
+            .send_if_modified(|introduced| introduced.insert(raft_id, member.clone()) != Some(member));
     }
 
-    pub(super) fn greeted(&self) -> watch::Receiver<BTreeMap<u64, Member>> {
-        self.greeted.subscribe()
+    pub(super) fn introduced(&self) -> watch::Receiver<BTreeMap<u64, Member>> {
+        self.introduced.subscribe()
     }
 
     /// Passes a report to the controller. Drops the report if the queue is full.
@@ -266,7 +267,7 @@ impl PeerContext {
     }
 
     /// Builds this node's handshake message for the node at this address.
-    pub(super) fn greeting(&self, to: &Endpoint) -> Greeting {
+    pub(super) fn handshake(&self, to: &Endpoint) -> HandshakeRequest {
         let hello = self.hello();
         let reached = self.processes.borrow().all_reached();
         let image = self.image.borrow().clone();
@@ -286,7 +287,7 @@ impl PeerContext {
         drop(addresses);
 
         let committed = self.log_check.committed();
-        Greeting { company, committed, ..Greeting::new(hello, self.endpoint.clone()) }
+        HandshakeRequest { company, committed, ..HandshakeRequest::new(hello, self.endpoint.clone()) }
     }
 
     /// See [`LogCheck::check`].
@@ -311,23 +312,23 @@ impl PeerContext {
     }
 
     /// Queues another node's handshake for a decision, and returns the response.
-    pub(super) async fn answer(&self, greeting: Greeting) -> io::Result<Answer> {
-        let (reply, answer) = oneshot::channel();
+    pub(super) async fn respond(&self, handshake: HandshakeRequest) -> io::Result<HandshakeResponse> {
+        let (reply, response) = oneshot::channel();
         let answered = async {
-            self.greetings.send(Greeted { greeting, reply }).await.ok()?;
-            answer.await.ok()
+            self.handshakes.send(ReceivedHandshake { handshake, reply }).await.ok()?;
+            response.await.ok()
         };
-        let answered = clock::timeout_at(clock::now() + GREETING_TIMEOUT, answered);
-        let answer = wait(|| "the answer to another node's greeting".into(), answered).await?;
-        answer.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
+        let answered = clock::timeout_at(clock::now() + HANDSHAKE_TIMEOUT, answered);
+        let response = wait(|| "the answer to another node's greeting".into(), answered).await?;
+        response.ok_or_else(|| io::ErrorKind::ConnectionAborted.into())
     }
 
     /// Asks which process accepts connections at a node's endpoint. A response from a different node is an error, because it says
     /// nothing about the requested node.
     pub async fn identify(&self, node: NodeId, endpoint: &Endpoint, deadline: Instant) -> io::Result<Uuid> {
-        let (answer, ..) =
-            self.greeting(endpoint).send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
-        let from = answer.hello.from;
+        let (response, ..) =
+            self.handshake(endpoint).send(&self.transport, endpoint, Purpose::Raft, deadline).await?;
+        let from = response.hello.from;
         let is_foreign =
             from.cluster_id.zip(self.node_and_cluster().1).is_some_and(|(theirs, ours)| theirs != ours);
         if from.node == node.0 as u64 && !is_foreign {

@@ -6,10 +6,10 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::Endpoint;
 use norn_env::task::Handle;
-use norn_quorum::{founding::Hello, Members};
+use norn_quorum::{bootstrap::Hello, Members};
 use uuid::Uuid;
 
-use super::{addresses::Addresses, context::PeerContext, greeting::Greeting};
+use super::{addresses::Addresses, context::PeerContext, handshake::HandshakeRequest};
 
 /// Checks the Raft senders of the node with this Raft id, once they have been updated for the `known` members.
 pub(super) fn check_senders(
@@ -19,9 +19,9 @@ pub(super) fn check_senders(
     senders: &BTreeMap<u64, Handle<()>>,
 ) {
     let own = context.hello().from.node;
-    let greeted = context.greeted().borrow().clone();
-    let member_of = |id: u64| if id > known.last_raft_id() { greeted.get(&id) } else { known.get(id) };
-    for id in known.raft_ids().chain(greeted.keys().copied()).chain(senders.keys().copied()) {
+    let introduced = context.introduced().borrow().clone();
+    let member_of = |id: u64| if id > known.last_raft_id() { introduced.get(&id) } else { known.get(id) };
+    for id in known.raft_ids().chain(introduced.keys().copied()).chain(senders.keys().copied()) {
         let is_peer = id != raft_id && member_of(id).is_some_and(|member| member.node != own);
         assert_eq!(
             senders.contains_key(&id),
@@ -37,18 +37,18 @@ pub(super) fn check_senders(
         );
     }
 
-    let answers = context.liveness.answers.borrow();
+    let responses = context.liveness.responses.borrow();
     assert!(
-        answers.keys().all(|id| senders.contains_key(id)),
+        responses.keys().all(|id| senders.contains_key(id)),
         "a removed member must have no entry in the liveness answers"
     );
 }
 
-/// Checks what a node knows once it has accepted a greeting with this Hello.
+/// Checks what a node knows once it has accepted a handshake with this Hello.
 pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
     let addresses = context.addresses.borrow();
     let processes = context.processes.borrow();
-    let greeted = context.greeted().borrow().clone();
+    let introduced = context.introduced().borrow().clone();
 
     let sender = hello.member();
     assert!(
@@ -56,23 +56,23 @@ pub(super) fn check_accepted(context: &PeerContext, hello: &Hello) {
         "a process whose handshake was accepted must be admitted for its member"
     );
     assert!(
-        addresses.greeted.contains_key(&sender),
+        addresses.introduced.contains_key(&sender),
         "a process whose handshake was accepted must have a known address"
     );
     assert!(
-        hello.raft_id.is_none_or(|id| greeted.get(&id) == Some(&sender)),
+        hello.raft_id.is_none_or(|id| introduced.get(&id) == Some(&sender)),
         "the Raft id of an accepted handshake must map to its sender"
     );
     if let Some(members) = hello.members() {
         check_learned(&addresses, members);
     }
 
-    let directories_of = |node: u64| addresses.greeted.keys().filter(|member| member.node == node).count();
+    let directories_of = |node: u64| addresses.introduced.keys().filter(|member| member.node == node).count();
     assert!(directories_of(context.hello().from.node) > 0, "a node knows its own address");
-    for member in greeted.values() {
+    for member in introduced.values() {
         assert!(directories_of(member.node) > 0, "a handshake must not remove the address of another node");
 
-        let is_only_directory = directories_of(member.node) == 1 && addresses.greeted.contains_key(member);
+        let is_only_directory = directories_of(member.node) == 1 && addresses.introduced.contains_key(member);
         if is_only_directory && addresses.members().raft_id(member.node, member.directory).is_some() {
             // No process has the nil incarnation, so any process replaces it.
             assert!(
@@ -104,12 +104,12 @@ pub(super) fn check_next_address(addresses: &Addresses, node: u64, failed: &Endp
     }
 }
 
-pub(super) fn check_round_trip(greeting: &Greeting) {
-    let is_same = Greeting::decode(&greeting.encode()).is_ok_and(|decoded| {
-        decoded.endpoint == greeting.endpoint
-            && decoded.company == greeting.company
-            && decoded.committed == greeting.committed
-            && decoded.is_question == greeting.is_question
+pub(super) fn check_round_trip(handshake: &HandshakeRequest) {
+    let is_same = HandshakeRequest::decode(&handshake.encode()).is_ok_and(|decoded| {
+        decoded.endpoint == handshake.endpoint
+            && decoded.company == handshake.company
+            && decoded.committed == handshake.committed
+            && decoded.is_question == handshake.is_question
     });
     assert!(is_same, "a handshake message must decode to the value that was encoded");
 }

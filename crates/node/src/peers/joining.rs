@@ -1,5 +1,5 @@
 //! Joins the quorum: exchanges Hellos with the voters and the bootstrap servers, and executes the decisions of the bootstrap
-//! state machine, [`Founding`].
+//! state machine, [`ClusterBootstrap`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,16 +19,16 @@ use norn_env::{
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    founding::{Action, Event, Founding, Hello},
-    Founders, Incoming, Member, Members, QuorumError,
+    bootstrap::{Action, ClusterBootstrap, Event, Hello},
+    Incoming, InitialVoters, Member, Members, QuorumError,
 };
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::{
     connection::Purpose,
-    context::{Greeted, PeerContext, GREETING_TIMEOUT},
-    greeting::{Answer, Greeting, Refusal},
+    context::{PeerContext, ReceivedHandshake, HANDSHAKE_TIMEOUT},
+    handshake::{HandshakeRequest, HandshakeResponse, Refusal},
     lost_data::{describe_split, Side, PEERS_TIMEOUT},
 };
 use crate::security::tls::PeerTransport;
@@ -53,15 +53,15 @@ type PendingHandshake = BoxFuture<'static, (Target, Endpoint, io::Result<Hello>)
 
 /// Asks other nodes, and decides how this node takes part in the quorum.
 pub(crate) struct Joining {
-    founding: Founding,
+    bootstrap: ClusterBootstrap,
     context: Arc<PeerContext>,
-    greetings: mpsc::Receiver<Greeted>,
+    handshakes: mpsc::Receiver<ReceivedHandshake>,
     /// `controller.quorum.bootstrap.servers`
     servers: Vec<Endpoint>,
     /// The setting `cluster.id`, if the data directories belong to no cluster yet.
     expected_cluster: Option<String>,
-    asked: FuturesUnordered<PendingHandshake>,
-    /// The targets in `asked`. Each has at most one attempt in flight, so that its responses arrive in order.
+    requested: FuturesUnordered<PendingHandshake>,
+    /// The targets in `requested`. Each has at most one attempt in flight, so that its responses arrive in order.
     unanswered: BTreeSet<Target>,
     /// The node that answered each target's last attempt.
     reached: BTreeMap<Target, u64>,
@@ -78,7 +78,7 @@ pub(crate) struct Joining {
 /// The outcome of joining the quorum.
 pub(crate) enum Joined {
     /// The node is a member of the cluster with these initial voters, under this Raft id.
-    Member { founders: Founders, raft_id: u64 },
+    Member { initial_voters: InitialVoters, raft_id: u64 },
     /// The node's metadata log is missing, and with it its votes: the data directory needs a new id.
     LogMissing,
     /// The node does not take part, for this reason.
@@ -91,20 +91,20 @@ pub(crate) enum Joined {
 
 impl Joining {
     pub fn new(
-        founding: Founding,
+        bootstrap: ClusterBootstrap,
         context: Arc<PeerContext>,
-        greetings: mpsc::Receiver<Greeted>,
+        handshakes: mpsc::Receiver<ReceivedHandshake>,
         servers: Vec<Endpoint>,
         expected_cluster: Option<String>,
     ) -> Joining {
-        let (asked, unanswered, reached, without_address, own_server) = Default::default();
+        let (requested, unanswered, reached, without_address, own_server) = Default::default();
         Joining {
-            founding,
+            bootstrap,
             context,
-            greetings,
+            handshakes,
             servers,
             expected_cluster,
-            asked,
+            requested,
             unanswered,
             reached,
             without_address,
@@ -122,16 +122,16 @@ impl Joining {
 
         let mut obstacle_lines = LogLimit::delayed(LOG_INTERVAL, clock::now());
         loop {
-            let founding = &mut self.founding;
+            let bootstrap = &mut self.bootstrap;
             self.context.with_addresses(|known| {
-                founding.step(Event::Introduced(known.members().clone()), &mut vec![])
+                bootstrap.step(Event::Introduced(known.members().clone()), &mut vec![])
             });
             self.without_address.clear();
             if let Some(joined) = self.step(Event::Tick).await {
                 return joined;
             }
             for (place, server) in self.servers.clone().into_iter().enumerate() {
-                self.ask(Target::Server(place), server, self.founding.hello());
+                self.ask(Target::Server(place), server, self.bootstrap.hello());
             }
             self.probe_predecessor();
             self.forget_unreached();
@@ -139,18 +139,18 @@ impl Joining {
             let next = clock::now() + ASK_PAUSE;
             loop {
                 let event = select! {
-                    Some((target, endpoint, hello)) = self.asked.next(), if !self.asked.is_empty() => {
+                    Some((target, endpoint, hello)) = self.requested.next(), if !self.requested.is_empty() => {
                         if let Some(joined) = hello.as_ref().err().and_then(|error| self.refused(&endpoint, error)) {
                             return joined;
                         }
                         if let Some(joined) = hello.as_ref().ok().and_then(|hello| self.duplicate_of(&endpoint, hello)) {
                             return joined;
                         }
-                        let Some(answer) = self.answered(target, endpoint, hello.ok()) else { continue };
-                        answer
+                        let Some(response) = self.answered(target, endpoint, hello.ok()) else { continue };
+                        response
                     }
-                    Some(greeted) = self.greetings.recv() => {
-                        self.greeted(greeted).await;
+                    Some(received) = self.handshakes.recv() => {
+                        self.introduced(received).await;
                         continue;
                     }
                     _ = clock::idle_until(next) => break,
@@ -168,10 +168,10 @@ impl Joining {
     /// On a sole voter, answers handshakes until the peers have had time to show that this node has lost data.
     async fn wait_for_peers(&mut self) -> Result<(), identity::Refusal> {
         let deadline = clock::now() + PEERS_TIMEOUT;
-        while self.context.log_check.awaits_peers(&self.founding.hello()) {
+        while self.context.log_check.awaits_peers(&self.bootstrap.hello()) {
             select! {
                 _ = clock::idle_until(deadline) => break,
-                Some(greeted) = self.greetings.recv() => self.greeted(greeted).await,
+                Some(received) = self.handshakes.recv() => self.introduced(received).await,
             }
         }
         self.context.log_check.end_wait()
@@ -180,27 +180,27 @@ impl Joining {
     /// On a new node, asks whether the member with its node id is still running. The cluster would not admit this node then, but
     /// would take it for a replaced disk as soon as that member restarts.
     fn probe_predecessor(&mut self) {
-        let own = self.founding.hello();
+        let own = self.bootstrap.hello();
         if own.from.cluster_id.is_some() || self.unanswered.contains(&Target::Predecessor) {
             return;
         }
         let Some(endpoint) = self.context.addresses.borrow().of_predecessor(&own.member()) else { return };
 
         self.unanswered.insert(Target::Predecessor);
-        let probe = Greeting::question(own, self.context.endpoint.clone());
+        let probe = HandshakeRequest::question(own, self.context.endpoint.clone());
         let transport = self.context.transport.clone();
-        let asked = async move {
-            let sent = probe.send(&transport, &endpoint, Purpose::Raft, clock::now() + GREETING_TIMEOUT);
-            let hello = sent.await.map(|(answer, ..)| answer.hello);
+        let requested = async move {
+            let sent = probe.send(&transport, &endpoint, Purpose::Raft, clock::now() + HANDSHAKE_TIMEOUT);
+            let hello = sent.await.map(|(response, ..)| response.hello);
             (Target::Predecessor, endpoint, hello)
         };
-        self.asked.push(asked.boxed());
+        self.requested.push(requested.boxed());
     }
 
     /// Returns the final outcome if this node is new, and the response comes from a member with its node id.
-    fn duplicate_of(&self, endpoint: &Endpoint, answer: &Hello) -> Option<Joined> {
-        let own = self.founding.hello().from;
-        let other = &answer.from;
+    fn duplicate_of(&self, endpoint: &Endpoint, response: &Hello) -> Option<Joined> {
+        let own = self.bootstrap.hello().from;
+        let other = &response.from;
         if own.cluster_id.is_some() || other.node != own.node || other.directory == own.directory {
             return None;
         }
@@ -212,7 +212,7 @@ impl Joining {
         Some(Joined::Duplicate(Box::new(Duplicate { reason, kind: DuplicateKind::NodeId { is_new: true } })))
     }
 
-    /// Forgets the processes that no longer answer, or are no longer asked. Greetings name the processes that this node reaches. If
+    /// Forgets the processes that no longer answer, or are no longer asked. Handshakes name the processes that this node reaches. If
     /// they named one that has since been restarted, all other nodes would take this node for part of a clone of the cluster.
     fn forget_unreached(&mut self) {
         self.reached.retain(|target, _| self.unanswered.contains(target));
@@ -224,7 +224,7 @@ impl Joining {
     fn refused(&mut self, endpoint: &Endpoint, error: &io::Error) -> Option<Joined> {
         let addresses = self.context.addresses.borrow();
         let is_stated = addresses.is_stated(endpoint);
-        let recorded = addresses.recorded(&self.founding.hello());
+        let recorded = addresses.recorded(&self.bootstrap.hello());
         drop(addresses);
 
         if let Some(refusal) = error.get_ref()?.downcast_ref::<identity::Refusal>() {
@@ -249,13 +249,13 @@ impl Joining {
     fn answered(&mut self, target: Target, endpoint: Endpoint, hello: Option<Hello>) -> Option<Event> {
         self.unanswered.remove(&target);
         self.reached.remove(&target);
-        let own = self.founding.hello();
+        let own = self.bootstrap.hello();
         if let Some(split) =
             hello.as_ref().and_then(|hello| describe_split(&own, Side { hello, endpoint: &endpoint }))
         {
             self.refusal = Some(split);
         }
-        let asked = match target {
+        let requested = match target {
             Target::Voter(node) => node,
             Target::Predecessor => return None,
             Target::Server(_) if hello.as_ref()?.from.incarnation == own.from.incarnation => {
@@ -266,22 +266,22 @@ impl Joining {
             }
             Target::Server(_) => hello.as_ref().filter(|hello| hello.members().is_some())?.from.node,
         };
-        self.context.lost(|member| member.node == asked);
+        self.context.lost(|member| member.node == requested);
         if let Some(hello) =
-            hello.as_ref().filter(|hello| hello.from.node == asked && own.accept(hello).is_ok())
+            hello.as_ref().filter(|hello| hello.from.node == requested && own.accept(hello).is_ok())
         {
             self.context.admit(hello, Some(endpoint.clone()));
-            self.reached.insert(target, asked);
+            self.reached.insert(target, requested);
         }
-        self.context.with_addresses(|known| known.note_answer(asked, endpoint, &own, hello.as_ref()));
+        self.context.with_addresses(|known| known.note_response(requested, endpoint, &own, hello.as_ref()));
 
         let hello = hello?;
         self.context.levels.heard(&hello.from);
-        Some(Event::Answer { asked, hello })
+        Some(Event::Response { requested, hello })
     }
 
     fn log_obstacles(&self) {
-        let obstacles = self.founding.obstacles();
+        let obstacles = self.bootstrap.obstacles();
         let mut texts: Vec<String> = obstacles.iter().map(ToString::to_string).collect();
         texts.extend(self.refusal.clone());
         if !self.without_address.is_empty() {
@@ -292,7 +292,7 @@ impl Joining {
             ));
         }
         if let Some(Endpoint { host, port }) = &self.own_server {
-            let node = self.founding.hello().from.node;
+            let node = self.bootstrap.hello().from.node;
             texts.push(format!(
                 "the bootstrap server {host}:{port} is this node. To bootstrap a new cluster with it, set \
                  controller.quorum.voters={node}@{host}:{port}, or add CONTROLLER://{host}:{port} to \
@@ -303,15 +303,15 @@ impl Joining {
     }
 
     async fn step(&mut self, event: Event) -> Option<Joined> {
-        if let Event::Answer { hello, .. } = &event {
+        if let Event::Response { hello, .. } = &event {
             if let Some(recovery) = self.context.outdated_by(hello) {
                 return Some(Joined::Refused(QuorumError::Outdated { recovery }));
             }
         }
 
         let mut actions = vec![];
-        self.founding.step(event, &mut actions);
-        self.context.set_hello(self.founding.hello());
+        self.bootstrap.step(event, &mut actions);
+        self.context.set_hello(self.bootstrap.hello());
         for action in actions {
             match action {
                 Action::Ask { to, hello } => match self.context.endpoint_of(to) {
@@ -321,9 +321,11 @@ impl Joining {
                     }
                 },
                 Action::MembershipEnded => return Some(Joined::Refused(QuorumError::MembershipEnded)),
-                Action::Start { founders, raft_id } => return Some(Joined::Member { founders, raft_id }),
+                Action::Start { initial_voters, raft_id } => {
+                    return Some(Joined::Member { initial_voters, raft_id })
+                }
                 Action::RenewDirectory | Action::LogMissing => return Some(Joined::LogMissing),
-                Action::Answer(_) | Action::Refuse(_) | Action::Admit(_) => {}
+                Action::Respond(_) | Action::Refuse(_) | Action::Admit(_) => {}
             }
         }
         None
@@ -333,19 +335,19 @@ impl Joining {
         if !self.unanswered.insert(to) {
             return;
         }
-        let greeting = Greeting { hello, ..self.context.greeting(&endpoint) };
+        let handshake = HandshakeRequest { hello, ..self.context.handshake(&endpoint) };
         let transport = self.context.transport.clone();
         let expected_cluster = self.expected_cluster.clone();
-        let asked = async move {
-            let hello = greet(greeting, &transport, &endpoint, expected_cluster.as_deref()).await;
+        let requested = async move {
+            let hello = send_handshake(handshake, &transport, &endpoint, expected_cluster.as_deref()).await;
             (to, endpoint, hello)
         };
-        self.asked.push(asked.boxed());
+        self.requested.push(requested.boxed());
     }
 
-    /// Answers the greeting of another node.
-    async fn greeted(&mut self, greeted: Greeted) {
-        let Greeted { greeting: Greeting { hello, endpoint, .. }, reply } = greeted;
+    /// Answers the handshake of another node.
+    async fn introduced(&mut self, received: ReceivedHandshake) {
+        let ReceivedHandshake { handshake: HandshakeRequest { hello, endpoint, .. }, reply } = received;
         let member = hello.member();
         let raft_id = hello.raft_id;
         let members = hello.members();
@@ -353,14 +355,14 @@ impl Joining {
         let is_own = hello.from.incarnation == self.context.hello().from.incarnation;
         let mut actions = vec![];
         self.context.levels.heard(&hello.from);
-        self.founding.set_protocol(self.context.levels.protocol());
-        self.founding.step(Event::Hello(hello.clone()), &mut actions);
+        self.bootstrap.set_protocol(self.context.levels.protocol());
+        self.bootstrap.step(Event::Hello(hello.clone()), &mut actions);
 
-        let mut answer = None;
+        let mut response = None;
         let mut is_accepted = true;
         for action in actions {
             match action {
-                Action::Answer(hello) => answer = Some(hello),
+                Action::Respond(hello) => response = Some(hello),
                 Action::Refuse(error) => {
                     if !is_own && self.refusal_warnings.admit(clock::now()) {
                         warn!("refused the connection of another node: {error}");
@@ -387,32 +389,36 @@ impl Joining {
             self.context.liveness.reachability.conflicts.resolved(NodeId(hello.from.node as i32));
             self.context.set_endpoint(member.clone(), endpoint);
             if let Some(raft_id) = raft_id {
-                self.context.set_greeted(raft_id, member);
+                self.context.set_introduced(raft_id, member);
             }
-            norn_env::rescue::inspect(|| super::invariants::check_accepted(&self.context, &hello));
+            norn_env::stall::inspect(|| super::invariants::check_accepted(&self.context, &hello));
         }
-        if let Some(hello) = answer {
-            let _ = reply.send(Answer { hello, is_accepted, committed: self.context.log_check.committed() });
+        if let Some(hello) = response {
+            let _ = reply.send(HandshakeResponse {
+                hello,
+                is_accepted,
+                committed: self.context.log_check.committed(),
+            });
         }
     }
 
-    /// Answers greetings for as long as the quorum runs.
-    pub async fn answer_greetings(mut self, mut members: watch::Receiver<Members>) {
+    /// Answers handshakes for as long as the quorum runs.
+    pub async fn respond_to_handshakes(mut self, mut members: watch::Receiver<Members>) {
         // Drop the handshake attempts in flight. Nothing polls them from here on, so they would keep their sockets forever.
-        self.asked.clear();
+        self.requested.clear();
         loop {
             let known = members.borrow_and_update().clone();
             self.context.with_addresses(|addresses| addresses.learn(&known));
-            norn_env::rescue::inspect(|| {
+            norn_env::stall::inspect(|| {
                 super::invariants::check_learned(&self.context.addresses.borrow(), &known)
             });
             self.context.log_check.members_changed(&known);
-            self.founding.step(Event::Members(known), &mut vec![]);
-            self.context.set_hello(self.founding.hello());
+            self.bootstrap.step(Event::Members(known), &mut vec![]);
+            self.context.set_hello(self.bootstrap.hello());
             select! {
-                greeted = task::idle(|| "a greeting of another node".into(), self.greetings.recv()) => {
-                    let Some(greeted) = greeted else { return };
-                    self.greeted(greeted).await;
+                received = task::idle(|| "a greeting of another node".into(), self.handshakes.recv()) => {
+                    let Some(received) = received else { return };
+                    self.introduced(received).await;
                 }
                 changed = members.changed() => {
                     if changed.is_err() {
@@ -428,19 +434,21 @@ impl Joining {
 ///
 /// A handshake from a node without a log is a request to join. So a node with an `expected_cluster` first sends a probe, which
 /// changes nothing in another cluster.
-async fn greet(
-    greeting: Greeting,
+async fn send_handshake(
+    handshake: HandshakeRequest,
     transport: &PeerTransport,
     to: &Endpoint,
     expected_cluster: Option<&str>,
 ) -> io::Result<Hello> {
     if expected_cluster.is_some() {
-        let probe = Greeting::question(greeting.hello.clone(), greeting.endpoint.clone());
-        let (answer, ..) = probe.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
+        let probe = HandshakeRequest::question(handshake.hello.clone(), handshake.endpoint.clone());
+        let (response, ..) =
+            probe.send(transport, to, Purpose::Raft, clock::now() + HANDSHAKE_TIMEOUT).await?;
         let cluster_ids =
-            ClusterIds { stated: expected_cluster, found: answer.hello.from.cluster_id.as_deref() };
+            ClusterIds { stated: expected_cluster, found: response.hello.from.cluster_id.as_deref() };
         identity::decide(Evidence::Cluster(cluster_ids)).map_err(io::Error::other)?;
     }
-    let (answer, ..) = greeting.send(transport, to, Purpose::Raft, clock::now() + GREETING_TIMEOUT).await?;
-    Ok(answer.hello)
+    let (response, ..) =
+        handshake.send(transport, to, Purpose::Raft, clock::now() + HANDSHAKE_TIMEOUT).await?;
+    Ok(response.hello)
 }

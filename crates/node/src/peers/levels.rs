@@ -11,14 +11,14 @@ use norn_env::{
     task::wait,
 };
 use norn_quorum::{
-    founding::{Identity, ProtocolVersions},
+    bootstrap::{Identity, ProtocolVersions},
     Quorum,
 };
 use tokio::sync::watch;
 
 /// How long a node that has not heard from all initial voters waits, so that a node that has can send the new cluster's first
 /// request.
-const FOUNDERS_TIMEOUT: Duration = Duration::from_secs(3);
+const INITIAL_VOTERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Compares the feature levels of other nodes with those of this node and its cluster.
 pub struct Levels {
@@ -51,16 +51,16 @@ impl Levels {
 
     /// Returns the highest level that all initial voters support, for a cluster that is not formed yet. Each initial voter has
     /// heard from all others, unless it has restarted since. A voter that stays silent may run the previous release.
-    pub async fn for_founders(&self, quorum: &Quorum) -> FeatureLevel {
-        let founders: Vec<u64> = quorum.members().borrow().founders().keys().copied().collect();
+    pub async fn for_initial_voters(&self, quorum: &Quorum) -> FeatureLevel {
+        let initial_voters: Vec<u64> = quorum.members().borrow().initial_voters().keys().copied().collect();
         let common = || {
             let heard = self.heard.borrow();
-            founders.iter().map(|node| heard.get(node).copied()).min().flatten()
+            initial_voters.iter().map(|node| heard.get(node).copied()).min().flatten()
         };
         if common().is_none() {
             let mut image = self.image.clone();
             let formed = async { image.wait_for(|image| image.cluster_id().is_some()).await.is_ok() };
-            let formed = clock::wait_until(clock::now() + FOUNDERS_TIMEOUT, formed);
+            let formed = clock::wait_until(clock::now() + INITIAL_VOTERS_TIMEOUT, formed);
             let _formed = wait(|| "another founder to form the cluster".into(), formed).await;
         }
         common().map_or(FeatureLevel::LOWEST_SERVED, FeatureLevel)

@@ -6,9 +6,9 @@
 //!
 //! Before a broker answers Metadata or FindCoordinator, it therefore pings all connected nodes (`ask_all`). A
 //! dead process shows as a closed connection, and the handler then waits briefly for the new leaders. Pings
-//! are numbered, so an answer to an earlier ping does not count for a later one.
+//! are numbered, so a response to an earlier ping does not count for a later one.
 //!
-//! The wait is bounded by `ANSWER_TIMEOUT`, so a frozen node delays a request only that long. The rate of
+//! The wait is bounded by `RESPONSE_TIMEOUT`, so a frozen node delays a request only that long. The rate of
 //! pings is bounded too, so clients cannot flood the cluster through Metadata requests. This state only
 //! delays responses, and briefly keeps a dead broker listed in them: the controller alone decides whether a
 //! broker is fenced.
@@ -25,7 +25,7 @@ use uuid::Uuid;
 use crate::status::Reachability;
 
 /// How long to wait for a process to answer a liveness ping. A hung process delays a request no longer than this.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(50);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
 /// The average spacing of client-triggered pings, regardless of the number of clients and the size of the cluster.
 const PING_SPACING: Duration = Duration::from_millis(25);
 /// The number of ping rounds that may follow each other immediately after a quiet period, such as when a node has died.
@@ -35,7 +35,7 @@ const BURST: u32 = 16;
 #[derive(Clone, Copy, Default)]
 pub(super) struct Question {
     pub number: u64,
-    /// The deadline for the answers.
+    /// The deadline for the responses.
     open_until: Option<Instant>,
     /// The rate limiter's state: the time by which all rounds so far would have been sent at the average rate.
     paced_until: Option<Instant>,
@@ -48,7 +48,7 @@ impl Question {
         let paced_until = self.paced_until.map_or(now, |until| until.max(now)) + cost;
         let is_allowed = paced_until <= now + cost * BURST;
         if is_allowed {
-            let open_until = Some(now + ANSWER_TIMEOUT);
+            let open_until = Some(now + RESPONSE_TIMEOUT);
             *self = Question { number: self.number + 1, open_until, paced_until: Some(paced_until) };
         }
         is_allowed
@@ -66,7 +66,7 @@ pub struct Liveness {
     question: watch::Sender<Question>,
     /// The last ping round that each quorum member has answered, by Raft id. An entry is removed when a connection attempt fails.
     /// A node has several entries if its disk was replaced.
-    pub(super) answers: watch::Sender<BTreeMap<u64, u64>>,
+    pub(super) responses: watch::Sender<BTreeMap<u64, u64>>,
     /// Tracks which Raft and replication connections are open.
     pub reachability: Reachability,
 }
@@ -82,14 +82,14 @@ impl Liveness {
     ///
     /// Above a fixed rate no pings are sent, and the caller waits for the latest round instead.
     pub async fn ask_all(&self) {
-        let processes = self.answers.borrow().len();
+        let processes = self.responses.borrow().len();
         let now = clock::now();
         self.question.send_if_modified(|question| question.ask(processes, now));
         let Question { number, open_until, .. } = *self.question.borrow();
         let Some(open_until) = open_until.filter(|until| now < *until) else { return };
 
-        let mut answers = self.answers.subscribe();
-        let all = answers.wait_for(|answers| answers.values().all(|answer| *answer >= number));
+        let mut responses = self.responses.subscribe();
+        let all = responses.wait_for(|responses| responses.values().all(|response| *response >= number));
         let all = clock::timeout_at(open_until, all);
         let _ = wait(|| "other nodes to answer that they run".into(), all).await;
     }
@@ -110,8 +110,8 @@ impl Liveness {
     }
 
     pub(super) fn answered(&self, raft_id: u64, question: u64) {
-        self.answers.send_modify(|answers| {
-            answers.insert(raft_id, question);
+        self.responses.send_modify(|responses| {
+            responses.insert(raft_id, question);
         });
     }
 
@@ -134,8 +134,8 @@ impl Liveness {
 
     /// Stops pinging this member.
     pub(super) fn removed(&self, raft_id: u64) {
-        self.answers.send_modify(|answers| {
-            answers.remove(&raft_id);
+        self.responses.send_modify(|responses| {
+            responses.remove(&raft_id);
         });
     }
 }
@@ -149,15 +149,15 @@ mod tests {
         norn_env::testing::run(|| async {
             let began = clock::now();
             // The questions for one request in each `pause_ms` of 100 s.
-            let asked = |processes: usize, pause_ms: usize| {
+            let requested = |processes: usize, pause_ms: usize| {
                 let mut question = Question::default();
                 let times = (0..100_000).step_by(pause_ms).map(|ms| began + Duration::from_millis(ms));
                 times.filter(|now| question.ask(processes, *now)).count()
             };
             for processes in [2, 10, 100] {
-                let pings = (asked(processes, 1) - BURST as usize) * processes;
+                let pings = (requested(processes, 1) - BURST as usize) * processes;
                 assert!((3_900..=4_000).contains(&pings), "{pings} pings of {processes} processes");
-                assert_eq!(asked(processes, 2_500), 40);
+                assert_eq!(requested(processes, 2_500), 40);
             }
         });
     }

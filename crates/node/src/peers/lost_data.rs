@@ -20,7 +20,7 @@ use norn_core::{
 use norn_env::{clock::Duration, sync::Mutex, task};
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    founding::{Hello, HelloError, HelloLog},
+    bootstrap::{Hello, HelloError, HelloLog},
     Member, Members, MetadataLog, StateMachine, Status,
 };
 use tokio::sync::watch;
@@ -210,8 +210,9 @@ pub(super) fn describe_split(former: &Hello, voter: Side<'_>) -> Option<String> 
     let new = voter.hello.members()?;
     let node = voter.hello.from.node;
     // A recovery replaces the initial voters too, and has its own messages.
-    let is_new_cluster =
-        new.founders() != old.founders() && new.recovery() == 0 && new.founders().contains_key(&node);
+    let is_new_cluster = new.initial_voters() != old.initial_voters()
+        && new.recovery() == 0
+        && new.initial_voters().contains_key(&node);
     let is_same_voter =
         old.voting_nodes().contains(&node) && addresses_of(old, node).any(|at| at == *voter.endpoint);
     if !is_new_cluster || !is_same_voter {

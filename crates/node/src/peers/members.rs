@@ -22,11 +22,11 @@ pub(crate) async fn follow_members(
     mut members: watch::Receiver<Members>,
 ) {
     let own = context.hello().from.node;
-    let mut greeted = context.greeted();
+    let mut introduced = context.introduced();
     let mut senders: BTreeMap<u64, Handle<()>> = BTreeMap::new();
     loop {
         let known = members.borrow_and_update().clone();
-        let newer = greeted.borrow_and_update().clone().split_off(&(known.last_raft_id() + 1));
+        let newer = introduced.borrow_and_update().clone().split_off(&(known.last_raft_id() + 1));
         let mut peers: BTreeMap<u64, Member> =
             known.raft_ids().filter_map(|id| Some((id, known.get(id)?.clone()))).chain(newer).collect();
         // Skip this node's own former data directories, which remain members until the voters change.
@@ -51,12 +51,12 @@ pub(crate) async fn follow_members(
             debug_assert!(replaced.is_none(), "a member must keep its connection when other members change");
         }
 
-        norn_env::rescue::inspect(|| super::invariants::check_senders(&context, raft_id, &known, &senders));
+        norn_env::stall::inspect(|| super::invariants::check_senders(&context, raft_id, &known, &senders));
 
         let changed = async {
             select! {
                 changed = members.changed() => changed.is_ok(),
-                changed = greeted.changed() => changed.is_ok(),
+                changed = introduced.changed() => changed.is_ok(),
             }
         };
         if !task::idle(|| "a change of the quorum's members".into(), changed).await {

@@ -4,7 +4,7 @@
 //! messages, a metadata snapshot, partition replication, or gRPC. Data flows from the node that opened the connection, and
 //! responses flow back. With TLS, the handshake of `security::tls` comes first.
 //!
-//! - `joining` decides with the other voters how this node joins the quorum, and then answers their handshakes (*greetings*).
+//! - `joining` decides with the other voters how this node joins the quorum, and then answers their handshakes.
 //! - `addresses` decides where a node is dialed.
 //! - `vetting` distinguishes a member's process from a clone with a copy of its data, and `processes` remembers the outcome.
 //! - `lost_data` compares a sole voter's metadata log with those of its peers.
@@ -17,7 +17,7 @@ mod connection;
 mod context;
 #[cfg(test)]
 mod golden_tests;
-mod greeting;
+mod handshake;
 mod invariants;
 mod joining;
 mod levels;
@@ -37,6 +37,6 @@ mod vetting;
 
 pub use connection::{open, FrameSink, FrameSource, Piece, Purpose};
 pub use context::{PeerContext, PeerReport, REPORTS_MAX};
-pub use recovered::greet_once;
+pub use recovered::handshake_once;
 pub use renewal::renew_log;
 pub use start::{join, JoinedPeers, PeerSetup, PeerTasks};

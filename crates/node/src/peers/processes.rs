@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Endpoint;
-use norn_quorum::{founding::Identity, Member, Members};
+use norn_quorum::{bootstrap::Identity, Member, Members};
 use uuid::Uuid;
 
 /// The processes that this one has admitted, or has reached itself.
@@ -38,7 +38,7 @@ pub(super) struct Company {
 
 /// The result of probing a member's address, compared with the process that a handshake names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ProbedProcess {
     Same,
     /// Another process with the member's data directory.
     Other,
@@ -99,20 +99,22 @@ impl Processes {
         reached.map(|(member, process)| (member.clone(), process.incarnation)).collect()
     }
 
-    /// Classifies the answer at a member's address. `named` is `None` if the greeting says that no process of the member runs there.
+    /// Classifies the response at a member's address. `named` is `None` if the handshake says that no process of the member runs there.
     pub fn classify(
         &self,
         member: &Member,
         named: Option<Uuid>,
-        answer: Result<&Identity, Silence>,
-    ) -> Found {
+        response: Result<&Identity, Silence>,
+    ) -> ProbedProcess {
         let is_other = |process: &Process| process.reached_at.is_some() && Some(process.incarnation) != named;
-        match answer {
-            Ok(from) if (from.node, from.directory) != (member.node, member.directory) => Found::Nobody,
-            Ok(from) if Some(from.incarnation) == named => Found::Same,
-            Ok(_) => Found::Other,
-            Err(Silence::Open) if self.0.get(member).is_some_and(is_other) => Found::Unknown,
-            Err(Silence::Open | Silence::Refused) => Found::Nobody,
+        match response {
+            Ok(from) if (from.node, from.directory) != (member.node, member.directory) => {
+                ProbedProcess::Nobody
+            }
+            Ok(from) if Some(from.incarnation) == named => ProbedProcess::Same,
+            Ok(_) => ProbedProcess::Other,
+            Err(Silence::Open) if self.0.get(member).is_some_and(is_other) => ProbedProcess::Unknown,
+            Err(Silence::Open | Silence::Refused) => ProbedProcess::Nobody,
         }
     }
 }
@@ -143,20 +145,20 @@ mod tests {
         let member = member(7);
         processes.admit(&member, FIRST, &Members::default());
         processes.reached(&member, Endpoint { host: "h".to_owned(), port: 1 });
-        let answer = |directory, incarnation| Identity::of_this_build(1, directory, incarnation, None);
-        let answers =
-            [answer(member.directory, FIRST), answer(member.directory, SECOND), answer(FIRST, FIRST)];
-        let found = answers.map(|from| processes.classify(&member, Some(SECOND), Ok(&from)));
-        assert_eq!(found, [Found::Other, Found::Same, Found::Nobody]);
-        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Refused)), Found::Nobody);
-        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), Found::Unknown);
+        let response = |directory, incarnation| Identity::of_this_build(1, directory, incarnation, None);
+        let responses =
+            [response(member.directory, FIRST), response(member.directory, SECOND), response(FIRST, FIRST)];
+        let found = responses.map(|from| processes.classify(&member, Some(SECOND), Ok(&from)));
+        assert_eq!(found, [ProbedProcess::Other, ProbedProcess::Same, ProbedProcess::Nobody]);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Refused)), ProbedProcess::Nobody);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), ProbedProcess::Unknown);
         processes.lost(|_| true);
-        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), Found::Nobody);
+        assert_eq!(processes.classify(&member, Some(SECOND), Err(Silence::Open)), ProbedProcess::Nobody);
     }
 
     #[test]
     fn a_second_data_directory_with_a_node_id_displaces_no_member() {
-        let members = Members::founded_by(&[(1, member(7).directory)].into());
+        let members = Members::bootstrapped_with(&[(1, member(7).directory)].into());
         let mut processes = Processes::default();
         for directory in [7, 8, 9] {
             processes.admit(&member(directory), FIRST, &members);

@@ -11,8 +11,8 @@ use norn_quorum::{Incoming, RaftMessage};
 
 use super::{
     connection::{FrameSink, FrameSource},
-    context::{PeerContext, PeerReport, GREETING_TIMEOUT},
-    greeting::{Answer, Greeting, Refusal},
+    context::{PeerContext, PeerReport, HANDSHAKE_TIMEOUT},
+    handshake::{HandshakeRequest, HandshakeResponse, Refusal},
     lost_data::Side,
 };
 
@@ -35,36 +35,37 @@ pub(super) fn decode_ack(ack: &[u8]) -> io::Result<u64> {
 }
 
 /// Reads the handshake and responds to it. Returns `None` if this node rejects the other.
-pub(super) async fn greeted(
+pub(super) async fn accept_handshake(
     source: &mut FrameSource,
     sink: &mut FrameSink,
     context: &PeerContext,
-) -> io::Result<Option<Greeting>> {
-    let greeting = Greeting::decode(&source.next_by(clock::now() + GREETING_TIMEOUT).await?)?;
+) -> io::Result<Option<HandshakeRequest>> {
+    let handshake = HandshakeRequest::decode(&source.next_by(clock::now() + HANDSHAKE_TIMEOUT).await?)?;
     let began = clock::now();
-    let other = Side { hello: &greeting.hello, endpoint: &greeting.endpoint };
-    let (answer, is_accepted) = if greeting.is_question {
+    let other = Side { hello: &handshake.hello, endpoint: &handshake.endpoint };
+    let (response, is_accepted) = if handshake.is_question {
         (
-            Answer { hello: context.hello_with_cluster_id(), is_accepted: false, committed: None }.encode(),
+            HandshakeResponse { hello: context.hello_with_cluster_id(), is_accepted: false, committed: None }
+                .encode(),
             false,
         )
-    } else if let Some(refusal) = context.vet(&greeting).await? {
-        context.strangers.refused(greeting.hello.from.node, &refusal);
+    } else if let Some(refusal) = context.vet(&handshake).await? {
+        context.unknown_peers.refused(handshake.hello.from.node, &refusal);
         clock::idle_until(began + REFUSAL_PAUSE).await;
         (refusal.encode(&context.hello()), false)
-    } else if let Some(own) = context.check_log(other, greeting.committed)? {
+    } else if let Some(own) = context.check_log(other, handshake.committed)? {
         let refusal = Refusal { has_lost_data: true, ..Refusal::new(own.to_string()) };
         sink.push(refusal.encode(&context.hello()));
         let flushed = sink.flush().await;
         context.log_check.announce();
         return flushed.map(|()| None);
     } else {
-        let answer = context.answer(greeting.clone()).await?;
-        (answer.encode(), answer.is_accepted)
+        let response = context.respond(handshake.clone()).await?;
+        (response.encode(), response.is_accepted)
     };
-    sink.push(answer);
+    sink.push(response);
     sink.flush().await?;
-    Ok(is_accepted.then_some(greeting))
+    Ok(is_accepted.then_some(handshake))
 }
 
 /// Passes messages to the quorum until the connection ends. Confirms each on arrival with the number of frames so far, which
@@ -74,10 +75,10 @@ pub(super) async fn run(
     mut sink: FrameSink,
     context: &PeerContext,
 ) -> io::Result<()> {
-    let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
-    let raft_id = greeting.hello.raft_id;
-    let member = greeting.hello.member();
-    let from = greeting.hello.from;
+    let Some(handshake) = accept_handshake(&mut source, &mut sink, context).await? else { return Ok(()) };
+    let raft_id = handshake.hello.raft_id;
+    let member = handshake.hello.member();
+    let from = handshake.hello.from;
     let mut received = 0u64;
     let mut confirmed_at = clock::now();
     loop {

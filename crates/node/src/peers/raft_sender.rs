@@ -9,20 +9,20 @@ use norn_core::{controller::SESSION_TICK, health::Link, metadata::Endpoint};
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Kind, Work},
     select,
+    stall::{Awaited, Kind, Work},
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{founding::HelloError, Incoming, Member, Outgoing};
+use norn_quorum::{bootstrap::HelloError, Incoming, Member, Outgoing};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use uuid::Uuid;
 
 use super::{
     connection::{FrameSink, FrameSource, Purpose},
-    context::{PeerContext, PeerReport, GREETING_TIMEOUT},
-    greeting::Refusal,
+    context::{PeerContext, PeerReport, HANDSHAKE_TIMEOUT},
+    handshake::Refusal,
     liveness::Question,
     lost_data::{describe_split, Side},
     snapshot,
@@ -51,8 +51,8 @@ pub(super) async fn run(
     let mut connected: Option<Uuid> = None;
     let mut questions = context.liveness.questions();
     let reach = context.liveness.reachability.track(NodeId(node as i32), Link::Raft, raft_id);
-    let shown = norn_env::pending::PendingWork::of(format_args!("Raft's messages to node {node}"));
-    shown.show(|| [("connections to open", 1)]);
+    let pending_work = norn_env::pending::PendingWork::of(format_args!("Raft's messages to node {node}"));
+    pending_work.show(|| [("connections to open", 1)]);
     loop {
         let question = questions.borrow_and_update().number;
         let attempt = connect(&member, &context).await;
@@ -70,7 +70,7 @@ pub(super) async fn run(
             Ok((incarnation, source, sink)) => {
                 norn_env::sometimes!("connected for Raft");
                 debug!(node, "opened the Raft connection");
-                shown.show(|| []);
+                pending_work.show(|| []);
                 connected = Some(incarnation);
                 backoff = Backoff::default();
                 context.liveness.connected(raft_id, node, question);
@@ -97,8 +97,8 @@ pub(super) async fn run(
         };
         context.lost(|other| *other == member);
         reach.failed(&error);
-        norn_env::rescue::inspect(|| invariants::check_disconnected(&context, raft_id, &member, &error));
-        shown.show(|| [("connections to open", 1)]);
+        norn_env::stall::inspect(|| invariants::check_disconnected(&context, raft_id, &member, &error));
+        pending_work.show(|| [("connections to open", 1)]);
         debug!(node, "Raft connection failed: {error}");
         backoff.pause("connect", Awaited::Peer(node as i32)).await;
     }
@@ -107,7 +107,7 @@ pub(super) async fn run(
 /// Connects to the member. The peer must have the member's data directory, since any other directory has a different Raft id.
 async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, FrameSource, FrameSink)> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
-    let connected = greet(member, &endpoint, context).await;
+    let connected = send_handshake(member, &endpoint, context).await;
     if let Err(error) = &connected {
         context.note_refusal(&endpoint, error);
         if let Some(refusal) = Refusal::from_error(error).filter(|refusal| refusal.has_lost_data) {
@@ -124,44 +124,45 @@ async fn connect(member: &Member, context: &PeerContext) -> io::Result<(Uuid, Fr
     connected
 }
 
-async fn greet(
+async fn send_handshake(
     member: &Member,
     endpoint: &Endpoint,
     context: &PeerContext,
 ) -> io::Result<(Uuid, FrameSource, FrameSink)> {
-    let greeting = context.greeting(endpoint);
-    let deadline = clock::now() + GREETING_TIMEOUT;
-    let (answer, source, sink) = greeting.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
+    let handshake = context.handshake(endpoint);
+    let deadline = clock::now() + HANDSHAKE_TIMEOUT;
+    let (response, source, sink) =
+        handshake.send(&context.transport, endpoint, Purpose::Raft, deadline).await?;
     // Work out why the other node rejected this one. The reason counts only if that node belongs to the same cluster.
-    let removal = match answer.hello.accept(&greeting.hello) {
+    let removal = match response.hello.accept(&handshake.hello) {
         Err(HelloError::Ended { .. }) => Some(Incoming::MembershipEnded),
-        Err(HelloError::RaftId { raft_id, .. }) if answer.hello.has_removed(raft_id) => {
+        Err(HelloError::RaftId { raft_id, .. }) if response.hello.has_removed(raft_id) => {
             Some(Incoming::Removed)
         }
-        _ => context.outdated_by(&answer.hello).map(|recovery| Incoming::Outdated { recovery }),
+        _ => context.outdated_by(&response.hello).map(|recovery| Incoming::Outdated { recovery }),
     };
-    if !answer.is_accepted {
+    if !response.is_accepted {
         if let Some(removal) = removal {
             let _ = context.incoming.try_send(removal);
         }
     }
 
-    let other = Side { hello: &answer.hello, endpoint };
-    if let Some(split) = describe_split(&greeting.hello, other) {
+    let other = Side { hello: &response.hello, endpoint };
+    if let Some(split) = describe_split(&handshake.hello, other) {
         context.note_conflict(member.node, split);
     }
 
-    let from = &answer.hello.from;
-    if !answer.is_accepted || from.node != member.node || from.directory != member.directory {
+    let from = &response.hello.from;
+    if !response.is_accepted || from.node != member.node || from.directory != member.directory {
         return Err(io::Error::other(
             "a different node or data directory responded, or the peer refuses this one",
         ));
     }
     // This node stops at the member's own handshake, whose response tells the member why.
-    if let Some(refusal) = context.check_log(other, answer.committed)? {
+    if let Some(refusal) = context.check_log(other, response.committed)? {
         return Err(io::Error::other(refusal));
     }
-    context.admit(&answer.hello, Some(endpoint.clone()));
+    context.admit(&response.hello, Some(endpoint.clone()));
     Ok((from.incarnation, source, sink))
 }
 
@@ -222,7 +223,7 @@ async fn carry(
     questions: &mut watch::Receiver<Question>,
     context: &Arc<PeerContext>,
 ) -> io::Result<()> {
-    norn_env::rescue::inspect(|| invariants::check_connected(context, &peer));
+    norn_env::stall::inspect(|| invariants::check_connected(context, &peer));
     let ConnectedPeer { raft_id, member, incarnation } = peer;
     let timeout = context.request_timeout.max(CONFIRM_TIMEOUT_MIN);
     let mut confirmations = Confirmations { timeout, ..Confirmations::default() };
@@ -273,7 +274,7 @@ async fn carry(
                 confirmations.send(Bytes::new(), &mut sink);
             }
         }
-        norn_env::rescue::inspect(|| {
+        norn_env::stall::inspect(|| {
             invariants::check_confirmations(context, raft_id, &confirmations, questions)
         });
     }

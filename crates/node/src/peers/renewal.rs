@@ -16,7 +16,7 @@ use norn_env::{
 };
 use norn_log::dir::LogDir;
 use norn_quorum::{
-    founding::{Action, Event, Founding, Identity, LogAtStart},
+    bootstrap::{Action, ClusterBootstrap, Event, Identity, LogAtStart},
     QuorumError,
 };
 use tracing::{error, warn};
@@ -24,8 +24,8 @@ use tracing::{error, warn};
 use super::{
     addresses::Addresses,
     connection::Purpose,
-    context::GREETING_TIMEOUT,
-    greeting::{Greeting, Refusal},
+    context::HANDSHAKE_TIMEOUT,
+    handshake::{HandshakeRequest, Refusal},
 };
 use crate::{error::BrokerError, security::tls::PeerTransport};
 
@@ -51,8 +51,8 @@ pub async fn renew_log(
     loop {
         // Use a new state machine for each round, so that only voters that run at the same time are counted.
         let stated = settings.voters.keys().map(|node| *node as u64).collect();
-        let mut founding = Founding::new(own.clone(), stated, LogAtStart::Missing);
-        let decided = ask_voters(&mut founding, settings, transport, &mut addresses).await?;
+        let mut bootstrap = ClusterBootstrap::new(own.clone(), stated, LogAtStart::Missing);
+        let decided = ask_voters(&mut bootstrap, settings, transport, &mut addresses).await?;
         if decided.contains(&Action::MembershipEnded) {
             return Err(QuorumError::MembershipEnded.into());
         }
@@ -63,7 +63,7 @@ pub async fn renew_log(
             break;
         }
         if warnings.admit(clock::now()) {
-            let obstacles: Vec<String> = founding.obstacles().iter().map(ToString::to_string).collect();
+            let obstacles: Vec<String> = bootstrap.obstacles().iter().map(ToString::to_string).collect();
             warn!(
                 "the metadata log in {root} cannot be replaced yet: {}. The reason to replace it: {loss}",
                 obstacles.join("; ")
@@ -95,36 +95,36 @@ pub async fn renew_log(
 /// # Errors
 /// If the process is a clone. A copy of a running node often has an incomplete log.
 async fn ask_voters(
-    founding: &mut Founding,
+    bootstrap: &mut ClusterBootstrap,
     settings: &norn_config::Quorum,
     transport: &PeerTransport,
     addresses: &mut Addresses,
 ) -> Result<Vec<Action>, BrokerError> {
     let mut actions = vec![];
-    founding.step(Event::Introduced(addresses.members().clone()), &mut actions);
-    founding.step(Event::Tick, &mut actions);
+    bootstrap.step(Event::Introduced(addresses.members().clone()), &mut actions);
+    bootstrap.step(Event::Tick, &mut actions);
     let voters = actions.iter().filter_map(|action| match action {
         Action::Ask { to, .. } => Some((Some(*to), addresses.for_node(*to)?)),
         _ => None,
     });
     let servers = settings.bootstrap_servers.iter().map(|server| (None, Endpoint::from(server)));
     let targets: Vec<(Option<u64>, Endpoint)> = voters.chain(servers).collect();
-    let greeting = Greeting::new(founding.hello(), Endpoint::from(&settings.listener.advertised));
-    let deadline = clock::now() + GREETING_TIMEOUT;
+    let handshake = HandshakeRequest::new(bootstrap.hello(), Endpoint::from(&settings.listener.advertised));
+    let deadline = clock::now() + HANDSHAKE_TIMEOUT;
     let questions: Vec<_> =
-        targets.iter().map(|(_, to)| greeting.send(transport, to, Purpose::Raft, deadline)).collect();
-    let answers = task::wait(|| "the answers of the voters".into(), join_all(questions)).await;
-    for ((voter, endpoint), sent) in targets.into_iter().zip(answers) {
+        targets.iter().map(|(_, to)| handshake.send(transport, to, Purpose::Raft, deadline)).collect();
+    let responses = task::wait(|| "the answers of the voters".into(), join_all(questions)).await;
+    for ((voter, endpoint), sent) in targets.into_iter().zip(responses) {
         let refusal = sent.as_ref().err().and_then(Refusal::from_error);
         if let Some(refusal) = refusal.filter(|refusal| refusal.is_copy && addresses.is_stated(&endpoint)) {
-            let recorded = addresses.recorded(&greeting.hello);
-            return Err(BrokerError::Duplicate(refusal.duplicate(&greeting.endpoint, recorded)));
+            let recorded = addresses.recorded(&handshake.hello);
+            return Err(BrokerError::Duplicate(refusal.duplicate(&handshake.endpoint, recorded)));
         }
-        let hello = sent.ok().map(|(answer, ..)| answer.hello);
-        let Some(asked) = voter.or(hello.as_ref().map(|hello| hello.from.node)) else { continue };
-        addresses.note_answer(asked, endpoint, &greeting.hello, hello.as_ref());
+        let hello = sent.ok().map(|(response, ..)| response.hello);
+        let Some(requested) = voter.or(hello.as_ref().map(|hello| hello.from.node)) else { continue };
+        addresses.note_response(requested, endpoint, &handshake.hello, hello.as_ref());
         if let Some(hello) = hello {
-            founding.step(Event::Answer { asked, hello }, &mut actions);
+            bootstrap.step(Event::Response { requested, hello }, &mut actions);
         }
     }
     Ok(actions)

@@ -16,8 +16,8 @@ use tracing::{debug, warn};
 
 use super::{
     connection::{FrameSink, FrameSource, Purpose},
-    context::{PeerContext, GREETING_TIMEOUT},
-    raft_receiver::greeted,
+    context::{PeerContext, HANDSHAKE_TIMEOUT},
+    raft_receiver::accept_handshake,
 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -71,10 +71,10 @@ async fn try_send(
     context: &PeerContext,
 ) -> io::Result<()> {
     let endpoint = context.endpoint_of_member(member).ok_or(io::ErrorKind::NotFound)?;
-    let deadline = clock::now() + GREETING_TIMEOUT;
-    let (answer, mut source, mut sink) =
-        context.greeting(&endpoint).send(&context.transport, &endpoint, Purpose::Snapshot, deadline).await?;
-    if !answer.is_accepted || answer.hello.from.directory != member.directory {
+    let deadline = clock::now() + HANDSHAKE_TIMEOUT;
+    let (response, mut source, mut sink) =
+        context.handshake(&endpoint).send(&context.transport, &endpoint, Purpose::Snapshot, deadline).await?;
+    if !response.is_accepted || response.hello.from.directory != member.directory {
         return Err(io::Error::other("the peer has a different data directory than expected"));
     }
     write_snapshot(&mut sink, message, &file, len).await?;
@@ -121,13 +121,13 @@ pub(super) async fn receive(
     mut sink: FrameSink,
     context: &PeerContext,
 ) -> io::Result<()> {
-    let Some(greeting) = greeted(&mut source, &mut sink, context).await? else { return Ok(()) };
+    let Some(handshake) = accept_handshake(&mut source, &mut sink, context).await? else { return Ok(()) };
     let message = RaftMessage::decode(&source.next_unless_silent(PROGRESS_TIMEOUT).await?);
     let message = message.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
     let stored = store(&mut source, &message, context).await;
     if let Err(error) = stored {
         let reason = error.downcast_ref().map_or_else(|| error.to_string(), QuorumError::without_remedy);
-        let node = greeting.hello.from.node;
+        let node = handshake.hello.from.node;
         warn!(
             "a snapshot of the metadata could not be received from node {node}, so the local metadata is \
              unchanged: {reason}"

@@ -10,7 +10,7 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_quorum::{
-    founding::{Founding, Hello},
+    bootstrap::{ClusterBootstrap, Hello},
     Incoming, MetadataLog, PeerQueues, Peers, Quorum, QuorumExit, StateMachine,
 };
 use tokio::sync::{mpsc, watch};
@@ -55,7 +55,7 @@ pub struct PeerTasks {
     pub context: Arc<PeerContext>,
     acceptor: Component<()>,
     _members: Handle<()>,
-    _greetings: Handle<()>,
+    _handshakes: Handle<()>,
     _addresses: Handle<()>,
 }
 
@@ -85,16 +85,16 @@ pub async fn join<S: StateMachine>(
     // Once the data directories have a cluster id, the Hello carries it, and other clusters reject the node.
     let expected_cluster = if cluster_id.is_none() { stated_cluster_id.map(str::to_owned) } else { None };
     let voters = settings.voters.keys().map(|node| *node as u64).collect();
-    let founding = Founding::new(log.identity(incarnation, cluster_id), voters, log.at_start());
+    let bootstrap = ClusterBootstrap::new(log.identity(incarnation, cluster_id), voters, log.at_start());
     let (port, listener) =
-        former_port(settings, &founding.hello()).unwrap_or((port, settings.listener.clone()));
+        former_port(settings, &bootstrap.hello()).unwrap_or((port, settings.listener.clone()));
     let endpoint = Endpoint::from(&listener.advertised);
-    let check = LogCheck::new(log, &founding.hello(), &endpoint, stated_cluster_id);
+    let check = LogCheck::new(log, &bootstrap.hello(), &endpoint, stated_cluster_id);
     let (context, received) = PeerContext::new(
         OwnPort { endpoint, transport: transport.clone() },
         Addresses::new(settings),
         image,
-        OwnLog { hello: founding.hello(), files: log.snapshot_files(), check },
+        OwnLog { hello: bootstrap.hello(), files: log.snapshot_files(), check },
         reports,
         request_timeout,
     );
@@ -102,12 +102,12 @@ pub async fn join<S: StateMachine>(
     let acceptor = PeerAcceptor::listen(port, context.clone());
     let acceptor = acceptor.map_err(|source| ports::cannot_listen(&listener, source))?;
     let acceptor = Component::spawn("listener for other nodes", |shutdown| acceptor.run(shutdown));
-    let Received { greetings, incoming } = received;
+    let Received { handshakes, incoming } = received;
     let servers = settings.bootstrap_servers.iter().map(Endpoint::from).collect();
-    let mut joining = Joining::new(founding, context.clone(), greetings, servers, expected_cluster);
+    let mut joining = Joining::new(bootstrap, context.clone(), handshakes, servers, expected_cluster);
     match joining.join().await {
-        Joined::Member { founders, raft_id } => {
-            log.begin(&founders, raft_id).await?;
+        Joined::Member { initial_voters, raft_id } => {
+            log.begin(&initial_voters, raft_id).await?;
             Ok(JoinedPeers { context, joining, acceptor, incoming, raft_id })
         }
         Joined::LogMissing => Err(log.missing().into()),
@@ -149,7 +149,10 @@ impl JoinedPeers {
             context,
             acceptor,
             _members: task::spawn("members of the quorum", members),
-            _greetings: task::spawn("greetings of other nodes", joining.answer_greetings(quorum.members())),
+            _handshakes: task::spawn(
+                "greetings of other nodes",
+                joining.respond_to_handshakes(quorum.members()),
+            ),
         };
         Ok((quorum, quorum_task, tasks))
     }

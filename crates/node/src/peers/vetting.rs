@@ -7,14 +7,14 @@
 //!
 //! Rejecting every new incarnation would also reject restarts and moved nodes. These differ from a clone only
 //! in that the former process has ended. So this node asks at the addresses that it knows itself, with a
-//! greeting that changes nothing there. A process that answers keeps its place:
+//! handshake that changes nothing there. A process that answers keeps its place:
 //!
 //! 1. This node asks at the member's address. The newcomer is admitted if it answers there, and refused if
 //!    another process does.
 //! 2. If nobody answers, the original may only be down. This node then asks each other member about which the
-//!    newcomer's greeting disagrees with it. If one of them runs, the newcomer belongs to a clone of the
+//!    newcomer's handshake disagrees with it. If one of them runs, the newcomer belongs to a clone of the
 //!    cluster.
-//! 3. If none runs, only the greeting can reveal a clone. The newcomer may state that it was refused as a
+//! 3. If none runs, only the handshake can reveal a clone. The newcomer may state that it was refused as a
 //!    clone before. Or it may have new addresses for several voters, and omit this node from its list of
 //!    voters.
 //! 4. Voters that have moved keep all committed metadata. So a majority at new addresses that lacks this
@@ -22,12 +22,12 @@
 //! 5. Otherwise the member has moved, and is admitted. A clone that passes all these checks is not detected.
 //!
 //! A silent original keeps its place while its connection is open, since it may only be busy. The newcomer
-//! then gets an error and tries again. A refused process ignores the rest of the answer, so it learns nothing
+//! then gets an error and tries again. A refused process ignores the rest of the response, so it learns nothing
 //! about the original cluster's members.
 //!
 //! The other protocols rely on the outcome. A gRPC caller must be admitted or registered, and a replication
 //! peer must be registered with its broker epoch and incarnation. Both checks wait up to 2 s, because a call
-//! can overtake its sender's greeting or registration.
+//! can overtake its sender's handshake or registration.
 //!
 //! These checks prevent mistakes, not attacks, and have limits. An original counts as down if it does not
 //! respond within `controller.quorum.request.timeout.ms`. If all voters are down, a running node rejects
@@ -42,22 +42,22 @@ use futures::future::join_all;
 use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Work},
     select,
+    stall::{Awaited, Work},
     task::wait,
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    founding::{Hello, HelloError},
+    bootstrap::{Hello, HelloError},
     Member,
 };
 use uuid::Uuid;
 
 use super::{
     connection::Purpose,
-    context::{PeerContext, GREETING_TIMEOUT},
-    greeting::{Greeting, Refusal},
-    processes::{Company, Found, Silence},
+    context::{PeerContext, HANDSHAKE_TIMEOUT},
+    handshake::{HandshakeRequest, Refusal},
+    processes::{Company, ProbedProcess, Silence},
 };
 
 /// The timeout for each of the two rounds of probes. Both rounds fit into the handshake timeout.
@@ -68,44 +68,44 @@ impl PeerContext {
     ///
     /// # Errors
     /// If that cannot be decided yet. The sender tries again.
-    pub(super) async fn vet(&self, greeting: &Greeting) -> io::Result<Option<Refusal>> {
+    pub(super) async fn vet(&self, handshake: &HandshakeRequest) -> io::Result<Option<Refusal>> {
         let own = self.hello();
-        let hello = &greeting.hello;
+        let hello = &handshake.hello;
         let member = hello.member();
         let incarnation = hello.from.incarnation;
         // A clone must not learn of the original's removal, so it is vetted despite such errors. All other errors reject the
         // sender as a node of another cluster.
         let is_ours =
             matches!(own.accept(hello), Ok(()) | Err(HelloError::Ended { .. } | HelloError::RaftId { .. }));
-        let is_founding = own.members().is_none() && hello.members().is_none();
-        if !is_ours || is_founding || self.knows(member.node, incarnation) {
+        let is_bootstrapping = own.members().is_none() && hello.members().is_none();
+        if !is_ours || is_bootstrapping || self.knows(member.node, incarnation) {
             return Ok(None);
         }
 
-        let endpoint = self.place_of(&member, Some(&greeting.endpoint));
+        let endpoint = self.place_of(&member, Some(&handshake.endpoint));
         let mut found = vec![self.ask_for(member, Some(incarnation), endpoint).await];
         let mut evident = None;
         let mut is_displaced_quorum = false;
-        if found[0].0 == Found::Nobody {
-            let disputed = self.disputed(greeting, &own).into_iter().map(|(member, named)| {
+        if found[0].0 == ProbedProcess::Nobody {
+            let disputed = self.disputed(handshake, &own).into_iter().map(|(member, named)| {
                 let endpoint = self.place_of(&member, None);
                 self.ask_for(member, named, endpoint)
             });
             found = join_all(disputed.into_iter().collect::<Vec<_>>()).await;
 
-            let absent = found.iter().filter(|(found, ..)| *found == Found::Nobody);
+            let absent = found.iter().filter(|(found, ..)| *found == ProbedProcess::Nobody);
             let absent: BTreeSet<u64> = absent.map(|(_, node, _)| *node).collect();
-            evident = self.evident_copy(greeting, !absent.is_empty());
-            is_displaced_quorum = self.is_displaced_quorum(greeting, absent);
+            evident = self.evident_copy(handshake, !absent.is_empty());
+            is_displaced_quorum = self.is_displaced_quorum(handshake, absent);
         }
-        if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == Found::Other) {
+        if let Some((_, node, Some(at))) = found.iter().find(|(found, ..)| *found == ProbedProcess::Other) {
             let advertised = self.addresses.borrow().advertised(&hello.member());
-            return Ok(Some(refusal(greeting, *node, at, advertised)));
+            return Ok(Some(refusal(handshake, *node, at, advertised)));
         }
         if evident.is_none() && is_displaced_quorum {
-            evident = self.outdated_copy(greeting)?;
+            evident = self.outdated_copy(handshake)?;
         }
-        if evident.is_none() && found.iter().any(|(found, ..)| *found == Found::Unknown) {
+        if evident.is_none() && found.iter().any(|(found, ..)| *found == ProbedProcess::Unknown) {
             Err(io::Error::other("another process is still connected as that node"))
         } else {
             Ok(evident)
@@ -115,13 +115,13 @@ impl PeerContext {
     /// Returns the refusal for a process whose original is down, if its own handshake shows that it is a clone and has not merely
     /// moved. `has_other_peers` says that the sender also knows another member that is not running at the address that this node
     /// knows.
-    fn evident_copy(&self, greeting: &Greeting, has_other_peers: bool) -> Option<Refusal> {
+    fn evident_copy(&self, handshake: &HandshakeRequest, has_other_peers: bool) -> Option<Refusal> {
         let own = self.hello().from.node;
-        let member = greeting.hello.member();
-        let company = &greeting.company;
-        let Endpoint { host, port } = &greeting.endpoint;
+        let member = handshake.hello.member();
+        let company = &handshake.company;
+        let Endpoint { host, port } = &handshake.endpoint;
         let is_contradicted =
-            self.addresses.borrow().contradicts(own, &member, &greeting.endpoint, &company.listed);
+            self.addresses.borrow().contradicts(own, &member, &handshake.endpoint, &company.listed);
         let reason = if company.is_known_copy {
             format!(
                 "the process at {host}:{port} has run at the same time as node {} with a copy of its data \
@@ -141,15 +141,15 @@ impl PeerContext {
 
     /// Whether the sender has a new address, and is a majority of the voters together with the other `displaced` nodes. Always false
     /// on a voter, since the sender may need its vote to learn what is committed.
-    fn is_displaced_quorum(&self, greeting: &Greeting, mut displaced: BTreeSet<u64>) -> bool {
+    fn is_displaced_quorum(&self, handshake: &HandshakeRequest, mut displaced: BTreeSet<u64>) -> bool {
         let own = self.hello().from.node;
-        let member = greeting.hello.member();
+        let member = handshake.hello.member();
         displaced.insert(member.node);
 
         let addresses = self.addresses.borrow();
         let voters = addresses.members().voting_nodes();
         let is_majority = voters.intersection(&displaced).count() * 2 > voters.len();
-        is_majority && !voters.contains(&own) && addresses.is_displaced(&member, &greeting.endpoint)
+        is_majority && !voters.contains(&own) && addresses.is_displaced(&member, &handshake.endpoint)
     }
 
     /// Returns the refusal for a process whose metadata lacks this node's registration. A voter that merely lags is admitted once
@@ -157,11 +157,11 @@ impl PeerContext {
     ///
     /// # Errors
     /// If the sender has not loaded its metadata yet.
-    fn outdated_copy(&self, greeting: &Greeting) -> io::Result<Option<Refusal>> {
+    fn outdated_copy(&self, handshake: &HandshakeRequest) -> io::Result<Option<Refusal>> {
         let own = self.hello().from.node as i32;
         let own_epoch = self.image.borrow().broker(NodeId(own)).map(|broker| broker.epoch.0);
         let Some(own_epoch) = own_epoch else { return Ok(None) };
-        let Some(epochs) = &greeting.company.broker_epochs else { return Ok(None) };
+        let Some(epochs) = &handshake.company.broker_epochs else { return Ok(None) };
         if epochs.is_empty() {
             return Err(io::Error::other("the node has a new address, and has not loaded its metadata yet"));
         }
@@ -169,7 +169,7 @@ impl PeerContext {
             return Ok(None);
         }
 
-        let Endpoint { host, port } = &greeting.endpoint;
+        let Endpoint { host, port } = &handshake.endpoint;
         let reason = format!(
             "the process at {host}:{port} has new addresses for most voters, and metadata from before the start of node {own}, so it \
              belongs to a copy of the cluster: stop it, or restore node {own} from the same backup"
@@ -185,10 +185,10 @@ impl PeerContext {
         reached.or_else(|| stated.cloned()).or_else(|| self.endpoint_of_member(member))
     }
 
-    /// The other members about which a greeting disagrees with this node, each with the process that the greeting names.
-    fn disputed(&self, greeting: &Greeting, own: &Hello) -> Vec<(Member, Option<Uuid>)> {
-        let Company { reached, expected, .. } = &greeting.company;
-        let sender = greeting.hello.from.node;
+    /// The other members about which a handshake disagrees with this node, each with the process that the handshake names.
+    fn disputed(&self, handshake: &HandshakeRequest, own: &Hello) -> Vec<(Member, Option<Uuid>)> {
+        let Company { reached, expected, .. } = &handshake.company;
+        let sender = handshake.hello.from.node;
         let mut known = self.processes.borrow().all_reached();
         known.insert(own.member(), own.from.incarnation);
         let addresses = self.addresses.borrow();
@@ -198,7 +198,7 @@ impl PeerContext {
         let dispute = |member: &Member| match reached.get(member) {
             Some(named) => (known.get(member) != Some(named)).then(|| (member.clone(), Some(*named))),
             None => addresses
-                .is_disputed(member, expected.get(&member.node), greeting.hello.members())
+                .is_disputed(member, expected.get(&member.node), handshake.hello.members())
                 .then(|| (member.clone(), None)),
         };
         others.filter_map(dispute).collect()
@@ -210,23 +210,25 @@ impl PeerContext {
         member: Member,
         named: Option<Uuid>,
         endpoint: Option<Endpoint>,
-    ) -> (Found, u64, Option<Endpoint>) {
+    ) -> (ProbedProcess, u64, Option<Endpoint>) {
         let hello = self.hello();
         if member == hello.member() {
-            return (Found::Other, member.node, Some(self.endpoint.clone()));
+            return (ProbedProcess::Other, member.node, Some(self.endpoint.clone()));
         }
 
-        let Some(to) = &endpoint else { return (Found::Nobody, member.node, None) };
-        let question = Greeting::question(hello, self.endpoint.clone());
+        let Some(to) = &endpoint else { return (ProbedProcess::Nobody, member.node, None) };
+        let question = HandshakeRequest::question(hello, self.endpoint.clone());
         let deadline = clock::now() + QUESTION_TIMEOUT;
-        let asked = clock::timeout_at(deadline, question.send(&self.transport, to, Purpose::Raft, deadline));
-        let answer = wait(|| format!("the process of node {} to identify itself", member.node), asked).await;
-        let answer = match &answer {
-            Ok(Ok((answer, ..))) => Ok(&answer.hello.from),
+        let requested =
+            clock::timeout_at(deadline, question.send(&self.transport, to, Purpose::Raft, deadline));
+        let response =
+            wait(|| format!("the process of node {} to identify itself", member.node), requested).await;
+        let response = match &response {
+            Ok(Ok((response, ..))) => Ok(&response.hello.from),
             Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Refused),
             _ => Err(Silence::Open),
         };
-        let found = self.processes.borrow().classify(&member, named, answer);
+        let found = self.processes.borrow().classify(&member, named, response);
         (found, member.node, endpoint)
     }
 
@@ -273,7 +275,7 @@ impl PeerContext {
         member.is_some_and(|member| !self.addresses.borrow().members().has_ended(&member))
     }
 
-    /// Whether a call of this process may be served. A call may overtake both the greeting and the registration of its sender.
+    /// Whether a call of this process may be served. A call may overtake both the handshake and the registration of its sender.
     pub async fn admits_caller(&self, node: u64, incarnation: Uuid, deadline: Instant) -> bool {
         if self.knows(node, incarnation) {
             return true;
@@ -290,12 +292,12 @@ impl PeerContext {
                 }
             }
         };
-        let greeted_by = clock::now() + GREETING_TIMEOUT;
+        let introduced_by = clock::now() + HANDSHAKE_TIMEOUT;
         let work = Work::new("admit a caller", Awaited::Admission(incarnation.into_bytes()));
-        let known = work.timeout_at(deadline.min(greeted_by), known);
+        let known = work.timeout_at(deadline.min(introduced_by), known);
         let is_known = wait(|| format!("the greeting of node {node}"), known).await.is_ok();
-        if !is_known && greeted_by <= deadline {
-            self.strangers.refused(
+        if !is_known && introduced_by <= deadline {
+            self.unknown_peers.refused(
                 node,
                 "it sent a call, but is not a registered broker and has not completed a handshake with \
                  this node",
@@ -307,10 +309,15 @@ impl PeerContext {
 
 /// Builds the refusal of a handshake, with the reason that `node` is already running at this endpoint. `advertised` is the
 /// address of the admitted process of the sender's member.
-fn refusal(greeting: &Greeting, node: u64, endpoint: &Endpoint, advertised: Option<Endpoint>) -> Refusal {
+fn refusal(
+    handshake: &HandshakeRequest,
+    node: u64,
+    endpoint: &Endpoint,
+    advertised: Option<Endpoint>,
+) -> Refusal {
     let Endpoint { host, port } = endpoint;
-    let sender = greeting.hello.from.node;
-    let from = &greeting.endpoint;
+    let sender = handshake.hello.from.node;
+    let from = &handshake.endpoint;
     let is_copy = node == sender;
     let from = format!("{}:{}", from.host, from.port);
     let reason = if is_copy {

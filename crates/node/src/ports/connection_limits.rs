@@ -10,12 +10,15 @@ use norn_env::sync::Mutex;
 #[derive(Clone)]
 pub struct OpenConnections {
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    shown: Arc<PendingWork>,
+    pending_work: Arc<PendingWork>,
 }
 
 impl Default for OpenConnections {
     fn default() -> Self {
-        OpenConnections { by_ip: Arc::default(), shown: Arc::new(PendingWork::of("client connections")) }
+        OpenConnections {
+            by_ip: Arc::default(),
+            pending_work: Arc::new(PendingWork::of("client connections")),
+        }
     }
 }
 
@@ -31,7 +34,7 @@ pub struct ConnectionLimits {
 pub struct ConnectionPermit {
     ip: IpAddr,
     by_ip: Arc<Mutex<BTreeMap<IpAddr, usize>>>,
-    shown: Arc<PendingWork>,
+    pending_work: Arc<PendingWork>,
 }
 
 impl OpenConnections {
@@ -47,8 +50,8 @@ impl OpenConnections {
             return Err(format!("max.connections.per.ip={per_ip_max}"));
         }
         by_ip.insert(ip, from_ip + 1);
-        self.shown.show(|| [("addresses", by_ip.len())]);
-        Ok(ConnectionPermit { ip, by_ip: self.by_ip.clone(), shown: self.shown.clone() })
+        self.pending_work.show(|| [("addresses", by_ip.len())]);
+        Ok(ConnectionPermit { ip, by_ip: self.by_ip.clone(), pending_work: self.pending_work.clone() })
     }
 
     pub fn count(&self) -> usize {
@@ -65,7 +68,7 @@ impl Drop for ConnectionPermit {
                 by_ip.remove(&self.ip);
             }
         }
-        self.shown.show(|| [("addresses", by_ip.len())]);
+        self.pending_work.show(|| [("addresses", by_ip.len())]);
     }
 }
 

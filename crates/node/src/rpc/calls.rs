@@ -44,11 +44,11 @@ pub enum Address {
 }
 
 /// The result of a call. After an error it is unknown whether the request was executed.
-pub type Answer<M> = Result<<M as Method>::Response, Status>;
+pub type CallResult<M> = Result<<M as Method>::Response, Status>;
 
 /// Answers the calls of a method, those of this node too.
 pub trait Handler<M: Method>: Send + Sync + 'static {
-    fn handle(&self, request: M, deadline: Instant) -> impl Future<Output = Answer<M>> + Send;
+    fn handle(&self, request: M, deadline: Instant) -> impl Future<Output = CallResult<M>> + Send;
 }
 
 /// Makes and serves calls. Clones share connections, permits and handlers.
@@ -76,14 +76,14 @@ impl Calls {
 
     /// Calls a method on any node. A call to this node needs no socket, no encoding and no permit, and leaves the deadline to
     /// its handler.
-    pub async fn call<M: Method>(&self, node: NodeId, request: M, deadline: Instant) -> Answer<M> {
+    pub async fn call<M: Method>(&self, node: NodeId, request: M, deadline: Instant) -> CallResult<M> {
         self.call_with_permit(node, request, deadline).await.map(|(response, _)| response)
     }
 
     /// As [`Self::call`], but discards the error, and enforces the deadline also for a call to this node.
     pub async fn ask<M: Method>(&self, node: NodeId, request: M, deadline: Instant) -> Option<M::Response> {
-        let answer = clock::timeout_at(deadline, self.call(node, request, deadline)).await.ok()?;
-        answer.inspect_err(|status| debug!(%node, "no answer to {}: {status}", M::PATH)).ok()
+        let response = clock::timeout_at(deadline, self.call(node, request, deadline)).await.ok()?;
+        response.inspect_err(|status| debug!(%node, "no answer to {}: {status}", M::PATH)).ok()
     }
 
     /// As [`Self::call`], for a caller that keeps the permit as long as the response.
@@ -94,7 +94,7 @@ impl Calls {
         deadline: Instant,
     ) -> Result<(M::Response, Option<Permit>), Status> {
         if node == self.node {
-            return Ok((self.services.answer(request, deadline).await?, None));
+            return Ok((self.services.respond(request, deadline).await?, None));
         }
         let clients = self
             .clients
@@ -127,7 +127,7 @@ mod tests {
     struct Empty;
 
     impl<M: Method> Handler<M> for Empty {
-        async fn handle(&self, _: M, _: Instant) -> Answer<M> {
+        async fn handle(&self, _: M, _: Instant) -> CallResult<M> {
             Ok(M::Response::default())
         }
     }

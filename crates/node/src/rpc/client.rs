@@ -20,7 +20,7 @@ use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
-    rescue::{Awaited, Work},
+    stall::{Awaited, Work},
     sync::{Mutex, MutexGuard},
     task::{self, Handle},
 };
@@ -33,7 +33,7 @@ use uuid::Uuid;
 use super::{
     runtime::{Clock, ConnectionTasks},
     watched::{self, PING_TIMEOUT},
-    Address, Answer, Method, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
+    Address, CallResult, Method, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
 use crate::{peers::PeerContext, security::tls::PeerTransport};
 
@@ -45,7 +45,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(1);
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// The HTTP/2 flow control window for a response, in bytes. It is small because window updates are the only sign of life that the
 /// other node receives while it sends a large response over a slow link.
-const ANSWER_WINDOW: u32 = 256 << 10;
+const RESPONSE_WINDOW: u32 = 256 << 10;
 /// The timeout for transferring records over a connection that keeps making progress.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -82,7 +82,12 @@ impl Clients {
     /// Calls a method on another node. After a node loses power, an idle connection to it stays open and breaks only at the next
     /// call. That failure says nothing about the node's current process, so the call is retried once on a new connection if its
     /// method is idempotent.
-    pub async fn call<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
+    pub async fn call<M: Method>(
+        &self,
+        to: (NodeId, &Endpoint),
+        request: M,
+        deadline: Instant,
+    ) -> CallResult<M> {
         let (node, _) = to;
         let earlier = if M::IS_REPEATABLE { self.channels().get(&node).cloned() } else { None };
         let earlier = earlier.filter(|opening| is_open(opening) == Some(true));
@@ -96,7 +101,7 @@ impl Clients {
                 }
                 self.attempt(to, request, deadline).await
             }
-            answer => answer,
+            response => response,
         }
     }
 
@@ -122,7 +127,12 @@ impl Clients {
         self.channels().retain(|other, opening| *other != node || !Arc::ptr_eq(opening, useless));
     }
 
-    async fn attempt<M: Method>(&self, to: (NodeId, &Endpoint), request: M, deadline: Instant) -> Answer<M> {
+    async fn attempt<M: Method>(
+        &self,
+        to: (NodeId, &Endpoint),
+        request: M,
+        deadline: Instant,
+    ) -> CallResult<M> {
         let (node, endpoint) = to;
         let began = clock::now();
         if let Some(delay) = norn_env::fail_point!("call is late") {
@@ -152,7 +162,7 @@ impl Clients {
         if let Some(cluster) = self.peers.image.borrow().cluster_id().and_then(|id| id.parse().ok()) {
             request.metadata_mut().insert(TO_CLUSTER, cluster);
         }
-        norn_env::rescue::inspect(|| {
+        norn_env::stall::inspect(|| {
             super::invariants::check_headers(request.metadata().as_ref(), node, &self.peers)
         });
 
@@ -171,7 +181,7 @@ impl Clients {
                 self.forget(node, &opening);
                 Err(status)
             }
-            Ok(answer) => answer.map(tonic::Response::into_inner),
+            Ok(response) => response.map(tonic::Response::into_inner),
             Err(_) => Err(Status::deadline_exceeded("timed out waiting for the response")),
         }
     }
@@ -201,7 +211,7 @@ impl Channel {
         let name = format!("calls to {}:{}", endpoint.host, endpoint.port);
         let mut http = http2::Builder::new(ConnectionTasks::for_caller(name.clone()));
         http.timer(Clock).keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
-        http.keep_alive_while_idle(true).initial_stream_window_size(ANSWER_WINDOW);
+        http.keep_alive_while_idle(true).initial_stream_window_size(RESPONSE_WINDOW);
 
         let handshake = http.handshake(watched::watch(Io::new(Bytes::new(), reader, writer), SILENCE_MAX));
         let (send, connection) = match clock::timeout_at(deadline, handshake).await {

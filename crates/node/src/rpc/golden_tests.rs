@@ -10,7 +10,7 @@ use norn_core::{
     share_state::{
         DeliveryState, Fence, Progress, Request, ShareKey, Snapshot, StateBatch, StateError, Version,
     },
-    txn::{Marker, Testimony, Verification},
+    txn::{Marker, TxnCoordinatorState, Verification},
 };
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
@@ -99,7 +99,7 @@ fn add_cluster_calls(samples: &mut Samples) {
     let usage = UsageReport {
         space: Some(Space { total: 4, free: 3 }),
         logs: [((TOPIC, PartitionIndex(1)), 2)].into(),
-        founds_alone: true,
+        bootstraps_alone: true,
     };
     assert_eq!(UsageResponse::new(usage.clone()).into_report(), usage);
     samples.add([UsageRequest {}], [UsageResponse::new(usage)]);
@@ -149,10 +149,10 @@ fn add_tier_calls(samples: &mut Samples) {
         [RestoreOffsetsResponse { set: 1, code: 2 }],
     );
     samples.add(
-        [StoreStandingRequest {}],
+        [StoreStatusRequest {}],
         [
-            StoreStandingResponse { accepts_records: true, is_member: false },
-            StoreStandingResponse { accepts_records: true, is_member: true },
+            StoreStatusResponse { accepts_records: true, is_member: false },
+            StoreStatusResponse { accepts_records: true, is_member: true },
         ],
     );
 }
@@ -175,7 +175,7 @@ fn add_share_calls(samples: &mut Samples) {
     let snapshots = vec![Ok(None), Ok(Some(Snapshot { version, leader_epoch, progress }))];
     samples.add(
         requests.map(|request| ShareCall::new(vec![(key.clone(), request)])),
-        [ShareAnswer::new(snapshots), ShareAnswer::new(StateError::ALL.map(Err).into())],
+        [ShareCallResponse::new(snapshots), ShareCallResponse::new(StateError::ALL.map(Err).into())],
     );
 }
 
@@ -211,18 +211,22 @@ fn add_transaction_calls(samples: &mut Samples) {
         Question::ActiveFrom(target),
     ];
 
-    let mut answer = TxnAnswer::new([None, Some(ErrorCode::NotCoordinator)]);
-    answer.coordinator_epoch = 1;
-    answer.active_from = Some(2);
-    let open = Testimony { is_open: true, epoch: Some(ProducerEpoch(1)), ..Testimony::default() };
-    let aborted = Testimony {
+    let mut response = TxnCallResponse::new([None, Some(ErrorCode::NotCoordinator)]);
+    response.coordinator_epoch = 1;
+    response.active_from = Some(2);
+    let open = TxnCoordinatorState {
+        is_open: true,
+        epoch: Some(ProducerEpoch(1)),
+        ..TxnCoordinatorState::default()
+    };
+    let aborted = TxnCoordinatorState {
         has_own_epoch: true,
         aborted_until: Some(ProducerEpoch(2)),
         begun_until: Some(ProducerEpoch(3)),
-        ..Testimony::default()
+        ..TxnCoordinatorState::default()
     };
     samples.add(
         questions.map(|question| TxnCall { question: Some(question) }),
-        [answer, TxnAnswer::from_search(Ok(open)), TxnAnswer::from_search(Ok(aborted))],
+        [response, TxnCallResponse::from_search(Ok(open)), TxnCallResponse::from_search(Ok(aborted))],
     );
 }

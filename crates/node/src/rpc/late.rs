@@ -72,7 +72,7 @@ impl LateCalls {
         let arrives_at = clock::now() + delay;
         let call = async move {
             task::idle(|| "a late call".into(), clock::idle_until(arrives_at)).await;
-            let _ = services.answer(request, deadline + delay).await;
+            let _ = services.respond(request, deadline + delay).await;
         };
         // A call for which there is no capacity is lost.
         let _ = self.0.try_send(call.boxed());

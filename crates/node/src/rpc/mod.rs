@@ -20,7 +20,7 @@ mod services;
 mod watched;
 
 pub(crate) use calls::{Address, Method};
-pub use calls::{Answer, Calls, Handler};
+pub use calls::{CallResult, Calls, Handler};
 pub use methods::*;
 pub(crate) use server::serve;
 pub use services::Service;

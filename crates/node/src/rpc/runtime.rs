@@ -49,7 +49,7 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
         } else {
             task::spawn(self.name.to_string(), future)
         });
-        norn_env::rescue::inspect(|| super::invariants::check_tasks(&running, FINISHED_MAX));
+        norn_env::stall::inspect(|| super::invariants::check_tasks(&running, FINISHED_MAX));
     }
 }
 

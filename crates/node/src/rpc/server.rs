@@ -77,8 +77,8 @@ pub(crate) async fn serve(
         if norn_env::buggify!("a call arrives again after later ones", 0.2) {
             request.extensions_mut().insert(late_queue.calls());
         }
-        let answer = answer(request.map(Body::new), context.clone());
-        async move { Ok::<_, Infallible>(answer.await) }
+        let response = dispatch(request.map(Body::new), context.clone());
+        async move { Ok::<_, Infallible>(response.await) }
     });
     let evicted = async {
         if let Some(slot) = slot {
@@ -98,7 +98,7 @@ pub(crate) async fn serve(
     }
 }
 
-async fn answer(request: http::Request<Body>, context: Arc<PeerContext>) -> http::Response<Body> {
+async fn dispatch(request: http::Request<Body>, context: Arc<PeerContext>) -> http::Response<Body> {
     let (node, cluster) = context.node_and_cluster();
     if !is_addressed_to(request.headers(), node, cluster.as_deref()) {
         return Status::new(MISDIRECTED, format!("the address leads to node {node} of cluster {cluster:?}"))
@@ -149,7 +149,7 @@ impl<M: Method> UnaryService<M> for Unary {
         if let Some(late_calls) = request.extensions().get::<LateCalls>() {
             late_calls.add(services.clone(), request.get_ref().clone(), deadline);
         }
-        Box::pin(async move { services.answer(request.into_inner(), deadline).await.map(Response::new) })
+        Box::pin(async move { services.respond(request.into_inner(), deadline).await.map(Response::new) })
     }
 }
 

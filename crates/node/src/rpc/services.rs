@@ -15,7 +15,7 @@ use norn_env::{
 use tokio::sync::watch;
 use tonic::{body::Body, Status};
 
-use super::{methods, server, Answer, Method};
+use super::{methods, server, CallResult, Method};
 
 type Function<A, R> = dyn Fn(A) -> BoxFuture<'static, R> + Send + Sync;
 
@@ -58,7 +58,7 @@ impl<A: 'static, R: 'static> Slot<A, R> {
 /// What this node keeps for one method.
 pub(super) struct Route {
     pub path: &'static str,
-    /// Decodes the call of another node, and encodes its answer.
+    /// Decodes the call of another node, and encodes its response.
     pub respond: fn(Arc<Services>, http::Request<Body>, Instant) -> server::Responding,
     slot: Box<dyn Any + Send + Sync>,
     permits: Option<Budget>,
@@ -69,7 +69,7 @@ impl Route {
         Route {
             path: M::PATH,
             respond: server::respond::<M>,
-            slot: Box::new(Slot::<(M, Instant), Answer<M>>::empty()),
+            slot: Box::new(Slot::<(M, Instant), CallResult<M>>::empty()),
             permits: M::PERMITS.map(|(name, limit)| Budget::of_pending_work(name, limit)),
         }
     }
@@ -89,7 +89,7 @@ impl Services {
         self.0.iter().find(|route| route.path == path)
     }
 
-    pub(super) fn slot<M: Method>(&self) -> &Slot<(M, Instant), Answer<M>> {
+    pub(super) fn slot<M: Method>(&self) -> &Slot<(M, Instant), CallResult<M>> {
         self.route(M::PATH)
             .and_then(|route| route.slot.downcast_ref())
             .expect("`methods::all` has each method")
@@ -100,12 +100,12 @@ impl Services {
     }
 
     /// Passes a request of any node to its handler.
-    pub(super) async fn answer<M: Method>(&self, request: M, deadline: Instant) -> Answer<M> {
+    pub(super) async fn respond<M: Method>(&self, request: M, deadline: Instant) -> CallResult<M> {
         let slot = self.slot::<M>();
         if M::AWAITS_SERVICE {
             let _ = clock::timeout_at(deadline, slot.started(M::PATH)).await;
         }
-        let answer = slot.call((request, deadline)).await;
-        answer.unwrap_or_else(|| Err(Status::unavailable("the broker is starting up or shutting down")))
+        let response = slot.call((request, deadline)).await;
+        response.unwrap_or_else(|| Err(Status::unavailable("the broker is starting up or shutting down")))
     }
 }

@@ -14,11 +14,11 @@ use hyper_util::rt::TokioIo;
 use norn_env::{
     clock::{self, Duration, Instant},
     net::Io,
-    rescue::{Awaited, Kind, Work},
+    stall::{Awaited, Kind, Work},
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// `hyper`'s own limit for the answer to a ping. It ends a connection that `hyper` does not read because it cannot write.
+/// `hyper`'s own limit for the response to a ping. It ends a connection that `hyper` does not read because it cannot write.
 pub(super) const PING_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A connection whose reads fail if no byte arrives for too long.

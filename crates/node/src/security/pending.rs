@@ -73,7 +73,7 @@ struct Shared {
     /// Notified when a slot is freed, or its connection can be displaced again.
     changed: Notify,
     gauge: Gauge,
-    shown: PendingWork,
+    pending_work: PendingWork,
 }
 
 #[derive(Default)]
@@ -211,7 +211,7 @@ impl PendingLogins {
             memory: Budget::new("the memory for requests before a login", LARGE_REQUEST_BYTES_MAX as u64),
             changed: Notify::new(),
             gauge,
-            shown: PendingWork::of("pending logins"),
+            pending_work: PendingWork::of("pending logins"),
         }))
     }
 
@@ -290,7 +290,7 @@ impl PendingLogins {
             invariants::check_table(&table, self.0.connections_max);
         }
         self.0.gauge.set(table.entries.len() as i64);
-        self.0.shown.show(|| {
+        self.0.pending_work.show(|| {
             [
                 ("connections", table.entries.len()),
                 ("grace periods", table.waiting.len()),

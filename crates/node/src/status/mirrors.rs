@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use norn_core::mirror::difference::Differences;
+use norn_core::mirror::incompatibility::Incompatibilities;
 use norn_env::clock::Instant;
 
 /// The outcome of a mirror's last round.
@@ -20,6 +20,6 @@ pub struct MirrorHealth {
     pub lasting_warnings: usize,
     /// The incompatibilities with the source. Accepted ones are included, so that an acceptance takes effect without another
     /// check of the source.
-    pub differences: Arc<Differences>,
+    pub incompatibilities: Arc<Incompatibilities>,
     pub problems: Vec<String>,
 }

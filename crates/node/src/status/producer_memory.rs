@@ -16,7 +16,7 @@ use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
 use tokio::sync::{watch, Notify};
 use tracing::warn;
 
-use super::{state_memory::WARNING_INTERVAL, Board, Rejected};
+use super::{state_memory::WARNING_INTERVAL, Rejected, SharedStatus};
 use crate::{budgets::PRODUCER_STATE_SETTING, metrics::GaugeShare};
 
 /// Remembered markers may use this fraction of the limit. Each is smaller than that fraction of a producer, so they reach it only
@@ -89,24 +89,24 @@ pub struct ProducerShare {
 }
 
 impl ProducerShare {
-    pub fn new(board: &Board) -> ProducerShare {
+    pub fn new(shared_status: &SharedStatus) -> ProducerShare {
         ProducerShare {
-            producers: GaugeShare::new(&board.producer_state.used, 0),
-            markers: GaugeShare::new(&board.early_expiry.markers, 0),
+            producers: GaugeShare::new(&shared_status.producer_state.used, 0),
+            markers: GaugeShare::new(&shared_status.early_expiry.markers, 0),
         }
     }
 
     /// Counts the partition's state, and asks for a round if the node's memory is full.
-    pub fn set(&mut self, board: &Board, producers: &ProducerTable, markers: &Markers) {
+    pub fn set(&mut self, shared_status: &SharedStatus, producers: &ProducerTable, markers: &Markers) {
         self.producers.set(producers.memory_bytes());
         self.markers.set(markers.memory_bytes());
-        if board.is_producer_state_full() {
-            board.early_expiry.filled.notify_one();
+        if shared_status.is_producer_state_full() {
+            shared_status.early_expiry.filled.notify_one();
         }
     }
 }
 
-impl Board {
+impl SharedStatus {
     /// Decides whether producers expire early in the retention round that begins now.
     pub fn begin_retention_round(&self) {
         self.early_expiry.is_on.send_replace(self.is_producer_state_full());

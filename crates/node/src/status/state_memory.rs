@@ -16,7 +16,7 @@ use prometheus_client::{
 };
 use tracing::warn;
 
-use super::{Board, Rejected, Rejections};
+use super::{Rejected, Rejections, SharedStatus};
 use crate::{
     budgets::{COORDINATOR_STATE_SETTING, PRODUCER_STATE_SETTING},
     metrics::{encode_gauges, GaugeShare},
@@ -89,7 +89,7 @@ impl StateMemory {
     }
 }
 
-impl Board {
+impl SharedStatus {
     /// Returns whether a coordinator may add this much state. Otherwise the caller must reject the request.
     pub fn admits_coordinator_state(&self, growth: Growth) -> bool {
         let fits = self.coordinator_state.exceeded_by(growth).is_none();
@@ -124,11 +124,11 @@ impl Board {
 
 /// Exposes the memory of both kinds of state as metrics.
 #[derive(Debug)]
-pub struct StateMetrics(pub Arc<Board>);
+pub struct StateMetrics(pub Arc<SharedStatus>);
 
 impl Collector for StateMetrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let Board { coordinator_state: coordinators, producer_state: producers, .. } = &*self.0;
+        let SharedStatus { coordinator_state: coordinators, producer_state: producers, .. } = &*self.0;
         let limit = |memory: &StateMemory| memory.limit.unwrap_or(0) as i64;
         let gauges = [
             (

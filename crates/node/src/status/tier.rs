@@ -22,7 +22,7 @@ const LOGGED_MAX: usize = 10;
 pub enum TierWork {
     /// The regular check that the store is this cluster's.
     Check,
-    /// The wait for the first answer of the store.
+    /// The wait for the first response of the store.
     Startup,
     /// The removal of deleted topics.
     Purge,

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use clap::Args;
-use norn_core::acl::{Answer, Command, Operation, Question};
+use norn_core::acl::{AclResponse, Command, Operation, Question};
 use norn_core::nodes;
 use norn_env::clock::{self, Duration};
 use serde_json::json;
@@ -14,7 +14,7 @@ use crate::columns::Format;
 use crate::failed::Failed;
 use crate::target::Bootstrap;
 
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
@@ -35,19 +35,19 @@ pub(crate) struct CheckArgs {
     at: Bootstrap,
 }
 
-pub(super) async fn run(asked: &CheckArgs) -> Result<String, Failed> {
-    let Ok([(resource_type, name)]) = <[_; 1]>::try_from(asked.resources.named()) else {
+pub(super) async fn run(args: &CheckArgs) -> Result<String, Failed> {
+    let Ok([(resource_type, name)]) = <[_; 1]>::try_from(args.resources.named()) else {
         return Err(Failed::because("name one resource: --topic, --group, --transactional-id or --cluster"));
     };
     let question = Question {
-        principal: asked.principal.clone(),
-        host: asked.host,
-        operation: asked.operation,
+        principal: args.principal.clone(),
+        host: args.host,
+        operation: args.operation,
         resource_type,
         name,
     };
     let request = serde_json::to_vec(&Command::CheckAcl(question)).expect("a command serializes to JSON");
-    let mut client = asked.at.connect().await?;
+    let mut client = args.at.connect().await?;
     let connection = client.any().await?;
     let address = connection.address().to_owned();
     let unknown = || {
@@ -57,20 +57,20 @@ pub(super) async fn run(asked: &CheckArgs) -> Result<String, Failed> {
         ))
     };
     let response =
-        match clock::timeout_at(clock::now() + ANSWER_TIMEOUT, connection.call_private(&request)).await {
+        match clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, connection.call_private(&request)).await {
             Ok(Ok(response)) => response,
             Ok(Err(ClientError::Closed { .. })) => return Err(unknown()),
             Ok(Err(error)) => return Err(error.into()),
             Err(elapsed) => return Err(ClientError::Lost { address, source: elapsed.into() }.into()),
         };
-    let Ok(Answer::Checked(explanation)) = serde_json::from_slice(&response) else {
-        let failure: nodes::Answer = serde_json::from_slice(&response).map_err(|_| unknown())?;
+    let Ok(AclResponse::Checked(explanation)) = serde_json::from_slice(&response) else {
+        let failure: nodes::NodesResponse = serde_json::from_slice(&response).map_err(|_| unknown())?;
         let what = || "could not check the ACLs".to_owned();
         Grant::cluster(Operation::Describe).check(what, failure.error_code, Some(&failure.error))?;
         return Err(unknown());
     };
     let json = || json!({ "allowed": explanation.allowed, "reason": explanation.reason.to_string(), "mode": explanation.mode });
-    let output = asked.format.either(json, || format!("{explanation}\n"));
+    let output = args.format.either(json, || format!("{explanation}\n"));
     if explanation.allowed {
         Ok(output)
     } else {

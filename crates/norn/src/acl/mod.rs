@@ -105,7 +105,7 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
             let acls = requests::describe(&mut at.connect().await?, &resources.applying(principal)).await?;
             Ok(format.table(&table(&acls)))
         }
-        AclCommand::Check(asked) => check::run(&asked).await,
+        AclCommand::Check(requested) => check::run(&requested).await,
     }
 }
 

@@ -171,7 +171,7 @@ impl Selection {
             (self.consumer, ResourceType::Topic, &[Read, Describe]),
             (self.consumer, ResourceType::Group, &[Read]),
         ];
-        let applying = shortcuts.into_iter().filter(|(is_asked, of, _)| *is_asked && *of == kind);
+        let applying = shortcuts.into_iter().filter(|(is_requested, of, _)| *is_requested && *of == kind);
         let operations: BTreeSet<_> =
             applying.flat_map(|(_, _, operations)| operations.iter().copied()).collect();
         if operations.is_empty() {

@@ -91,13 +91,13 @@ pub async fn list(
 ) -> (Offsets, Option<ClientError>) {
     let mut offsets = Offsets::new();
     let mut worst = None;
-    let asked = ListOffsetsPartition::default().with_timestamp(timestamp);
+    let requested = ListOffsetsPartition::default().with_timestamp(timestamp);
     let items =
-        partitions.iter().map(|partition| (partition, asked.clone().with_partition_index(partition.1)));
+        partitions.iter().map(|partition| (partition, requested.clone().with_partition_index(partition.1)));
     let request = |topics: ByTopic<ListOffsetsPartition>| {
         let topics = topics
             .into_iter()
-            .map(|(name, asked)| ListOffsetsTopic::default().with_name(name).with_partitions(asked));
+            .map(|(name, requested)| ListOffsetsTopic::default().with_name(name).with_partitions(requested));
         ListOffsetsRequest::default()
             .with_replica_id((-1).into())
             .with_isolation_level(isolation as i8)

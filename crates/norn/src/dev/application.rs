@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::cluster::Nodes;
 use super::error::{DevError, NOT_EXECUTABLE, NOT_FOUND};
-use super::faults::{self, AppExit, Board, Member};
+use super::faults::{self, AppExit, Member, SharedSchedule};
 use super::process::{app_tree, shell_status, Child, Children};
 use super::workload::{Environment, GRACE};
 use crate::output::{note, warn};
@@ -42,7 +42,7 @@ pub(super) struct Application {
     pub environment: Environment,
     pub children: Children,
     pub nodes: Nodes,
-    pub board: Board,
+    pub shared_schedule: SharedSchedule,
     /// The first process of the latest start.
     pub process: RefCell<Option<Child>>,
     pub history: Cell<History>,
@@ -55,7 +55,7 @@ impl Application {
         loop {
             let (status, exit) = self.run_once().await?;
             if !exit.is_crash && !self.restarts_after(status)? {
-                self.board.update(|schedule| schedule.has_app_finished = true);
+                self.shared_schedule.update(|schedule| schedule.has_app_finished = true);
                 return Ok(());
             }
             clock::sleep(RESTART_PAUSE).await;
@@ -72,11 +72,11 @@ impl Application {
 
         let pid = child.pid().expect("no task reaps the child before the next await");
         self.process.replace(Some(child.clone()));
-        self.board.update(|schedule| schedule.app_started(pid));
+        self.shared_schedule.update(|schedule| schedule.app_started(pid));
 
         let status = shell_status(child.exited().await);
         let mut exit = AppExit::default();
-        self.board.update(|schedule| exit = schedule.app_exited());
+        self.shared_schedule.update(|schedule| exit = schedule.app_exited());
         app_tree::kill(pid).await;
         Ok((status, exit))
     }

@@ -62,11 +62,11 @@ impl Runner<'_> {
         let nodes = Nodes::new(launcher, addresses);
         let (reporter, examiner) = Reporter::start();
         let faults = Faults::start(listeners, nodes.clone(), self.schedule(seed), reporter.clone());
-        let examining = Box::pin(examiner.serve(nodes.clone(), faults.board()));
+        let examining = Box::pin(examiner.serve(nodes.clone(), faults.shared_schedule()));
         let mut cluster = Cluster { seed, nodes: nodes.clone(), faults, reporter, control_url };
 
         let result = norn_env::select! {
-            error = nodes.unasked_exit() => Err(DevError::Node(error)),
+            error = nodes.unrequested_exit() => Err(DevError::Node(error)),
             never = examining => match never {},
             result = self.test(&mut cluster, &data) => result,
         };
@@ -119,8 +119,13 @@ impl Runner<'_> {
             let servers = cluster.nodes.bootstrap_servers();
             print(&format!("KAFKA_BOOTSTRAP_SERVERS={servers}\nNORN_DEV_URL={}\n", cluster.control_url));
         }
-        let workload =
-            Workload::new(args, environment, &self.children, &cluster.nodes, &cluster.faults.board());
+        let workload = Workload::new(
+            args,
+            environment,
+            &self.children,
+            &cluster.nodes,
+            &cluster.faults.shared_schedule(),
+        );
         let command_status = workload.run(self.command_group, &mut self.interrupts).await?;
 
         let report = norn_env::select! {

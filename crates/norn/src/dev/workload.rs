@@ -13,7 +13,7 @@ use super::application::{Application, History};
 use super::args::RunArgs;
 use super::cluster::Nodes;
 use super::error::DevError;
-use super::faults::Board;
+use super::faults::SharedSchedule;
 use super::process::{shell_status, status_of_signal, Child, Children, Interrupts};
 use crate::output::note;
 
@@ -39,7 +39,7 @@ impl<'a> Workload<'a> {
         environment: Environment,
         children: &Children,
         nodes: &Nodes,
-        board: &Board,
+        shared_schedule: &SharedSchedule,
     ) -> Self {
         let application = args.app.clone().map(|script| Application {
             script,
@@ -47,7 +47,7 @@ impl<'a> Workload<'a> {
             environment: environment.clone(),
             children: children.clone(),
             nodes: nodes.clone(),
-            board: board.clone(),
+            shared_schedule: shared_schedule.clone(),
             process: RefCell::default(),
             history: Cell::default(),
         });

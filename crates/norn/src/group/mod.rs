@@ -48,7 +48,7 @@ pub(crate) enum GroupCommand {
         /// The group
         name: String,
         #[command(flatten)]
-        asked: ConfigArgs,
+        requested: ConfigArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -74,9 +74,9 @@ pub(crate) async fn run(command: GroupCommand) -> Result<String, Failed> {
         GroupCommand::Describe { names, format, at } => {
             describe::describe(&mut at.connect().await?, &names, format).await?
         }
-        GroupCommand::ResetOffsets(asked) => reset::run(&asked).await?,
-        GroupCommand::Config { name, asked, at } => {
-            asked.run(&mut at.connect().await?, Resource::Group(&name)).await?
+        GroupCommand::ResetOffsets(requested) => reset::run(&requested).await?,
+        GroupCommand::Config { name, requested, at } => {
+            requested.run(&mut at.connect().await?, Resource::Group(&name)).await?
         }
         GroupCommand::Delete { names, dry_run, if_exists, at } => {
             delete::run(&mut at.connect().await?, &names, dry_run, if_exists).await?

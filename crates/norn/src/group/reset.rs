@@ -42,16 +42,16 @@ pub(crate) struct ResetArgs {
     at: Bootstrap,
 }
 
-pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
-    let mut client = asked.at.connect().await?;
-    let name = asked.group.as_str();
+pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
+    let mut client = args.at.connect().await?;
+    let name = args.group.as_str();
     let group = Group::read(&mut client, name, Operation::Read).await?;
     if !group.described.members.is_empty() {
         let what = format!("could not reset the offsets of group {name}");
         return Err(ClientError::Rejected { what, code: ErrorCode::NonEmptyGroup, message: None }.into());
     }
 
-    let partitions = partitions(&mut client, asked, &group.committed).await?;
+    let partitions = partitions(&mut client, args, &group.committed).await?;
     if partitions.is_empty() {
         return Err(Failed::because(format!(
             "group {} has no committed offsets: name its topics with --topic",
@@ -59,7 +59,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         )));
     }
 
-    let position = asked.to.unwrap_or(Position::Start);
+    let position = args.to.unwrap_or(Position::Start);
     let located = through_failover(async || {
         offsets::locate(&mut client, &partitions, position, Isolation::ReadUncommitted).await
     })
@@ -69,7 +69,7 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
     for (partition, at) in located {
         let committed = group.committed.get(&partition).copied();
         let (topic, index) = &partition;
-        let wanted = match (asked.shift_by, committed) {
+        let wanted = match (args.shift_by, committed) {
             (None, _) => at.offset,
             (Some(shift), Some(committed)) => committed.saturating_add(shift),
             (Some(_), None) => {
@@ -88,14 +88,14 @@ pub(super) async fn run(asked: &ResetArgs) -> Result<String, Failed> {
         columns.values(json!([topic, index, committed, new, at.end - new]));
         offsets.insert(partition, new);
     }
-    if !asked.dry_run {
-        let is_share = asked.share || group.described.kind == GroupType::Share;
+    if !args.dry_run {
+        let is_share = args.share || group.described.kind == GroupType::Share;
         through_failover(async || store(&mut client, name, is_share, &offsets).await).await?;
     }
 
-    let verb = if asked.dry_run { "would reset" } else { "reset" };
+    let verb = if args.dry_run { "would reset" } else { "reset" };
     let offsets = count(offsets.len(), "offset");
-    Ok(asked
+    Ok(args
         .format
         .either(|| columns.to_json(), || format!("{columns}{verb} {offsets} of group {}\n", printable(name))))
 }
@@ -115,19 +115,19 @@ async fn store(
 
 async fn partitions(
     client: &mut Client,
-    asked: &ResetArgs,
+    args: &ResetArgs,
     committed: &Offsets,
 ) -> Result<BTreeSet<Partition>, ClientError> {
-    if asked.topic.is_empty() {
+    if args.topic.is_empty() {
         let existing = Leaders::of_existing(client, committed.keys().map(|(topic, _)| topic.as_str()))
             .await?
             .partitions();
         return Ok(existing.into_iter().filter(|partition| committed.contains_key(partition)).collect());
     }
     let leaders =
-        Leaders::read(client, asked.topic.iter().map(|(topic, _)| topic.as_str()), Operation::Read).await?;
+        Leaders::read(client, args.topic.iter().map(|(topic, _)| topic.as_str()), Operation::Read).await?;
     let mut partitions = BTreeSet::new();
-    for (topic, indexes) in &asked.topic {
+    for (topic, indexes) in &args.topic {
         partitions.extend(leaders.select(topic, indexes)?);
     }
     Ok(partitions)

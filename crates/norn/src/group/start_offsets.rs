@@ -12,10 +12,10 @@ use crate::client::{by_topic, str_bytes, Client, ClientError, Connection, Grant}
 
 /// Reads the group's start offsets. A partition that no member has read yet has no start offset.
 pub async fn read(coordinator: &mut Connection, name: &str) -> Result<Offsets, ClientError> {
-    let asked = DescribeShareGroupOffsetsRequestGroup::default()
+    let requested = DescribeShareGroupOffsetsRequestGroup::default()
         .with_group_id(GroupId(str_bytes(name)))
         .with_topics(None);
-    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![requested]);
     let what = || format!("could not read the start offsets of group {name}");
     let check =
         |code, message: Option<&str>| Grant::group(Operation::Describe, name).check(what, code, message);

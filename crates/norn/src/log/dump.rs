@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use norn_config::security::keys::date;
-use norn_log::dir::stored::Found;
+use norn_log::dir::stored::ScanItem;
 use norn_log::LogId;
 use norn_protocol::batch::{Batch, EndMarker, RecordError, Records, CLIENT_BUFFER_MAX};
 use norn_protocol::Offset;
@@ -42,19 +42,19 @@ pub(crate) struct DumpArgs {
     force: bool,
 }
 
-pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
-    let Directory { stored, only, .. } = Directory::open(&asked.path, asked.force).await?;
+pub(super) async fn run(args: &DumpArgs) -> Result<String, Failed> {
+    let Directory { stored, only, .. } = Directory::open(&args.path, args.force).await?;
     let Some((name, partition)) = only.as_deref().and_then(|name| Some((name, LogId::parse_dir_name(name)?)))
     else {
-        let example = asked.path.join(stored.logs.first().map_or("orders-0", String::as_str));
+        let example = args.path.join(stored.logs.first().map_or("orders-0", String::as_str));
         return Err(Failed::because(format!(
             "name the directory of one partition, such as {}",
             example.display()
         )));
     };
     let log = stored.log(name).await.map_err(Failed::because)?;
-    let offsets = asked.from.unwrap_or(log.start.0)..asked.until.unwrap_or(i64::MAX);
-    let transactions = if asked.records && !asked.read_uncommitted {
+    let offsets = args.from.unwrap_or(log.start.0)..args.until.unwrap_or(i64::MAX);
+    let transactions = if args.records && !args.read_uncommitted {
         Some(Transactions::read(&log, &offsets).await?)
     } else {
         None
@@ -67,11 +67,11 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
     let scanned = log.scan(Offset(offsets.start), |found| {
         let mut lines = Vec::new();
         let problem = match found {
-            Found::Batch { batch, .. } if batch.header.base_offset.0 >= offsets.end => {
+            ScanItem::Batch { batch, .. } if batch.header.base_offset.0 >= offsets.end => {
                 return ControlFlow::Break(())
             }
-            Found::Batch { batch, .. } if batch.header.last_offset().0 < offsets.start => None,
-            Found::Batch { file, position, batch } if asked.records => {
+            ScanItem::Batch { batch, .. } if batch.header.last_offset().0 < offsets.start => None,
+            ScanItem::Batch { file, position, batch } if args.records => {
                 let uncommitted = transactions.as_ref().and_then(|known| known.uncommitted(&batch.header));
                 if uncommitted == Some(Uncommitted::Undecided) {
                     undecided_records += i64::from(batch.header.record_count);
@@ -85,15 +85,15 @@ pub(super) async fn run(asked: &DumpArgs) -> Result<String, Failed> {
                     .err()
                     .map(|error| format!("{file}: the batch at position {position} does not decode: {error}"))
             }
-            Found::Batch { file, position, batch } => {
-                lines = describe(file, position, &batch, asked.json).into_bytes();
+            ScanItem::Batch { file, position, batch } => {
+                lines = describe(file, position, &batch, args.json).into_bytes();
                 None
             }
-            Found::Corrupt(range) => {
+            ScanItem::Corrupt(range) => {
                 let overlaps = range.next.0 > offsets.start && range.first.0 < offsets.end;
                 overlaps.then(|| describe_loss(&range))
             }
-            Found::Unfinished { file, position, bytes } => {
+            ScanItem::Unfinished { file, position, bytes } => {
                 warn(&describe_unfinished(file, position, bytes));
                 None
             }

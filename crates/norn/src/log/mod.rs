@@ -37,7 +37,7 @@ pub(crate) enum LogCommand {
 
 pub(crate) async fn run(command: LogCommand) -> Result<String, Failed> {
     match command {
-        LogCommand::Dump(asked) => dump::run(&asked).await,
-        LogCommand::Verify(asked) => verify::run(&asked).await,
+        LogCommand::Dump(requested) => dump::run(&requested).await,
+        LogCommand::Verify(requested) => verify::run(&requested).await,
     }
 }

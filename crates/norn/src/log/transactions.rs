@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
-use norn_log::dir::stored::{Found, StoredLog};
+use norn_log::dir::stored::{ScanItem, StoredLog};
 use norn_protocol::batch::{Batch, BatchHeader, EndMarker};
 use norn_protocol::{Offset, ProducerId};
 
@@ -36,9 +36,9 @@ impl Transactions {
         let mut transactions = Transactions::default();
         let scanned = log.scan(Offset(offsets.start), |found| {
             match found {
-                Found::Batch { batch, .. } => transactions.add(&batch),
-                Found::Corrupt(range) => transactions.abandon_open(range.first),
-                Found::Unfinished { .. } => {}
+                ScanItem::Batch { batch, .. } => transactions.add(&batch),
+                ScanItem::Corrupt(range) => transactions.abandon_open(range.first),
+                ScanItem::Unfinished { .. } => {}
             }
             let is_past_range = transactions.end.0 >= offsets.end;
             if is_past_range && transactions.open.values().all(|first| first.0 >= offsets.end) {

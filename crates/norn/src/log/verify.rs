@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use norn_env::disk::Disk;
-use norn_log::dir::stored::{Found, StoredDir};
+use norn_log::dir::stored::{ScanItem, StoredDir};
 use norn_log::dir::DirError;
 use norn_node::controller::{StoredMetadata, StoredMetadataError};
 use norn_protocol::Offset;
@@ -41,12 +41,12 @@ struct Report {
     bytes: u64,
 }
 
-pub(super) async fn run(asked: &VerifyArgs) -> Result<String, Failed> {
+pub(super) async fn run(args: &VerifyArgs) -> Result<String, Failed> {
     let logs = Columns::new(&["LOG", "START", "END", "BATCHES", "RECORDS", "BYTES", "STATE"]);
     let mut report =
         Report { logs, problems: vec![], notes: vec![], meter: Meter::start(), verified: 0, bytes: 0 };
-    for path in &asked.paths {
-        let Directory { disk, stored, only } = Directory::open(path, asked.force).await?;
+    for path in &args.paths {
+        let Directory { disk, stored, only } = Directory::open(path, args.force).await?;
         report.check_journal(&disk, &stored);
         if only.is_none() {
             report.check_directory(&disk, &stored).await;
@@ -71,7 +71,7 @@ pub(super) async fn run(asked: &VerifyArgs) -> Result<String, Failed> {
         let notes: String = notes.iter().map(|note| format!("note: {note}\n")).collect();
         format!("{logs}{notes}verified {} with {}: {verdict}\n", count(verified, "log"), size(bytes))
     };
-    let output = asked.format.either(json, text);
+    let output = args.format.either(json, text);
     if problems.is_empty() {
         Ok(output)
     } else {
@@ -121,16 +121,16 @@ impl Report {
         let mut unnamed = 0;
         let scanned = log.scan(Offset::ZERO, |found| {
             match found {
-                Found::Batch { batch, .. } => {
+                ScanItem::Batch { batch, .. } => {
                     batches += 1;
                     records += i64::from(batch.header.record_count);
                     self.bytes += batch.bytes.len() as u64;
                 }
                 // Records before the log start are deleted.
-                Found::Corrupt(range) if range.next <= log.start => {}
-                Found::Corrupt(_) if problems.len() >= PROBLEMS_MAX => unnamed += 1,
-                Found::Corrupt(range) => problems.push(describe_loss(&range)),
-                Found::Unfinished { file, position, bytes } => {
+                ScanItem::Corrupt(range) if range.next <= log.start => {}
+                ScanItem::Corrupt(_) if problems.len() >= PROBLEMS_MAX => unnamed += 1,
+                ScanItem::Corrupt(range) => problems.push(describe_loss(&range)),
+                ScanItem::Unfinished { file, position, bytes } => {
                     self.notes.push(describe_unfinished(file, position, bytes))
                 }
             }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use norn_core::mirror::api::{Command, MirrorStatus, TopicState};
-use norn_core::mirror::difference::DifferenceKind;
+use norn_core::mirror::incompatibility::IncompatibilityKind;
 use norn_env::clock::{self, Duration, Instant};
 
 use super::session::Session;
@@ -19,11 +19,11 @@ const STALL_MAX: Duration = Duration::from_secs(120);
 const OFFSETS_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// Waits until the mirror has passed the source's end offsets as first measured. The end offsets of a busy source keep moving.
-/// `probed` is the response to the create command, which was sent at `asked_at`.
+/// `probed` is the response to the create command, which was sent at `requested_at`.
 pub(super) async fn wait(
     session: &mut Session,
     probed: &MirrorStatus,
-    asked_at: Instant,
+    requested_at: Instant,
     format: Format,
 ) -> Result<MirrorStatus, Failed> {
     let name = &probed.name;
@@ -37,7 +37,7 @@ pub(super) async fn wait(
     let mut former_left = None;
     let mut healthy_at = clock::now();
     loop {
-        let waited = clock::now().saturating_duration_since(asked_at);
+        let waited = clock::now().saturating_duration_since(requested_at);
         let status = only(session.ask(&Command::Status { name: Some(name.clone()) }).await?);
         let awaited = awaited(&status);
         if let Some((topic, reason)) =
@@ -101,10 +101,10 @@ async fn wait_for_offsets(session: &mut Session, mut status: MirrorStatus) -> Re
 /// Returns the status without the topics and partitions that this cluster rejects. They would never catch up.
 fn awaited(status: &MirrorStatus) -> MirrorStatus {
     let rejections = status
-        .differences
+        .incompatibilities
         .iter()
-        .filter(|listed| listed.difference.kind() == DifferenceKind::Rejected.word());
-    let rejected: BTreeSet<&String> = rejections.flat_map(|listed| &listed.difference.topics).collect();
+        .filter(|listed| listed.incompatibility.kind() == IncompatibilityKind::Rejected.word());
+    let rejected: BTreeSet<&String> = rejections.flat_map(|listed| &listed.incompatibility.topics).collect();
 
     let mut status = status.clone();
     status.topics.retain(|topic| topic.state != TopicState::New || !rejected.contains(&topic.name));

@@ -72,7 +72,7 @@ pub(crate) enum MirrorCommand {
         name: String,
         /// Names of differences, or 'KIND:*' for all current differences of a kind
         #[arg(value_name = "DIFFERENCE", required = true)]
-        differences: Vec<String>,
+        incompatibilities: Vec<String>,
         #[command(flatten)]
         format: Format,
         #[command(flatten)]
@@ -196,9 +196,9 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
             let status = only(session.ask(&Command::Status { name }).await?);
             Ok(report::output(&status, format, ""))
         }
-        MirrorCommand::Accept { name, differences, format, at } => {
+        MirrorCommand::Accept { name, incompatibilities, format, at } => {
             let mut session = Session::open(&at, format).await?;
-            let status = only(session.ask(&Command::Accept { name, differences }).await?);
+            let status = only(session.ask(&Command::Accept { name, incompatibilities }).await?);
             Ok(format.either(|| json!(status), || report::acceptance(&status)))
         }
         MirrorCommand::Recopy { name, topics, format, at } => {
@@ -220,8 +220,8 @@ pub(crate) async fn run(command: MirrorCommand) -> Result<String, Failed> {
     }
 }
 
-fn only(mut answer: MirrorResponse) -> MirrorStatus {
-    answer.mirrors.pop().unwrap_or_default()
+fn only(mut response: MirrorResponse) -> MirrorStatus {
+    response.mirrors.pop().unwrap_or_default()
 }
 
 async fn create(args: CreateArgs) -> Result<String, Failed> {
@@ -252,7 +252,7 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
         exclude_groups,
         accept,
     };
-    let asked_at = clock::now();
+    let requested_at = clock::now();
     let mut status = if dry_run {
         check(&mut session, &command, format).await?
     } else {
@@ -263,7 +263,7 @@ async fn create(args: CreateArgs) -> Result<String, Failed> {
         return Ok(report::output(&status, format, &last));
     }
     if wait {
-        status = catch_up::wait(&mut session, &status, asked_at, format).await?;
+        status = catch_up::wait(&mut session, &status, requested_at, format).await?;
     }
 
     if let Some(open) = status.unaccepted() {
@@ -306,18 +306,18 @@ async fn promote(args: PromoteArgs) -> Result<String, Failed> {
     let mut shown = String::new();
     let mut show_at = clock::now() + WAITS_PAUSE;
     loop {
-        let answer = session.ask(&command).await?;
-        let waits = answer
+        let response = session.ask(&command).await?;
+        let waits = response
             .waits
             .iter()
             .map(|wait| format!("waiting: {}", printable(wait)))
             .collect::<Vec<_>>()
             .join("\n");
         if waits.is_empty() {
-            return report::promotion(&only(answer), force, dry_run, format);
+            return report::promotion(&only(response), force, dry_run, format);
         }
 
-        let topics = only(answer).topics;
+        let topics = only(response).topics;
         let is_promoted = !topics.is_empty()
             && topics.iter().all(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
         let waits = if is_promoted { format!("{PROMOTED}\n{waits}") } else { waits };

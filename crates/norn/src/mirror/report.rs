@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use norn_core::health::Partitions;
-use norn_core::mirror::api::{Behind, ListedDifference, MirrorStatus, TopicState, TopicStatus};
+use norn_core::mirror::api::{Behind, ListedIncompatibility, MirrorStatus, TopicState, TopicStatus};
 use serde_json::json;
 
 use crate::columns::{count, Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, size};
 
-/// The maximum number of differences (incompatibilities with the source) of each kind in the text output.
+/// The maximum number of incompatibilities of each kind in the text output.
 const SHOWN_OF_KIND: usize = 10;
 
 /// Returns the status as JSON, or as text that ends with `last`.
@@ -67,7 +67,7 @@ fn left_behind(status: &MirrorStatus) -> String {
     let MirrorStatus { topics, warnings, .. } = status;
     let promoted =
         topics.iter().filter(|topic| matches!(topic.state, TopicState::Promoted | TopicState::Forced));
-    // Skip the warning that summarizes the differences, since they are listed.
+    // Skip the warning that summarizes the incompatibilities, since they are listed.
     let summary = status.unaccepted().map(|open| open.to_string());
     let others = warnings.iter().filter(|warning| Some(*warning) != summary.as_ref());
     let warnings = others.map(|warning| format!("warning: {warning}"));
@@ -78,7 +78,7 @@ fn left_behind(status: &MirrorStatus) -> String {
 /// reports them afterwards.
 pub(super) fn deletion(name: &str, mut last: MirrorStatus, format: Format) -> String {
     last.warnings.append(&mut last.errors);
-    let json = || json!({ "name": name, "differences": last.differences, "warnings": last.warnings });
+    let json = || json!({ "name": name, "differences": last.incompatibilities, "warnings": last.warnings });
     format.either(json, || format!("{}deleted mirror {name}\n", left_behind(&last)))
 }
 
@@ -91,17 +91,18 @@ pub(super) fn acceptance(status: &MirrorStatus) -> String {
     lines(accepted(status).into_iter().chain(unaccepted(status)).chain([last]))
 }
 
-/// Lists the first few unaccepted differences of each kind, so that a kind with many differences does not hide the other kinds.
+/// Lists the first few unaccepted incompatibilities of each kind, so that a kind with many incompatibilities does not hide the other kinds.
 fn unaccepted(status: &MirrorStatus) -> Vec<String> {
-    let mut by_kind = BTreeMap::<&str, Vec<&ListedDifference>>::new();
-    for listed in status.differences.iter().filter(|listed| !listed.accepted) {
-        by_kind.entry(listed.difference.kind()).or_default().push(listed);
+    let mut by_kind = BTreeMap::<&str, Vec<&ListedIncompatibility>>::new();
+    for listed in status.incompatibilities.iter().filter(|listed| !listed.accepted) {
+        by_kind.entry(listed.incompatibility.kind()).or_default().push(listed);
     }
 
     let mut shown = vec![];
     for (kind, all) in by_kind {
         for listed in all.iter().take(SHOWN_OF_KIND) {
-            shown.push(format!("difference {}: {}", listed.difference.name, listed.difference.text));
+            shown
+                .push(format!("difference {}: {}", listed.incompatibility.name, listed.incompatibility.text));
         }
         if all.len() > SHOWN_OF_KIND {
             let more = all.len() - SHOWN_OF_KIND;
@@ -112,8 +113,8 @@ fn unaccepted(status: &MirrorStatus) -> Vec<String> {
 }
 
 fn accepted(status: &MirrorStatus) -> Option<String> {
-    let accepted = status.differences.iter().filter(|listed| listed.accepted);
-    let names = first_names(accepted.map(|listed| &listed.difference.name))?;
+    let accepted = status.incompatibilities.iter().filter(|listed| listed.accepted);
+    let names = first_names(accepted.map(|listed| &listed.incompatibility.name))?;
     Some(format!("accepted: {names}"))
 }
 
@@ -193,7 +194,7 @@ pub(super) fn promotion(
         let error = "the topics are promoted, but the source has received late records: stop its producers, and resend the missing records to this cluster";
         return Err(failure(status, format, error));
     }
-    if status.topics.is_empty() && status.differences.is_empty() && status.deleted_topics.is_empty() {
+    if status.topics.is_empty() && status.incompatibilities.is_empty() && status.deleted_topics.is_empty() {
         let error = "the mirror has no topic to promote: check its --topics and --exclude-topics, and its user's permissions at the source";
         return Err(failure(status, format, error));
     }

@@ -13,7 +13,7 @@ use crate::output::printable;
 use crate::target::Bootstrap;
 
 /// The timeout for a broker's response. The broker's own timeout is shorter.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a command keeps retrying while no broker responds.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const OTHER_BROKER: &str = "is it a Norn broker? --bootstrap-server must name the mirror's target cluster";
@@ -48,10 +48,10 @@ impl Session {
                 Ok(body) => {
                     let malformed =
                         |error| Failed::because(format!("the broker sent a malformed answer: {error}"));
-                    let answer: MirrorResponse = serde_json::from_slice(&body).map_err(malformed)?;
+                    let response: MirrorResponse = serde_json::from_slice(&body).map_err(malformed)?;
                     self.has_answered = true;
-                    match ErrorCode::try_from_code(answer.error_code) {
-                        None => return Ok(answer),
+                    match ErrorCode::try_from_code(response.error_code) {
+                        None => return Ok(response),
                         // An earlier attempt has deleted the mirror.
                         Some(ErrorCode::ResourceNotFound)
                             if is_repeated && matches!(command, Command::Delete { .. }) =>
@@ -62,11 +62,11 @@ impl Session {
                             ClientError::Rejected {
                                 what: "the cluster".to_owned(),
                                 code,
-                                message: Some(answer.error),
+                                message: Some(response.error),
                             }
                         }
                         Some(ErrorCode::ClusterAuthorizationFailed) => return Err(denied(command).into()),
-                        Some(_) => return Err(self.rejected(&answer)),
+                        Some(_) => return Err(self.rejected(&response)),
                     }
                 }
             };
@@ -75,24 +75,25 @@ impl Session {
         }
     }
 
-    /// Converts a rejection into a failure. The output lists the differences if they caused the rejection.
-    fn rejected(&self, answer: &MirrorResponse) -> Failed {
-        let mut error = printable(&answer.error);
+    /// Converts a rejection into a failure. The output lists the incompatibilities if they caused the rejection.
+    fn rejected(&self, response: &MirrorResponse) -> Failed {
+        let mut error = printable(&response.error);
         if error.starts_with(NOT_UNDERSTOOD) {
             error.push_str(". Upgrade the brokers to this command's release");
         }
-        let output = answer.mirrors.first().map(|status| report::output(status, self.format, ""));
+        let output = response.mirrors.first().map(|status| report::output(status, self.format, ""));
         Failed { output: output.unwrap_or_default(), error }
     }
 
     async fn exchange(&mut self, request: &[u8]) -> Result<bytes::Bytes, ClientError> {
         let connection = self.client.any().await?;
         let address = connection.address().to_owned();
-        let answer = clock::timeout_at(clock::now() + ANSWER_TIMEOUT, connection.call_private(request)).await;
-        answer.map_err(|_| ClientError::Silent {
+        let response =
+            clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, connection.call_private(request)).await;
+        response.map_err(|_| ClientError::Silent {
             address,
             to: "the command".to_owned(),
-            waited: ANSWER_TIMEOUT,
+            waited: RESPONSE_TIMEOUT,
         })?
     }
 }

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use norn_core::metadata::{Balance, Departure};
-use norn_core::nodes::{Answer, Command};
+use norn_core::nodes::{Command, NodesResponse};
 use norn_env::clock::{self, Duration};
 use norn_protocol::{ErrorCode, NodeId};
 
@@ -119,9 +119,9 @@ pub(crate) enum NodeError {
 pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
     match command {
         NodeCommand::List { format, at } => {
-            let (_, answer) = Session::open(&at).await?;
-            report::warn(&answer);
-            Ok(format.either(|| report::nodes_json(&answer), || report::nodes(&answer)))
+            let (_, response) = Session::open(&at).await?;
+            report::warn(&response);
+            Ok(format.either(|| report::nodes_json(&response), || report::nodes(&response)))
         }
         NodeCommand::Add { id, at } => add(&at, NodeId(id)).await,
         NodeCommand::Remove { id, cancel: false, at } => remove(&at, NodeId(id)).await,
@@ -143,9 +143,9 @@ async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
                 clock::sleep(POLL_PAUSE_MIN).await;
             }
             Err(error) => return Err(error),
-            Ok(answer) => {
-                report::warn(&answer);
-                return Ok(format!("node {node} votes; {}\n", report::voters(&answer)));
+            Ok(response) => {
+                report::warn(&response);
+                return Ok(format!("node {node} votes; {}\n", report::voters(&response)));
             }
         }
     }
@@ -154,29 +154,29 @@ async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
 async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
     let (mut session, _) = Session::open(at).await?;
     let mut progress = Progress::default();
-    let mut answer = session.ask(Command::Remove { node }, &mut progress).await?;
-    report::warn(&answer);
+    let mut response = session.ask(Command::Remove { node }, &mut progress).await?;
+    report::warn(&response);
     let mut pause = POLL_PAUSE_MIN;
     let mut was_stopping = false;
-    while let Some(status) = answer.nodes.iter().find(|status| status.id == node) {
+    while let Some(status) = response.nodes.iter().find(|status| status.id == node) {
         match status.departure {
             Some(departure) => was_stopping = departure == Departure::Stopping,
             // Another node has taken the removed node's id.
             None if was_stopping => break,
             None => return Err(NodeError::Cancelled(format!("the removal of node {node}"))),
         }
-        progress.show(report::removal(status, &answer));
-        answer = poll(&mut session, &mut pause, &mut progress).await?;
+        progress.show(report::removal(status, &response));
+        response = poll(&mut session, &mut pause, &mut progress).await?;
     }
-    Ok(format!("node {node} is removed; {}\n", report::voters(&answer)))
+    Ok(format!("node {node} is removed; {}\n", report::voters(&response)))
 }
 
 async fn cancel_removal(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
     let (mut session, _) = Session::open(at).await?;
-    let answer = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
+    let response = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
     Ok(format!(
         "node {node} stays; {}\nRun `norn cluster balance` to move replicas back to it.\n",
-        report::voters(&answer)
+        report::voters(&response)
     ))
 }
 
@@ -197,15 +197,15 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
     }
     progress.show(report::plan_summary(&plan));
 
-    let mut answer = session.ask(Command::Balance {}, &mut progress).await?;
+    let mut response = session.ask(Command::Balance {}, &mut progress).await?;
     let mut pause = POLL_PAUSE_MIN;
-    while answer.balance == Balance::Running {
-        progress.show(report::balance(&answer));
-        answer = poll(&mut session, &mut pause, &mut progress).await?;
+    while response.balance == Balance::Running {
+        progress.show(report::balance(&response));
+        response = poll(&mut session, &mut pause, &mut progress).await?;
     }
-    match answer.balance {
+    match response.balance {
         Balance::Cancelled => Err(NodeError::Cancelled("the balance".to_owned())),
-        _ => Ok(format!("{}the balance is done\n", report::nodes(&answer))),
+        _ => Ok(format!("{}the balance is done\n", report::nodes(&response))),
     }
 }
 
@@ -213,7 +213,7 @@ async fn poll(
     session: &mut Session,
     pause: &mut Duration,
     progress: &mut Progress,
-) -> Result<Answer, NodeError> {
+) -> Result<NodesResponse, NodeError> {
     clock::sleep(*pause).await;
     *pause = POLL_PAUSE_MAX.min(*pause + *pause / 10);
     session.ask(Command::List {}, progress).await

@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use norn_core::metadata::{Balance, Departure};
-use norn_core::nodes::{listed, Answer, MoveStatus, NodeState, NodeStatus};
+use norn_core::nodes::{listed, MoveStatus, NodeState, NodeStatus, NodesResponse};
 use norn_protocol::NodeId;
 use serde_json::{json, Value};
 
@@ -27,18 +27,18 @@ impl Progress {
     }
 }
 
-/// Prints the answer's warnings to standard error.
-pub(super) fn warn(answer: &Answer) {
-    for warning in &answer.warnings {
+/// Prints the response's warnings to standard error.
+pub(super) fn warn(response: &NodesResponse) {
+    for warning in &response.warnings {
         let _ = writeln!(std::io::stderr(), "warning: {}", plain(warning));
     }
 }
 
 /// Formats the table of nodes, followed by the operations in progress.
-pub(super) fn nodes(answer: &Answer) -> String {
+pub(super) fn nodes(response: &NodesResponse) -> String {
     let mut columns =
         Columns::new(&["NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "SIZE"]);
-    for node in &answer.nodes {
+    for node in &response.nodes {
         let state = match node.state {
             NodeState::Active => "active",
             NodeState::Fenced => "fenced",
@@ -55,12 +55,12 @@ pub(super) fn nodes(answer: &Answer) -> String {
             node.bytes.map(size).unwrap_or_default(),
         ]);
     }
-    let balance = if answer.balance == Balance::Running { "a balance is running\n" } else { "" };
-    let waits = answer.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
-    format!("{columns}{}{balance}{}", moves(&answer.moves, "LEFT"), waits.into_iter().collect::<String>())
+    let balance = if response.balance == Balance::Running { "a balance is running\n" } else { "" };
+    let waits = response.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
+    format!("{columns}{}{balance}{}", moves(&response.moves, "LEFT"), waits.into_iter().collect::<String>())
 }
 
-pub(super) fn nodes_json(answer: &Answer) -> Value {
+pub(super) fn nodes_json(response: &NodesResponse) -> Value {
     let node = |node: &NodeStatus| {
         json!({
             "node": node.id,
@@ -75,10 +75,10 @@ pub(super) fn nodes_json(answer: &Answer) -> Value {
         })
     };
     json!({
-        "nodes": answer.nodes.iter().map(node).collect::<Vec<_>>(),
-        "moves": moves_json(&answer.moves),
-        "balancing": answer.balance == Balance::Running,
-        "waits": answer.waits,
+        "nodes": response.nodes.iter().map(node).collect::<Vec<_>>(),
+        "moves": moves_json(&response.moves),
+        "balancing": response.balance == Balance::Running,
+        "waits": response.waits,
     })
 }
 
@@ -108,47 +108,47 @@ fn moves(moves: &[MoveStatus], bytes_heading: &str) -> String {
     columns.to_string()
 }
 
-pub(super) fn plan(plan: &Answer) -> String {
+pub(super) fn plan(plan: &NodesResponse) -> String {
     format!("{}{}\n", moves(&plan.moves, "COPIES"), plan_summary(plan))
 }
 
-pub(super) fn plan_summary(plan: &Answer) -> String {
+pub(super) fn plan_summary(plan: &NodesResponse) -> String {
     match plan.moves.len() {
         0 => "nothing to move".to_owned(),
         moves => format!("{} to move, {} to copy", count(moves, "partition"), bytes_left(&plan.moves)),
     }
 }
 
-pub(super) fn voters(answer: &Answer) -> String {
-    format!("voters: {}", listed(answer.nodes.iter().filter(|node| node.voter).map(|node| node.id)))
+pub(super) fn voters(response: &NodesResponse) -> String {
+    format!("voters: {}", listed(response.nodes.iter().filter(|node| node.voter).map(|node| node.id)))
 }
 
 /// Returns the progress of a node's removal.
-pub(super) fn removal(node: &NodeStatus, answer: &Answer) -> String {
+pub(super) fn removal(node: &NodeStatus, response: &NodesResponse) -> String {
     let stage = match (node.departure, node.replicas) {
         (Some(Departure::Draining), 0) if node.voter => "removing it from the quorum".to_owned(),
         (_, 0) => "stopping and unregistering it".to_owned(),
         (_, replicas) => {
             let bytes = node.bytes.map(|bytes| format!(" of {}", size(bytes))).unwrap_or_default();
-            format!("{}{bytes} left; {}", count(replicas, "replica"), under_way(answer))
+            format!("{}{bytes} left; {}", count(replicas, "replica"), under_way(response))
         }
     };
-    format!("node {}: {stage}{}", node.id, waits(answer))
+    format!("node {}: {stage}{}", node.id, waits(response))
 }
 
 /// Returns the progress of a balance.
-pub(super) fn balance(answer: &Answer) -> String {
+pub(super) fn balance(response: &NodesResponse) -> String {
     let counts: Vec<String> =
-        answer.nodes.iter().map(|node| format!("{}:{}", node.id, node.replicas)).collect();
-    format!("replicas by node {}; {}{}", counts.join(" "), under_way(answer), waits(answer))
+        response.nodes.iter().map(|node| format!("{}:{}", node.id, node.replicas)).collect();
+    format!("replicas by node {}; {}{}", counts.join(" "), under_way(response), waits(response))
 }
 
-fn under_way(answer: &Answer) -> String {
-    format!("{} under way, {} to copy", count(answer.moves.len(), "move"), bytes_left(&answer.moves))
+fn under_way(response: &NodesResponse) -> String {
+    format!("{} under way, {} to copy", count(response.moves.len(), "move"), bytes_left(&response.moves))
 }
 
-fn waits(answer: &Answer) -> String {
-    answer.waits.iter().map(|reason| format!("\n  waiting: {}", plain(reason))).collect()
+fn waits(response: &NodesResponse) -> String {
+    response.waits.iter().map(|reason| format!("\n  waiting: {}", plain(reason))).collect()
 }
 
 fn bytes_left(moves: &[MoveStatus]) -> String {

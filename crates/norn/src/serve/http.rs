@@ -62,7 +62,7 @@ pub trait Monitor: Send + Sync + 'static {
 /// The future of [`Monitor::measure`].
 pub type Measurement<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
-/// The answer of [`Monitor::obstacles_to_stopping`].
+/// The response of [`Monitor::obstacles_to_stopping`].
 pub type Obstacles<'a> = Pin<Box<dyn Future<Output = Vec<Obstacle>> + Send + 'a>>;
 
 /// The stages of a process, for `/readyz`.
@@ -324,9 +324,9 @@ mod tests {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: norn\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        let (head, body) = answer.split_once("\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 

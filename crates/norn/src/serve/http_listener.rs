@@ -93,7 +93,7 @@ impl Port {
         let Ok(Some((io, client))) = slot.guard(self.open(stream)).await else { return };
         slot.progress();
         let connection = Connection { slot, client, active: Notify::new(), memory: Mutex::default() };
-        let service = service_fn(|request| connection.answer(self.router.clone(), request));
+        let service = service_fn(|request| connection.respond(self.router.clone(), request));
         let served =
             http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).serve_connection(TokioIo::new(io), service);
         select! {
@@ -138,7 +138,7 @@ struct Connection {
 }
 
 impl Connection {
-    async fn answer(
+    async fn respond(
         &self,
         mut router: Router,
         mut request: Request<Incoming>,

@@ -2,7 +2,7 @@
 
 use kafka_protocol::messages::MetadataRequest;
 use norn_core::acl::Operation;
-use norn_core::tier::api::{Answer, Command};
+use norn_core::tier::api::{Command, TierResponse};
 use norn_env::clock::{self, Duration};
 use serde::de::DeserializeOwned;
 
@@ -25,11 +25,11 @@ impl Purpose {
             Command::Status { .. } | Command::Waiting { .. } => Purpose::status(),
             Command::Folders { .. }
             | Command::Describe { .. }
-            | Command::Claims { .. }
+            | Command::Leases { .. }
             | Command::Inspect { .. } => Purpose::read(),
             Command::Verify { .. } | Command::VerifyPartitions { .. } => Purpose::alter("verify the store"),
-            Command::Restore(asked) | Command::RestoreTopic(asked) => {
-                Purpose::alter(&format!("restore topic {}", asked.name))
+            Command::Restore(requested) | Command::RestoreTopic(requested) => {
+                Purpose::alter(&format!("restore topic {}", requested.name))
             }
             Command::RestoreGroups {} => Purpose::alter("restore the offsets of groups"),
             Command::Purge { source } | Command::CheckPurge { source } => {
@@ -76,13 +76,9 @@ pub(super) async fn ask<T: DeserializeOwned>(
         Ok(response) => response?,
         Err(elapsed) => return Err(ClientError::Lost { address, source: elapsed.into() }),
     };
-    let answer: Answer<T> = serde_json::from_slice(&response).map_err(|_| unknown())?;
-    Grant::cluster(operation).check(
-        || format!("could not {what}"),
-        answer.error_code,
-        Some(&answer.error),
-    )?;
-    answer.result.ok_or_else(unknown)
+    let reply: TierResponse<T> = serde_json::from_slice(&response).map_err(|_| unknown())?;
+    Grant::cluster(operation).check(|| format!("could not {what}"), reply.error_code, Some(&reply.error))?;
+    reply.result.ok_or_else(unknown)
 }
 
 pub(super) async fn cluster_id(client: &mut Client) -> Result<String, ClientError> {

@@ -77,8 +77,8 @@ pub(crate) async fn run(command: TierCommand) -> Result<String, Failed> {
         TierCommand::Verify { topics, from, format, at } => {
             verify::run(&mut at.connect().await?, from.as_deref(), &topics, format).await
         }
-        TierCommand::Restore(asked) => restore::run(&asked).await,
-        TierCommand::Purge(asked) => purge::run(&asked).await,
+        TierCommand::Restore(requested) => restore::run(&requested).await,
+        TierCommand::Purge(requested) => purge::run(&requested).await,
         TierCommand::Reclaim { format, at } => reclaim(&mut at.connect().await?, format).await,
     }
 }

@@ -59,18 +59,18 @@ struct Target {
 
 type Targets = BTreeMap<TopicId, Target>;
 
-pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
-    let client = &mut asked.at.connect().await?;
-    let cluster = match &asked.from {
+pub(super) async fn run(args: &PurgeArgs) -> Result<String, Failed> {
+    let client = &mut args.at.connect().await?;
+    let cluster = match &args.from {
         Some(cluster) => cluster.clone(),
         None => cluster_id(client).await?,
     };
-    let mut targets = targets(client, &cluster, asked).await?;
-    if asked.dry_run {
-        return dry_run(client, &cluster, targets, asked.format).await;
+    let mut targets = targets(client, &cluster, args).await?;
+    if args.dry_run {
+        return dry_run(client, &cluster, targets, args.format).await;
     }
 
-    let deadline = clock::now() + Duration::from_secs(asked.timeout.into());
+    let deadline = clock::now() + Duration::from_secs(args.timeout.into());
     let mut columns = Columns::new(&COLUMNS);
     let mut errors = vec![];
     let mut meter = Meter::start();
@@ -104,7 +104,7 @@ pub(super) async fn run(asked: &PurgeArgs) -> Result<String, Failed> {
             meter.show(|| format!("waiting for {}", count(targets.len(), "topic")));
         }
     }
-    outcome(asked.format.table(&columns), errors)
+    outcome(args.format.table(&columns), errors)
 }
 
 async fn dry_run(
@@ -130,8 +130,8 @@ async fn dry_run(
 }
 
 /// Returns the topics with these names or ids, or all if none is named.
-async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Result<Targets, Failed> {
-    let named = &asked.topics;
+async fn targets(client: &mut Client, cluster: &str, args: &PurgeArgs) -> Result<Targets, Failed> {
+    let named = &args.topics;
     let mut targets = Targets::new();
     for row in waiting::read(client).await?.into_values() {
         let target = targets.entry(row.topic_id).or_insert_with(|| Target::new(row.topic.clone(), row.state));
@@ -150,7 +150,7 @@ async fn targets(client: &mut Client, cluster: &str, asked: &PurgeArgs) -> Resul
     // Forks, and the name of a topic that was just deleted, can only be found by reading the store.
     if missing(&targets).is_some() || targets.values().any(|target| target.name.is_empty()) {
         // A dry run needs the bytes of all partitions.
-        let detail = if asked.dry_run { Detail::Full } else { Detail::Brief };
+        let detail = if args.dry_run { Detail::Full } else { Detail::Brief };
         for entry in Catalog::read(client, cluster, detail).await?.topics {
             let id = entry.source.topic_id;
             if let Some(target) = targets.get_mut(&id) {

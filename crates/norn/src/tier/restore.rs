@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use norn_core::metadata::TIERED_SETTING;
-use norn_core::tier::api::{Claims, Command, Entry, Restore, Restored, RestoredGroups, TopicState};
+use norn_core::tier::api::{Command, Entry, Leases, Restore, Restored, RestoredGroups, TopicState};
 use norn_core::tier::store_folder;
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
@@ -37,7 +37,7 @@ Examples:
 /// The number of intervals without a lease renewal after which a cluster is considered gone. Up to three intervals pass before
 /// another broker takes over from a broker that has lost access to the store.
 const SILENT_INTERVALS: u64 = 5;
-const CLAIMS_PAUSE: Duration = Duration::from_millis(500);
+const LEASES_PAUSE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
@@ -82,23 +82,23 @@ fn setting(text: &str) -> Result<(String, String), &'static str> {
     }
 }
 
-pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
-    if asked.new_name.is_some() && asked.topics.len() != 1 {
+pub(super) async fn run(args: &RestoreArgs) -> Result<String, Failed> {
+    if args.new_name.is_some() && args.topics.len() != 1 {
         return Err(Failed::because("--as needs exactly one topic"));
     }
-    let client = &mut asked.at.connect().await?;
-    let cluster = match &asked.from {
+    let client = &mut args.at.connect().await?;
+    let cluster = match &args.from {
         Some(cluster) => cluster.clone(),
         None => cluster_id(client).await?,
     };
-    let Catalog { topics: entries, mut errors } = Catalog::having(client, &cluster, &asked.topics).await?;
-    let topics = choose(asked, &entries, &mut errors);
+    let Catalog { topics: entries, mut errors } = Catalog::having(client, &cluster, &args.topics).await?;
+    let topics = choose(args, &entries, &mut errors);
     if topics.is_empty() && errors.is_empty() {
         return Err(Failed::because(
             "these topics are this cluster's own: name a deleted topic to restore it",
         ));
     }
-    if asked.take_over && !asked.dry_run {
+    if args.take_over && !args.dry_run {
         await_silence(client, &cluster, &topics).await?;
     }
 
@@ -117,7 +117,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
             continue;
         };
         meter.show(|| format!("restoring {name}"));
-        match restore(client, asked, found).await {
+        match restore(client, args, found).await {
             Ok(Restored { topic: restored, warnings }) => {
                 has_topics = true;
                 for warning in &warnings {
@@ -139,7 +139,7 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
         }
     }
 
-    if has_topics && !asked.dry_run {
+    if has_topics && !args.dry_run {
         errors.extend(restore_groups(client).await);
     }
     if has_topics {
@@ -150,20 +150,20 @@ pub(super) async fn run(asked: &RestoreArgs) -> Result<String, Failed> {
              records that were not uploaded yet."
         });
     }
-    if asked.dry_run {
+    if args.dry_run {
         note("This was a dry run: no topic was created.");
     }
-    outcome(asked.format.table(&columns), errors)
+    outcome(args.format.table(&columns), errors)
 }
 
-fn choose<'a>(asked: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String>) -> Vec<&'a Entry> {
-    let choice = if asked.topics.is_empty() {
-        choice::all(entries, asked.take_over)
+fn choose<'a>(args: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String>) -> Vec<&'a Entry> {
+    let choice = if args.topics.is_empty() {
+        choice::all(entries, args.take_over)
     } else {
-        choice::named(entries, &asked.topics, asked.new_name.as_deref(), asked.with_deleted)
+        choice::named(entries, &args.topics, args.new_name.as_deref(), args.with_deleted)
     };
     for skipped in &choice.skipped {
-        if asked.topics.is_empty() && !choice.chosen.is_empty() {
+        if args.topics.is_empty() && !choice.chosen.is_empty() {
             warn(skipped);
         } else {
             errors.push(printable(skipped));
@@ -172,18 +172,18 @@ fn choose<'a>(asked: &RestoreArgs, entries: &'a [Entry], errors: &mut Vec<String
     choice.chosen
 }
 
-async fn restore(client: &mut Client, asked: &RestoreArgs, entry: &Entry) -> Result<Restored, ClientError> {
+async fn restore(client: &mut Client, args: &RestoreArgs, entry: &Entry) -> Result<Restored, ClientError> {
     let restore = Restore {
         source: entry.source.clone(),
         name: entry.topic.name.clone(),
-        replication_factor: asked.replication_factor,
-        configs: asked.config.iter().cloned().collect(),
-        takes_over: asked.take_over,
-        is_dry_run: asked.dry_run,
-        new_name: asked.new_name.clone(),
-        with_deleted: asked.with_deleted,
+        replication_factor: args.replication_factor,
+        configs: args.config.iter().cloned().collect(),
+        takes_over: args.take_over,
+        is_dry_run: args.dry_run,
+        new_name: args.new_name.clone(),
+        with_deleted: args.with_deleted,
         with_groups: true,
-        accepts_loss: asked.accept_loss,
+        accepts_loss: args.accept_loss,
     };
     ask(client, None, &Command::RestoreTopic(restore)).await
 }
@@ -216,9 +216,9 @@ async fn await_silence(client: &mut Client, cluster: &str, topics: &[&Entry]) ->
         return Ok(());
     }
 
-    let command = Command::Claims { cluster: cluster.to_owned() };
+    let command = Command::Leases { cluster: cluster.to_owned() };
     let cluster = printable(cluster);
-    let first: Claims = ask(client, None, &command).await?;
+    let first: Leases = ask(client, None, &command).await?;
     let is_renewal = |name: &String| {
         !first.names.contains(name) && folders.iter().any(|folder| name.starts_with(folder.as_str()))
     };
@@ -226,8 +226,8 @@ async fn await_silence(client: &mut Client, cluster: &str, topics: &[&Entry]) ->
     let silence = Duration::from_millis(first.interval_ms.saturating_mul(SILENT_INTERVALS));
     note(&format!("watching the store for {} s, to see that cluster {cluster} is gone", silence.as_secs()));
     while clock::now() - began < silence {
-        clock::sleep(CLAIMS_PAUSE).await;
-        if ask::<Claims>(client, None, &command).await?.names.iter().any(is_renewal) {
+        clock::sleep(LEASES_PAUSE).await;
+        if ask::<Leases>(client, None, &command).await?.names.iter().any(is_renewal) {
             return Err(Failed::because(format!(
                 "cluster {cluster} still runs and writes to the store: stop it, or restore without --take-over"
             )));

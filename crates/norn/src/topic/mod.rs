@@ -69,7 +69,7 @@ pub(crate) enum TopicCommand {
         /// The topic
         name: String,
         #[command(flatten)]
-        asked: ConfigArgs,
+        requested: ConfigArgs,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -110,15 +110,15 @@ pub(crate) async fn run(command: TopicCommand) -> Result<String, Failed> {
         TopicCommand::Describe { names, format, at } => {
             describe::describe(&mut at.connect().await?, &names, format).await?
         }
-        TopicCommand::Produce(asked) => produce::run(&asked).await?,
-        TopicCommand::Consume(asked) => consume::run(&asked).await?,
-        TopicCommand::Config { name, asked, at } => {
-            asked.run(&mut at.connect().await?, Resource::Topic(&name)).await?
+        TopicCommand::Produce(requested) => produce::run(&requested).await?,
+        TopicCommand::Consume(requested) => consume::run(&requested).await?,
+        TopicCommand::Config { name, requested, at } => {
+            requested.run(&mut at.connect().await?, Resource::Topic(&name)).await?
         }
         TopicCommand::AddPartitions { name, total, at } => {
             change::add_partitions(&mut at.connect().await?, &name, total).await?
         }
-        TopicCommand::Trim(asked) => trim::run(&asked).await?,
+        TopicCommand::Trim(requested) => trim::run(&requested).await?,
         TopicCommand::Delete { names, if_exists, at } => {
             change::delete(&mut at.connect().await?, &names, if_exists).await?
         }

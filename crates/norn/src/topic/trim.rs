@@ -38,13 +38,13 @@ pub(crate) struct TrimArgs {
     at: Bootstrap,
 }
 
-pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
-    let mut client = asked.at.connect().await?;
-    let topic = asked.topic.as_str();
+pub(super) async fn run(args: &TrimArgs) -> Result<String, Failed> {
+    let mut client = args.at.connect().await?;
+    let topic = args.topic.as_str();
     let partitions =
-        Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &asked.partition)?;
+        Leaders::read(&mut client, [topic], Operation::Delete).await?.select(topic, &args.partition)?;
     let located = through_failover(async || {
-        offsets::locate(&mut client, &partitions, asked.before, Isolation::ReadUncommitted).await
+        offsets::locate(&mut client, &partitions, args.before, Isolation::ReadUncommitted).await
     })
     .await?;
     let mut left = Offsets::new();
@@ -66,11 +66,11 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
             left.insert(partition, start);
         }
     }
-    if !asked.dry_run {
+    if !args.dry_run {
         let partitions = left.len();
         let deleted = through_failover(async || delete(&mut client, topic, &mut left).await).await;
         let done = partitions - left.len();
-        let output = if done == 0 || asked.format.json {
+        let output = if done == 0 || args.format.json {
             String::new()
         } else {
             format!("trimmed {done} of {partitions} partitions\n")
@@ -80,9 +80,9 @@ pub(super) async fn run(asked: &TrimArgs) -> Result<String, Failed> {
         }
     }
 
-    let verb = if asked.dry_run { "would trim" } else { "trimmed" };
+    let verb = if args.dry_run { "would trim" } else { "trimmed" };
     let total = count(total as usize, "offset");
-    Ok(asked.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
+    Ok(args.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
 }
 
 /// Adds the leader's tiered storage error, if any, to the message. DeleteRecords has no error message field, so its response
@@ -106,9 +106,9 @@ async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<
         (partition, DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(*offset))
     });
     let request = |topics: ByTopic<DeleteRecordsPartition>| {
-        let topics = topics
-            .into_iter()
-            .map(|(name, asked)| DeleteRecordsTopic::default().with_name(name).with_partitions(asked));
+        let topics = topics.into_iter().map(|(name, requested)| {
+            DeleteRecordsTopic::default().with_name(name).with_partitions(requested)
+        });
         DeleteRecordsRequest::default().with_topics(topics.collect()).with_timeout_ms(TIMEOUT_MS)
     };
     let requests =

@@ -12,8 +12,8 @@ use std::{
 
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_log::LogId;
 use norn_node::metrics::{CleanerId, LastPass, LogStatus};
@@ -121,7 +121,7 @@ impl Cleaner {
         let mut images = self.node.setup.controller.images();
         let mut checked_at = clock::now();
         let mut was_running = false;
-        let duty = Duty::new("cleaner rounds");
+        let watched_task = WatchedTask::new("cleaner rounds");
         loop {
             images.mark_unchanged();
             let settings = self.node.settings();
@@ -142,7 +142,7 @@ impl Cleaner {
             }
             self.assert_schedule(is_running);
             was_running = is_running;
-            duty.due_at(is_running.then(|| checked_at + settings.backoff));
+            watched_task.due_at(is_running.then(|| checked_at + settings.backoff));
             if let Some(partition) = self.due.take_most_urgent() {
                 Box::pin(self.clean(&partition, settings.backoff)).await;
                 continue;
@@ -230,24 +230,24 @@ impl Cleaner {
             });
             return None;
         };
-        let survey = &job.survey;
-        if survey.plan.is_none() {
+        let scan = &job.scan;
+        if scan.plan.is_none() {
             self.failed.remove(&id);
         }
 
         let failed = self.failed.get(&id);
         let status = LogStatus {
-            dirty_ratio: survey.dirty_ratio,
-            uncleanable_bytes: failed.map_or(0, |_| survey.dirty_bytes),
-            delay_ms: survey.delay_ms,
-            awaited: if survey.waits_for_replicas { job.view.compaction.awaited.clone() } else { vec![] },
+            dirty_ratio: scan.dirty_ratio,
+            uncleanable_bytes: failed.map_or(0, |_| scan.dirty_bytes),
+            delay_ms: scan.delay_ms,
+            awaited: if scan.waits_for_replicas { job.view.compaction.awaited.clone() } else { vec![] },
             failure: failed.map(|failed| failed.reason.clone()),
         };
         self.node.setup.metrics.cleaner.update(self.id, |all| {
             all.logs.insert(log, status);
         });
 
-        let plan = survey.plan.as_ref()?;
+        let plan = scan.plan.as_ref()?;
         if failed.is_some_and(|failed| failed.is_pausing(job.view.compaction.repairs, clock::now())) {
             return None;
         }
@@ -262,7 +262,7 @@ impl Cleaner {
         let began = clock::now();
         let Some(mut job) = self.check(partition, Occasion::Change).await else { return };
         self.due.remove(id);
-        let Some(plan) = job.survey.plan.take() else { return };
+        let Some(plan) = job.scan.plan.take() else { return };
         let repairs = job.view.compaction.repairs;
         let output_bytes_max = job.view.log.size().min(SEGMENT_BYTES_MAX);
         match job.run(plan, &self.node).await {

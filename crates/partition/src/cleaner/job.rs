@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::{
-    cleaner::{Plan, Survey},
+    cleaner::{CompactionScan, Plan},
     Millis,
 };
 use norn_env::{
@@ -30,7 +30,7 @@ pub(super) struct Job {
     partition: Arc<Partition>,
     pub view: Arc<View>,
     target: Target,
-    pub survey: Survey,
+    pub scan: CompactionScan,
 }
 
 fn deadline() -> Instant {
@@ -40,16 +40,16 @@ fn deadline() -> Instant {
 impl Job {
     /// Checks the log, and closes its active segment if that has to be cleaned. `None` if the log is not cleaned now.
     pub async fn check(partition: &Arc<Partition>, rolls_for_lag: bool) -> Option<Job> {
-        let job = Job::survey(partition).await?;
-        let should_roll = job.survey.should_roll || (rolls_for_lag && job.survey.is_active_overdue);
+        let job = Job::scan(partition).await?;
+        let should_roll = job.scan.should_roll || (rolls_for_lag && job.scan.is_active_overdue);
         if !(should_roll || (partition.is_internal() && slows_down_loads(&job.view.log))) {
             return Some(job);
         }
         partition.ask_for_cleaner(|reply| CleanerRequest::Roll { reply }, deadline()).await?;
-        Job::survey(partition).await
+        Job::scan(partition).await
     }
 
-    async fn survey(partition: &Arc<Partition>) -> Option<Job> {
+    async fn scan(partition: &Arc<Partition>) -> Option<Job> {
         let view = partition.view();
         if view.compaction.is_paused || view.is_offline() {
             return None;
@@ -63,8 +63,8 @@ impl Job {
             cleaned_everywhere: view.compaction.cleaned.everywhere,
             wanted: view.compaction.wanted,
         };
-        let survey = pass::survey(&target, Millis(clock::wall_ms())).await;
-        Some(Job { partition: partition.clone(), view, target, survey })
+        let scan = pass::scan(&target, Millis(clock::wall_ms())).await;
+        Some(Job { partition: partition.clone(), view, target, scan })
     }
 
     /// Runs a pass. It ends when the partition stops, so that the files of a deleted topic are closed.

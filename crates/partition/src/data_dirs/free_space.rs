@@ -13,7 +13,7 @@ use norn_core::replica::Headroom;
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
-    duty::Duty,
+    watched_task::WatchedTask,
 };
 use norn_log::{dir::LogDir, reserve};
 use norn_node::metrics::Metrics;
@@ -101,9 +101,9 @@ impl FreeSpace {
         let min = self.0.min;
         let root = disk.root().display();
         let mut is_low = false;
-        let duty = Duty::new("free space checks");
+        let watched_task = WatchedTask::new("free space checks");
         loop {
-            duty.due_in(MEASURE_PAUSE);
+            watched_task.due_in(MEASURE_PAUSE);
             dir.take_offline_if_deleted().await;
             // After an error the last value remains valid. The directory's logs will report the broken disk.
             if let Ok(free) = disk.free_space().await {

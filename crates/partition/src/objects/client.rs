@@ -119,9 +119,9 @@ impl StoreClient {
         let cause = match send(keys.store.clone()).await {
             Err(cause) if cause.kind() == StoreErrorKind::TimedOut => return Err(cause),
             Err(cause) if !proves_keys(&cause) => cause,
-            answer => {
+            response => {
                 self.accept(keys);
-                return answer;
+                return response;
             }
         };
 

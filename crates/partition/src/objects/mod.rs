@@ -73,7 +73,7 @@ impl Objects {
         clock::now() + self.timeout + self.timeout.mul_f64(bytes as f64 / BYTES_PER_TIMEOUT)
     }
 
-    /// Stores the concatenation of `parts`. A large put that gets no answer ends as timed out, so that the caller can try a smaller one.
+    /// Stores the concatenation of `parts`. A large put that gets no response ends as timed out, so that the caller can try a smaller one.
     pub async fn put(&self, name: &str, parts: Vec<Bytes>, deadline: Instant) -> Result<(), StoreError> {
         let bytes = parts.iter().map(Bytes::len).sum::<usize>() as u64;
         let parts = &parts;

@@ -82,7 +82,7 @@ impl Repeater {
             }
 
             let error = match next_outcome(&mut running, due).await {
-                Some(Ok(answer)) => return Ok(answer),
+                Some(Ok(response)) => return Ok(response),
                 Some(Err(error)) => error,
                 None => {
                     if attempts.sends(clock::now() - began) {

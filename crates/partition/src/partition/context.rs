@@ -8,7 +8,7 @@ use norn_node::{
     controller::Controller,
     metrics::Metrics,
     observation::{DerivedObservation, Observation, ReplicaObservation},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_protocol::types::NodeId;
 use tokio::sync::Notify;
@@ -27,7 +27,7 @@ pub(super) struct PartitionContext {
     /// the image.
     pub was_mirrored: bool,
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub metrics: Arc<Metrics>,
     pub free_space: FreeSpace,
     /// Connections to other replicas.

@@ -16,7 +16,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
-    rescue::Work,
+    stall::Work,
     task,
 };
 use norn_log::{LogId, LogView, ReadError};
@@ -383,18 +383,18 @@ impl Partition {
         receiver
     }
 
-    /// Begins a handover of the leader in this epoch. The receiver gets an answer once the leader is drained.
+    /// Begins a handover of the leader in this epoch. The receiver gets a response once the leader is drained.
     pub fn drain(&self, handover: Handover, epoch: LeaderEpoch) -> oneshot::Receiver<()> {
         let (reply, receiver) = oneshot::channel();
         let drain = Drain { handover, epoch, reply };
-        self.control.change_standing(|messages| messages.add_drain(drain));
+        self.control.change_status(|messages| messages.add_drain(drain));
         receiver
     }
 
     /// Tells the partition that this node cannot reach a controller, and which other processes seem to have `ended`. `None`
     /// means that it can reach one again.
     pub fn isolate(&self, ended: Option<Arc<BTreeSet<NodeId>>>) {
-        self.control.change_standing(|messages| messages.isolation = Some(ended));
+        self.control.change_status(|messages| messages.isolation = Some(ended));
     }
 
     async fn send(&self, message: Message, deadline: Instant) -> Result<(), ErrorCode> {

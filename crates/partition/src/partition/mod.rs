@@ -67,7 +67,7 @@ pub use manager::{
 };
 pub use norn_core::replica::Acks;
 pub use producers::coordinator_call::verify;
-pub use progress::{ReplicaProgress, ShownReplica};
+pub use progress::{ObservedReplica, ReplicaProgress};
 pub use read::{offset_query::readable_offsets, ready_set::ReadySet, view::View};
 pub use service::PartitionService;
 pub use table::PartitionTable;

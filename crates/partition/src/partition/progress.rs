@@ -2,15 +2,15 @@
 
 use std::sync::Arc;
 
-use norn_env::duty::Duty;
+use norn_env::watched_task::WatchedTask;
 use norn_log::{LogId, LogView};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::{cleanup::compaction::internal_active_bytes, read::view::PublishedView};
 
-/// The data that each partition's duty (a background task that the simulator watches) exposes.
+/// The data that each partition's watched task exposes.
 #[derive(Debug)]
-pub struct ShownReplica {
+pub struct ObservedReplica {
     pub id: PartitionId,
     published: Arc<PublishedView>,
 }
@@ -30,9 +30,12 @@ pub struct ReplicaProgress {
     pub internal_active_bytes: Option<u64>,
 }
 
-impl ShownReplica {
-    pub(super) fn duty(log: &LogId, published: &Arc<PublishedView>) -> Duty {
-        Duty::about("partition timers", || Self { id: log.partition_id(), published: published.clone() })
+impl ObservedReplica {
+    pub(super) fn watched_task(log: &LogId, published: &Arc<PublishedView>) -> WatchedTask {
+        WatchedTask::about("partition timers", || Self {
+            id: log.partition_id(),
+            published: published.clone(),
+        })
     }
 
     /// Returns the replica's progress. The result keeps the files of deleted segments open, so the caller must drop it before

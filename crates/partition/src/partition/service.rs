@@ -18,7 +18,7 @@ use norn_log::FilePosition;
 use norn_node::{
     controller::Controller,
     rpc::{
-        topic_id, Answer, AwaitLeadersRequest, Handler, ReadProducersRequest, ReadProducersResponse,
+        topic_id, AwaitLeadersRequest, CallResult, Handler, ReadProducersRequest, ReadProducersResponse,
         ReadRecordsRequest, ReadRecordsResponse,
     },
 };
@@ -58,7 +58,11 @@ impl PartitionService {
 }
 
 impl Handler<AwaitLeadersRequest> for PartitionService {
-    async fn handle(&self, request: AwaitLeadersRequest, deadline: Instant) -> Answer<AwaitLeadersRequest> {
+    async fn handle(
+        &self,
+        request: AwaitLeadersRequest,
+        deadline: Instant,
+    ) -> CallResult<AwaitLeadersRequest> {
         let topics: Vec<_> = request.topics.iter().filter_map(|id| topic_id(id)).collect();
         let mut images = self.controller.images();
         let led = async {
@@ -72,7 +76,11 @@ impl Handler<AwaitLeadersRequest> for PartitionService {
 }
 
 impl Handler<ReadProducersRequest> for PartitionService {
-    async fn handle(&self, request: ReadProducersRequest, deadline: Instant) -> Answer<ReadProducersRequest> {
+    async fn handle(
+        &self,
+        request: ReadProducersRequest,
+        deadline: Instant,
+    ) -> CallResult<ReadProducersRequest> {
         let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
         let not_led = |_| Status::unavailable("this broker is not the partition's leader");
         let partition = self.table().resolve(None, topic, request.partition).map_err(not_led)?;
@@ -83,7 +91,7 @@ impl Handler<ReadProducersRequest> for PartitionService {
 }
 
 impl Handler<ReadRecordsRequest> for PartitionService {
-    async fn handle(&self, request: ReadRecordsRequest, deadline: Instant) -> Answer<ReadRecordsRequest> {
+    async fn handle(&self, request: ReadRecordsRequest, deadline: Instant) -> CallResult<ReadRecordsRequest> {
         let topic = topic_id(&request.topic).ok_or_else(|| Status::invalid_argument("no topic id"))?;
         let missing = || Status::unavailable("the replica is not open on this broker yet");
         let partition = self.table().resolve(None, topic, request.partition).map_err(|_| missing())?;
@@ -138,7 +146,7 @@ async fn read(
 
     let sparse_end = view.compaction.cleaned.sparse_end.0;
     let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
-    let answer = |batches| ReadRecordsResponse {
+    let response = |batches| ReadRecordsResponse {
         batches,
         is_cleaning: false,
         sparse_end,
@@ -164,7 +172,7 @@ async fn read(
         norn_env::sometimes!("repair waits until its source is compacted");
         partition.want_cleaned(cleaned);
         let is_cleaning = !view.compaction.is_paused && !view.is_offline();
-        return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..answer(Bytes::new()) });
+        return is_cleaning.then(|| ReadRecordsResponse { is_cleaning, ..response(Bytes::new()) });
     }
 
     if !view.is_position_exact {
@@ -182,10 +190,10 @@ async fn read(
     // The current view decides, since the records may be deleted during the read.
     let without_batches = || {
         let is_deleted = is_leader && offset < partition.view().stored_start;
-        ReadRecordsResponse { is_deleted, ..answer(Bytes::new()) }
+        ReadRecordsResponse { is_deleted, ..response(Bytes::new()) }
     };
     match read_batches(&records, prev).await {
-        Ok(Some((batches, _))) => Some(answer(batches)),
+        Ok(Some((batches, _))) => Some(response(batches)),
         // The log had the records, and was truncated meanwhile.
         Ok(None) if offset >= view.stored_start => None,
         Ok(None) => Some(without_batches()),

@@ -12,7 +12,7 @@ use norn_core::{
     repair::Loss,
     replica::{Action, Event, LogStatus, Message, Replica},
 };
-use norn_env::{clock, duty::Duty, pending::PendingWork};
+use norn_env::{clock, pending::PendingWork, watched_task::WatchedTask};
 use norn_log::{LogError, PartitionLog, SyncError};
 use norn_node::{
     metrics::PartitionCount,
@@ -40,7 +40,7 @@ use super::{
     producers::{
         expiry::ProducerExpiry, query::ProducerQuery, replay::forget_aborted, verifications::Verifications,
     },
-    progress::ShownReplica,
+    progress::ObservedReplica,
     read::{current_view::current_view, publisher::Publisher, view::PublishedView},
     repair::{search::SearchEnd, Consequence, Repairs},
     settings::replica_settings,
@@ -85,8 +85,8 @@ pub(super) struct PartitionState {
     /// The replica's actions, which are executed before the next event. The shard provides the buffer for each visit.
     pub actions: Vec<Action>,
     /// Reports the partition's pending work.
-    pub shown: PendingWork,
-    pub duty: Duty,
+    pub pending_work: PendingWork,
+    pub watched_task: WatchedTask,
 }
 
 impl PartitionState {
@@ -115,13 +115,13 @@ impl PartitionState {
             repairs: Repairs::default(),
             compaction: Compaction::default(),
             tiering: Tiering::default(),
-            duty: ShownReplica::duty(&context.id, &published),
+            watched_task: ObservedReplica::watched_task(&context.id, &published),
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
-            leader_status: LeaderStatus::new(context.id.clone(), context.board.clone()),
+            leader_status: LeaderStatus::new(context.id.clone(), context.shared_status.clone()),
             control,
             has_suspects: false,
             actions: vec![],
-            shown: PendingWork::of(&context.id),
+            pending_work: PendingWork::of(&context.id),
             context,
         }
     }
@@ -225,11 +225,11 @@ impl PartitionState {
                 self.producers.commit(to);
                 self.publisher.invalidate();
             }
-            Action::Answer { slot, result } => {
+            Action::Respond { slot, result } => {
                 // The view is published first, because a producer that has its response must be able to read its records.
                 self.publish();
                 let log_start = self.tiering.log_start(self.log.snapshot().view.start);
-                self.acks.answer(&self.context, slot, result, log_start);
+                self.acks.respond(&self.context, slot, result, log_start);
             }
             Action::Resign { epoch, log } => {
                 self.note_resignation();

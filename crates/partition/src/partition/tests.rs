@@ -177,7 +177,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         node: NODE,
         config,
         controller,
-        board: Arc::default(),
+        shared_status: Arc::default(),
         metrics: Metrics::new(&[]),
         free_space: FreeSpace::new(0),
         links: Links::default(),
@@ -232,11 +232,11 @@ impl Senders {
     }
 }
 
-type Answer = oneshot::Receiver<Result<Produced, ProduceError>>;
+type ProduceReceiver = oneshot::Receiver<Result<Produced, ProduceError>>;
 
-fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, Answer) {
-    let (reply, answer) = oneshot::channel();
-    (Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply }, answer)
+fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, ProduceReceiver) {
+    let (reply, response) = oneshot::channel();
+    (Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply }, response)
 }
 
 #[test]
@@ -247,9 +247,9 @@ fn appends_of_a_coordinator_are_rejected_after_a_newer_one_has_announced_itself(
         let epoch = senders.published.view().epoch;
         let announce = |incarnation| senders.partition.announce(epoch, incarnation);
         let append = |incarnation| {
-            let (produce, answer) = produce(batch(), Origin::Coordinator { epoch, incarnation }, soon());
+            let (produce, response) = produce(batch(), Origin::Coordinator { epoch, incarnation }, soon());
             senders.queue.try_send(Message::Produce(Box::new(produce))).unwrap();
-            async move { answer.await.unwrap().map(|produced| produced.base_offset).map_err(ProduceError::code) }
+            async move { response.await.unwrap().map(|produced| produced.base_offset).map_err(ProduceError::code) }
         };
         let first = CoordinatorIncarnation(1);
         let second = CoordinatorIncarnation(2);
@@ -281,15 +281,17 @@ fn during_a_write_that_hangs_control_messages_and_deadlines_are_handled() {
         state.assign(assignment.clone());
         let epoch = assignment.leader_epoch;
         let in_50_ms = clock::now() + Duration::from_millis(50);
-        let mut answers = vec![];
+        let mut responses = vec![];
         let mut write = Write::new(&state.context.config, 0, 2);
         for deadline in [in_50_ms, soon()] {
-            let (produce, answer) = produce(batch(), Origin::Client, deadline);
+            let (produce, response) = produce(batch(), Origin::Client, deadline);
             assign_offsets(&mut state, produce, &mut write);
-            answers.push(answer);
+            responses.push(response);
         }
 
-        let Ok([timed_out, mut waiting]) = <[Answer; 2]>::try_from(answers) else { unreachable!() };
+        let Ok([timed_out, mut waiting]) = <[ProduceReceiver; 2]>::try_from(responses) else {
+            unreachable!()
+        };
         let served = async {
             let end = senders.partition.announce(epoch, CoordinatorIncarnation(1)).await.unwrap();
             assert_eq!(end, Ok(Offset(4)), "the end includes the write in progress");
@@ -351,9 +353,9 @@ fn a_failed_log_frees_the_memory_of_written_records_without_a_sync() {
         let bytes: Arc<[u8]> = Arc::from(&batch().bytes[..]);
         let append = || {
             let batch = Batch { bytes: Bytes::from_owner(bytes.clone()), ..batch() };
-            let (produce, answer) = produce(batch, Origin::Client, soon());
+            let (produce, response) = produce(batch, Origin::Client, soon());
             senders.queue.try_send(Message::Produce(Box::new(produce))).unwrap();
-            answer
+            response
         };
 
         // The task takes both from the queue together. The second fails before the first is submitted to a sync.

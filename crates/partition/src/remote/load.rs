@@ -36,11 +36,11 @@ pub(super) enum Job {
 pub(super) struct Outcome {
     pub committed: Arc<Committed>,
     pub cost: Cost,
-    pub answer: Answer,
+    pub response: LoadResult,
 }
 
 /// The results of a [`Job`].
-pub(super) enum Answer {
+pub(super) enum LoadResult {
     Catalog { key: Key, result: Result<Cached, LoadError>, misses: Vec<Miss> },
     Pieces { place: Place, results: Vec<(Key, Result<Cached, LoadError>)> },
 }
@@ -63,7 +63,7 @@ impl Load {
     /// Runs the load against the store. `charges` holds the memory for each entry.
     pub async fn run(self, objects: Objects, mut charges: Vec<Charge>) -> Outcome {
         let Load { committed, job } = self;
-        let (cost, answer) = match job {
+        let (cost, response) = match job {
             Job::Pieces { place, pieces } => read_pieces(&objects, place, pieces, charges).await,
             Job::Catalog { key, misses } => {
                 let mut charge = charges.pop().expect("a catalog load has exactly one memory charge");
@@ -73,10 +73,10 @@ impl Load {
                     charge.raise_to(ENTRY_BYTES + catalog.memory());
                     (Value::Manifest(Arc::new(catalog)), Arc::new(charge))
                 });
-                (reader.cost, Answer::Catalog { key, result, misses })
+                (reader.cost, LoadResult::Catalog { key, result, misses })
             }
         };
-        Outcome { committed, cost, answer }
+        Outcome { committed, cost, response }
     }
 }
 
@@ -85,7 +85,7 @@ async fn read_pieces(
     place: Place,
     pieces: Vec<(Key, Piece)>,
     charges: Vec<Charge>,
-) -> (Cost, Answer) {
+) -> (Cost, LoadResult) {
     let name = place.name();
     let ranges: Vec<_> = pieces.iter().map(|(_, piece)| piece.range(&place)).collect();
     let deadline = objects.deadline_for(ranges.iter().map(|range| range.end - range.start).sum());
@@ -94,7 +94,7 @@ async fn read_pieces(
         Err(error) => {
             let results =
                 pieces.iter().map(|(key, _)| (*key, Err(LoadError::Store(error.clone())))).collect();
-            return (Cost { requests: 1, bytes: 0 }, Answer::Pieces { place, results });
+            return (Cost { requests: 1, bytes: 0 }, LoadResult::Pieces { place, results });
         }
     };
 
@@ -103,9 +103,9 @@ async fn read_pieces(
         let all = pieces.into_iter().zip(parts).zip(charges);
         let results =
             all.map(|(((key, piece), part), charge)| (key, piece.decode(&place, part, charge))).collect();
-        Answer::Pieces { place, results }
+        LoadResult::Pieces { place, results }
     };
-    let answer =
+    let response =
         if bytes > CHECKED_HERE_MAX { task::blocking("check an object", check).await } else { check() };
-    (Cost { requests: 1, bytes: bytes as u64 }, answer)
+    (Cost { requests: 1, bytes: bytes as u64 }, response)
 }

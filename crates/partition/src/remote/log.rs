@@ -58,7 +58,7 @@ impl OnMiss<'_> {
 }
 
 /// The result of a reader's lookup in the cache.
-enum Found {
+enum CacheLookup {
     Loaded(Value),
     /// The entry is being loaded, or this reader may not load it.
     Pending,
@@ -180,16 +180,16 @@ impl RemoteLog<'_> {
         on_miss: OnMiss<'_>,
     ) -> Result<Option<Stored>, ErrorCode> {
         match self.look_up(state, Kind::Chunk, offset, on_miss)? {
-            Found::Loaded(Value::Chunks { chunks, next }) => {
+            CacheLookup::Loaded(Value::Chunks { chunks, next }) => {
                 let index = chunks.partition_point(|records| records.chunk.next <= offset);
                 return Ok(Some(match chunks.get(index) {
                     Some(records) if records.chunk.first <= offset => Stored::Records(records.clone()),
                     later => Stored::LostUpTo(later.map_or(next, |records| records.chunk.first)),
                 }));
             }
-            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
-            Found::Pending => return Ok(None),
-            Found::NeedsLoad => {}
+            CacheLookup::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
+            CacheLookup::Pending => return Ok(None),
+            CacheLookup::NeedsLoad => {}
         }
 
         let (place, pieces) = match self.locate(state, offset, on_miss)? {
@@ -210,7 +210,7 @@ impl RemoteLog<'_> {
         on_miss: OnMiss<'_>,
     ) -> Result<Option<Located>, ErrorCode> {
         match self.look_up(state, Kind::Footer, offset, on_miss)? {
-            Found::Loaded(Value::Footer(object)) => {
+            CacheLookup::Loaded(Value::Footer(object)) => {
                 let index = object.chunks.partition_point(|(chunk, _)| chunk.next <= offset);
                 let first =
                     object.chunks.get(index).map_or(object.place.offsets.end, |(chunk, _)| chunk.first);
@@ -218,9 +218,9 @@ impl RemoteLog<'_> {
                     if first <= offset { Located::Chunk(object, index) } else { Located::LostUpTo(first) };
                 return Ok(Some(located));
             }
-            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
-            Found::Pending => return Ok(None),
-            Found::NeedsLoad => {}
+            CacheLookup::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
+            CacheLookup::Pending => return Ok(None),
+            CacheLookup::NeedsLoad => {}
         }
 
         let Some(catalog) = self.catalog(state, offset, on_miss)? else { return Ok(None) };
@@ -255,10 +255,10 @@ impl RemoteLog<'_> {
         on_miss: OnMiss<'_>,
     ) -> Result<Option<Arc<Catalog>>, ErrorCode> {
         match self.look_up(state, Kind::Manifest, offset, on_miss)? {
-            Found::Loaded(Value::Manifest(catalog)) => return Ok(Some(catalog)),
-            Found::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
-            Found::Pending => return Ok(None),
-            Found::NeedsLoad => {}
+            CacheLookup::Loaded(Value::Manifest(catalog)) => return Ok(Some(catalog)),
+            CacheLookup::Loaded(_) => unreachable!("a cache entry has the same kind as its key"),
+            CacheLookup::Pending => return Ok(None),
+            CacheLookup::NeedsLoad => {}
         }
 
         // A follower may learn its new local log start offset before its metadata image has the manifest's commit.
@@ -274,18 +274,20 @@ impl RemoteLog<'_> {
         kind: Kind,
         offset: Offset,
         on_miss: OnMiss<'_>,
-    ) -> Result<Found, ErrorCode> {
+    ) -> Result<CacheLookup, ErrorCode> {
         let committed = self.view.tier.and_then(|tier| tier.manifest);
         match state.table.get(self.source(), kind, offset, clock::now()) {
-            Lookup::Loaded((value, _)) => Ok(Found::Loaded(value)),
+            Lookup::Loaded((value, _)) => Ok(CacheLookup::Loaded(value)),
             Lookup::Loading(key) => {
                 on_miss.watch(state, key);
-                Ok(Found::Pending)
+                Ok(CacheLookup::Pending)
             }
             // A later manifest may list a repaired object.
             Lookup::Failed(error, manifest) if committed <= Some(manifest) => Err(error),
-            Lookup::Failed(..) | Lookup::Missing if matches!(on_miss, OnMiss::Nothing) => Ok(Found::Pending),
-            Lookup::Failed(..) | Lookup::Missing => Ok(Found::NeedsLoad),
+            Lookup::Failed(..) | Lookup::Missing if matches!(on_miss, OnMiss::Nothing) => {
+                Ok(CacheLookup::Pending)
+            }
+            Lookup::Failed(..) | Lookup::Missing => Ok(CacheLookup::NeedsLoad),
         }
     }
 

@@ -21,7 +21,7 @@ use tracing::warn;
 
 use super::{
     error::LoadError,
-    load::{Answer, Job, Load, Outcome},
+    load::{Job, Load, LoadResult, Outcome},
     manifests::{Committed, Miss},
     piece::{Cached, Value},
     queue::ChunkQueue,
@@ -88,24 +88,24 @@ impl State {
     }
 
     pub fn finish(&mut self, outcome: Outcome, now: Instant) {
-        let Outcome { committed, cost, answer } = outcome;
-        let has_failed = match &answer {
-            Answer::Catalog { result, .. } => result.is_err(),
-            Answer::Pieces { results, .. } => results.iter().any(|(_, result)| result.is_err()),
+        let Outcome { committed, cost, response } = outcome;
+        let has_failed = match &response {
+            LoadResult::Catalog { result, .. } => result.is_err(),
+            LoadResult::Pieces { results, .. } => results.iter().any(|(_, result)| result.is_err()),
         };
         let metrics = &self.metrics.remote_reads;
         metrics.requests.inc_by(cost.requests);
         metrics.bytes.inc_by(cost.bytes);
         metrics.errors.inc_by(has_failed.into());
 
-        let ended = invariants::ended_keys(&answer);
-        match answer {
-            Answer::Catalog { key, result, misses } => match result {
+        let ended = invariants::ended_keys(&response);
+        match response {
+            LoadResult::Catalog { key, result, misses } => match result {
                 Ok(cached) if misses.is_empty() => self.succeed(key, cached, now),
                 Err(error) if misses.is_empty() => self.fail(&committed, key, &error, now),
                 searched => self.end_search(key, searched.ok(), misses, now),
             },
-            Answer::Pieces { place, results } => {
+            LoadResult::Pieces { place, results } => {
                 let mut misses = vec![];
                 for (key, result) in results {
                     match result {

@@ -46,15 +46,15 @@ impl Waiter {
 #[derive(Default)]
 pub(super) struct Waiters {
     all: Vec<Waiter>,
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
     quick_requests: u32,
 }
 
 impl Waiters {
     pub fn add(&mut self, waiter: Waiter, now: Instant) {
-        let is_quick = self.asked_at.is_some_and(|at| now < at + OFFERED_FOR);
+        let is_quick = self.requested_at.is_some_and(|at| now < at + OFFERED_FOR);
         self.quick_requests = if is_quick { self.quick_requests.saturating_add(1) } else { 0 };
-        self.asked_at = Some(now);
+        self.requested_at = Some(now);
         self.all
             .retain(|other| other.exists() && !(other.set.ptr_eq(&waiter.set) && other.slot == waiter.slot));
         self.all.push(waiter);
@@ -66,15 +66,15 @@ impl Waiters {
         if self.all.iter().any(Waiter::exists) {
             Some(now)
         } else {
-            self.asked_at
+            self.requested_at
         }
     }
 
     /// Returns whether a reader would read the entry during its brief initial protection.
     pub fn has_fast_reader(&self, now: Instant) -> bool {
-        let Some(asked_at) = self.asked_at else { return false };
-        let waits = asked_at + WAITS_AFTER <= now && self.all.iter().any(Waiter::is_waiting);
-        let asks_often = self.quick_requests >= QUICK_REQUESTS && now < asked_at + OFFERED_FOR;
+        let Some(requested_at) = self.requested_at else { return false };
+        let waits = requested_at + WAITS_AFTER <= now && self.all.iter().any(Waiter::is_waiting);
+        let asks_often = self.quick_requests >= QUICK_REQUESTS && now < requested_at + OFFERED_FOR;
         waits || asks_often
     }
 

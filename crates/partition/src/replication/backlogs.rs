@@ -23,9 +23,9 @@ const PARTS_MAX: usize = 8;
 /// The maximum number of unacknowledged parts across all partitions and connections to one broker. That broker drops records
 /// that exceed its memory limit.
 const ALL_PARTS_MAX: usize = 32;
-/// The minimum share of `ALL_PARTS_MAX` per lane (connection). With less, a single partition could not keep its connection
+/// The minimum share of `ALL_PARTS_MAX` per connection. With less, a single partition could not keep its connection
 /// busy.
-const LANE_PARTS_MIN: usize = 4;
+const CONNECTION_PARTS_MIN: usize = 4;
 
 /// After this time without an acknowledgement, the leader must have ended the exchange, because it would otherwise have
 /// reopened it by now.
@@ -34,7 +34,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3);
 /// Debug builds check up to this number of backlogs for each write.
 const CHECKED_BACKLOGS_MAX: usize = 64;
 
-/// The large Appends of one data directory on one lane (connection).
+/// The large Appends of one data directory on one connection.
 pub(super) struct Backlogs {
     backlogs: BTreeMap<PartitionId, Backlog>,
     /// The partitions that may send a part, in this order.
@@ -75,13 +75,13 @@ impl Backlog {
 }
 
 impl Backlogs {
-    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker in `lanes` lanes, and share the limit on
+    /// Creates an empty set of backlogs. `dirs` data directories send to the same broker over this number of `connections`, and share the limit on
     /// unacknowledged parts.
-    pub fn new(dirs: usize, lanes: usize) -> Self {
+    pub fn new(dirs: usize, connections: usize) -> Self {
         let (backlogs, round_robin, paused) = Default::default();
-        let of_lane =
-            (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / lanes).max(LANE_PARTS_MIN);
-        let window = Window::new((of_lane / dirs.max(1)).max(1));
+        let of_connection = (norn_env::limit!("unacknowledged parts", ALL_PARTS_MAX, 4..12) / connections)
+            .max(CONNECTION_PARTS_MIN);
+        let window = Window::new((of_connection / dirs.max(1)).max(1));
         Backlogs {
             backlogs,
             round_robin,

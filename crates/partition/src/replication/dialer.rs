@@ -1,4 +1,4 @@
-//! Keeps the connections (lanes) to each other broker open. They open and close together, so a partition sees them as one
+//! Keeps the connections to each other broker open. They open and close together, so a partition sees them as one
 //! connection per broker.
 
 use std::{collections::BTreeMap, io};
@@ -8,14 +8,14 @@ use norn_core::health::Link;
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock,
-    rescue::{Awaited, Kind, Work},
+    stall::{Awaited, Kind, Work},
     task::{self, Handle, Tasks},
 };
 use norn_node::peers::{open, FrameSink, FrameSource, Purpose};
 use norn_protocol::types::{BrokerEpoch, NodeId};
 use tracing::debug;
 
-use super::{lane::Lane, sender, Connections, CONNECT_TIMEOUT};
+use super::{connection_id::ConnectionId, sender, Connections, CONNECT_TIMEOUT};
 
 /// A connection to the broker with this epoch.
 struct Opened {
@@ -49,11 +49,11 @@ async fn keep_connected(node: NodeId, context: Connections) {
     let mut backoff = Backoff::default();
     let reach = context.reachability.track(node, Link::Replication, 0);
     loop {
-        let error = match connect_all(node, context.threads.lanes, &context).await {
-            Ok(lanes) => {
+        let error = match connect_all(node, context.threads.replication_connections, &context).await {
+            Ok(connections) => {
                 backoff = Backoff::default();
                 reach.opened();
-                let served = serve(node, lanes, &context).await;
+                let served = serve(node, connections, &context).await;
                 if served.is_err() {
                     Work::new("send records", Awaited::Peer(node.0))
                         .report(Kind::Reconnected, clock::Duration::ZERO);
@@ -70,15 +70,15 @@ async fn keep_connected(node: NodeId, context: Connections) {
     }
 }
 
-/// Runs a task for each lane, until one of them ends.
-async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::Result<()> {
+/// Runs a task for each connection, until one of them ends.
+async fn serve(node: NodeId, connections: Vec<Opened>, context: &Connections) -> io::Result<()> {
     let link = context.links.to(node);
-    let count = lanes.len();
-    let queues = link.connected(lanes[0].epoch, count, context.dirs);
+    let count = connections.len();
+    let queues = link.connected(connections[0].epoch, count, context.dirs);
     let mut tasks = Tasks::new();
-    for (index, (Opened { source, sink, .. }, queues)) in lanes.into_iter().zip(queues).enumerate() {
-        let lane = sender::run(node, Lane { index, count }, source, sink, queues, context.clone());
-        tasks.spawn(format!("replication to node {node}, lane {index}"), lane);
+    for (index, (Opened { source, sink, .. }, queues)) in connections.into_iter().zip(queues).enumerate() {
+        let task = sender::run(node, ConnectionId { index, count }, source, sink, queues, context.clone());
+        tasks.spawn(format!("replication to node {node}, lane {index}"), task);
     }
 
     let ended = task::idle(|| format!("the end of a connection to node {node}"), tasks.join_next()).await;
@@ -86,26 +86,26 @@ async fn serve(node: NodeId, lanes: Vec<Opened>, context: &Connections) -> io::R
     ended.and_then(|(_, ended)| ended.ok()).unwrap_or(Ok(()))
 }
 
-/// Opens the first lane alone, so that a broker which is down is dialled only once.
+/// Opens the first connection alone, so that a broker which is down is dialled only once.
 async fn connect_all(node: NodeId, count: usize, context: &Connections) -> io::Result<Vec<Opened>> {
-    let connect_lane = |index| connect(node, Lane { index, count }, context);
-    let mut lanes = vec![connect_lane(0).await?];
-    lanes.extend(try_join_all((1..count).map(connect_lane)).await?);
-    if lanes.iter().all(|lane| lane.epoch == lanes[0].epoch) {
-        Ok(lanes)
+    let connect_nth = |index| connect(node, ConnectionId { index, count }, context);
+    let mut connections = vec![connect_nth(0).await?];
+    connections.extend(try_join_all((1..count).map(connect_nth)).await?);
+    if connections.iter().all(|connection| connection.epoch == connections[0].epoch) {
+        Ok(connections)
     } else {
         Err(io::Error::other(format!("two different processes answer as node {node}")))
     }
 }
 
-async fn connect(node: NodeId, lane: Lane, context: &Connections) -> io::Result<Opened> {
+async fn connect(node: NodeId, connection_id: ConnectionId, context: &Connections) -> io::Result<Opened> {
     let image = context.images.borrow().clone();
     let endpoint = image.broker(node).and_then(|broker| broker.replication.clone());
     let endpoint = endpoint.ok_or(io::ErrorKind::NotFound)?;
     let deadline = clock::now() + CONNECT_TIMEOUT;
     let (mut source, mut sink) =
         open(&context.transport, &endpoint.host, endpoint.port, Purpose::Replication, deadline).await?;
-    sink.push(context.identity.encode(lane));
+    sink.push(context.identity.encode(connection_id));
     sink.flush().await?;
 
     let (follower, _) = context.identity.decode(&source.next_by(deadline).await?)?;

@@ -16,7 +16,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 use tokio::sync::mpsc;
 
 use super::{
-    lane::{lane_of, Lane},
+    connection_id::{connection_of, ConnectionId},
     pace::{Buckets, Pace},
     read_timer::ReadTimer,
     tail::{Chunk, TailMemory},
@@ -142,7 +142,7 @@ impl Routes {
     pub fn send(&self, links: &Links, node: NodeId, message: ToReplica) {
         match self.to(node) {
             Some(link) => link.send(links.dir, message),
-            // This is the answer to a leader that this node's image does not list as a replica.
+            // This is the response to a leader that this node's image does not list as a replica.
             None => links.send(node, message),
         }
     }
@@ -151,7 +151,9 @@ impl Routes {
     pub fn delays(&self, partition: PartitionId) -> Vec<(NodeId, Duration)> {
         let delay = |link: &Arc<Link>| {
             let queues = link.queues();
-            queues.for_follower(partition).map(|lane| (link.node, lane.transit.delay(clock::now())))
+            queues
+                .for_follower(partition)
+                .map(|connection| (link.node, connection.transit.delay(clock::now())))
         };
         self.0.iter().filter_map(delay).filter(|(_, delay)| !delay.is_zero()).collect()
     }
@@ -161,7 +163,8 @@ impl Routes {
         let mut blocked = vec![];
         for link in &self.0 {
             let queues = link.queues();
-            let timer = queues.for_follower(partition).and_then(|lane| lane.read_timers.get(links.dir));
+            let timer =
+                queues.for_follower(partition).and_then(|connection| connection.read_timers.get(links.dir));
             if timer.is_some_and(|timer| timer.has_reached(time)) {
                 blocked.push(link.node);
             }
@@ -182,7 +185,7 @@ pub(super) struct Link {
     partition_count: AtomicUsize,
 }
 
-/// The queues of both directions, by the index of the lane.
+/// The queues of both directions, by the index of the connection.
 #[derive(Debug, Default)]
 struct Queues {
     /// The connections to the broker, for leaders here.
@@ -200,14 +203,14 @@ struct ToFollowers {
     transit: Arc<Transit>,
 }
 
-/// The other ends of [`ToFollowers`], for the task of its lane.
-pub(super) struct LaneQueues {
+/// The other ends of [`ToFollowers`], for the task of its connection.
+pub(super) struct ConnectionQueues {
     pub queues: Vec<DirQueue>,
     /// The messages in flight on the connection.
     pub transit: Arc<Transit>,
 }
 
-/// The messages of one data directory on one lane, and the timer for the reads of their records.
+/// The messages of one data directory on one connection, and the timer for the reads of their records.
 pub(super) struct DirQueue {
     pub messages: mpsc::Receiver<Queued>,
     pub read_timer: Arc<ReadTimer>,
@@ -223,11 +226,11 @@ struct Watchers {
 
 impl Queues {
     fn for_follower(&self, partition: PartitionId) -> Option<&ToFollowers> {
-        self.to_followers.get(lane_of(partition, self.to_followers.len()))
+        self.to_followers.get(connection_of(partition, self.to_followers.len()))
     }
 
     fn for_leader(&self, partition: PartitionId) -> Option<&mpsc::Sender<ToReplica>> {
-        self.to_leaders.get(lane_of(partition, self.to_leaders.len()))?.as_ref()
+        self.to_leaders.get(connection_of(partition, self.to_leaders.len()))?.as_ref()
     }
 }
 
@@ -269,16 +272,16 @@ impl Link {
         let partition = message.partition;
         // The send may fail, because the protocol tolerates lost messages.
         let _sent = if is_of_leader {
-            let queue = queues.for_follower(partition).and_then(|lane| lane.queues.get(dir));
+            let queue = queues.for_follower(partition).and_then(|connection| connection.queues.get(dir));
             queue.is_some_and(|queue| self.try_send(queue, (message, clock::now())))
         } else {
             queues.for_leader(partition).is_some_and(|queue| self.try_send(queue, message))
         };
     }
 
-    /// Records that the lanes to the broker with this epoch are open. Returns each lane's queues, one for each data directory.
-    pub fn connected(&self, epoch: BrokerEpoch, lanes: usize, dirs: usize) -> Vec<LaneQueues> {
-        let lane = |_| {
+    /// Records that the connections to the broker with this epoch are open. Returns each connection's queues, one for each data directory.
+    pub fn connected(&self, epoch: BrokerEpoch, connections: usize, dirs: usize) -> Vec<ConnectionQueues> {
+        let connection = |_| {
             let mut senders = vec![];
             let mut read_timers = vec![];
             let mut queues = vec![];
@@ -292,12 +295,12 @@ impl Link {
 
             let transit = Arc::new(Transit::default());
             let to_followers = ToFollowers { queues: senders, read_timers, transit: transit.clone() };
-            (to_followers, LaneQueues { queues, transit })
+            (to_followers, ConnectionQueues { queues, transit })
         };
-        let (to_followers, lanes) = (0..lanes).map(lane).unzip();
+        let (to_followers, connections) = (0..connections).map(connection).unzip();
         self.queues_mut().to_followers = to_followers;
         self.notify(Some(epoch));
-        lanes
+        connections
     }
 
     /// Records that the connections to the broker are closed.
@@ -319,25 +322,26 @@ impl Link {
         self.partition_count.store(watchers.partitions.len(), Relaxed);
     }
 
-    /// Records a connection from the broker, and returns its queue. It replaces the lane's earlier connection, or all
-    /// connections if the number of lanes has changed.
-    pub fn accepted(&self, lane: Lane) -> mpsc::Receiver<ToReplica> {
+    /// Records a connection from the broker, and returns its queue. It replaces the earlier connection with this id, or all
+    /// connections if the number of connections has changed.
+    pub fn accepted(&self, connection_id: ConnectionId) -> mpsc::Receiver<ToReplica> {
         let (sender, queue) = mpsc::channel(QUEUE_LEN_MAX);
         let mut queues = self.queues_mut();
-        if queues.to_leaders.len() != lane.count {
-            queues.to_leaders = vec![None; lane.count];
+        if queues.to_leaders.len() != connection_id.count {
+            queues.to_leaders = vec![None; connection_id.count];
         }
-        queues.to_leaders[lane.index] = Some(sender);
+        queues.to_leaders[connection_id.index] = Some(sender);
         drop(queues);
-        self.accepted_changed(lane);
+        self.accepted_changed(connection_id);
         queue
     }
 
-    /// Tells the partitions of a lane that its connection from the broker has opened or closed.
-    pub fn accepted_changed(&self, lane: Lane) {
+    /// Tells the partitions of a connection from the broker that it has opened or closed.
+    pub fn accepted_changed(&self, connection_id: ConnectionId) {
         let watchers = self.watchers();
-        let of_lane = watchers.partitions.iter().filter(|(partition, _)| lane.carries(*partition));
-        for control in of_lane.filter_map(|(_, control)| control.upgrade()) {
+        let of_connection =
+            watchers.partitions.iter().filter(|(partition, _)| connection_id.carries(*partition));
+        for control in of_connection.filter_map(|(_, control)| control.upgrade()) {
             control.accepted_changed();
         }
     }
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn the_opens_of_all_partitions_fit_into_the_queues_of_their_lanes() {
+    fn the_opens_of_all_partitions_fit_into_the_queues_of_their_connections() {
         run(|| async {
             let links = Links::default();
             let control = Arc::new(ControlMailbox::default());
@@ -373,15 +377,15 @@ mod tests {
                 Routes::default().watch(&links, PEER, (TopicId::NONE, PartitionIndex(partition)), &control);
             }
 
-            let lanes = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
+            let connections = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
             for partition in partitions.clone() {
                 links.send(PEER, message(partition, Body::Open { partition_epoch: PartitionEpoch(0) }));
             }
 
             let mut count = 0;
-            for (index, mut lane) in lanes.into_iter().enumerate() {
-                while let Ok((open, _)) = lane.queues[0].messages.try_recv() {
-                    assert_eq!(lane_of(open.partition, 2), index);
+            for (index, mut connection) in connections.into_iter().enumerate() {
+                while let Ok((open, _)) = connection.queues[0].messages.try_recv() {
+                    assert_eq!(connection_of(open.partition, 2), index);
                     count += 1;
                 }
             }
@@ -395,8 +399,8 @@ mod tests {
             let links = Links::default();
             let control = Arc::new(ControlMailbox::default());
             let link = links.to(PEER);
-            let lanes = link.connected(BrokerEpoch(1), 1, 1);
-            let answers = link.accepted(Lane::ONLY);
+            let connections = link.connected(BrokerEpoch(1), 1, 1);
+            let responses = link.accepted(ConnectionId::ONLY);
             for partition in 0..100 {
                 link.watch((TopicId::NONE, PartitionIndex(partition)), &control);
             }
@@ -406,7 +410,7 @@ mod tests {
                 links.send(PEER, message(0, Body::Open { partition_epoch: PartitionEpoch(0) }));
                 links.send(PEER, message(0, Body::NotYet));
             }
-            assert_eq!((lanes[0].queues[0].messages.len(), answers.len()), (len, len));
+            assert_eq!((connections[0].queues[0].messages.len(), responses.len()), (len, len));
         });
     }
 
@@ -418,7 +422,7 @@ mod tests {
             let partition = (TopicId::NONE, PartitionIndex(0));
             let mut routes = Routes::default();
             routes.watch(&links, PEER, partition, &control);
-            let lanes = links.to(PEER).connected(BrokerEpoch(1), 1, 2);
+            let connections = links.to(PEER).connected(BrokerEpoch(1), 1, 2);
             let blocked = |dir, time| routes.blocked_by_read(&links.in_dir(dir), partition, time);
 
             let read = async {
@@ -426,24 +430,24 @@ mod tests {
                 assert!(blocked(1, Duration::from_secs(60)).is_empty());
                 assert!(blocked(0, Duration::ZERO).is_empty());
             };
-            lanes[0].queues[1].read_timer.time(read).await;
+            connections[0].queues[1].read_timer.time(read).await;
             assert!(blocked(1, Duration::ZERO).is_empty());
         });
     }
 
     #[test]
-    fn a_connection_replaces_that_of_its_lane_or_all_of_another_number() {
+    fn a_connection_replaces_that_with_its_id_or_all_of_another_number() {
         run(|| async {
             let links = Links::default();
             let partition = (TopicId::NONE, PartitionIndex(1));
             let link = links.to(PEER);
-            let only = link.accepted(Lane::ONLY);
-            let first = link.accepted(Lane { index: 0, count: 2 });
+            let only = link.accepted(ConnectionId::ONLY);
+            let first = link.accepted(ConnectionId { index: 0, count: 2 });
             assert!(only.is_closed() && !links.is_accepted(PEER, partition));
-            let [replaced, mut second] = [(); 2].map(|()| link.accepted(Lane { index: 1, count: 2 }));
+            let [replaced, mut second] = [(); 2].map(|()| link.accepted(ConnectionId { index: 1, count: 2 }));
             assert!(replaced.is_closed() && !first.is_closed() && links.is_accepted(PEER, partition));
             links.send(PEER, message(1, Body::NotYet));
-            assert_eq!(second.try_recv().map(|answer| answer.partition), Ok(partition));
+            assert_eq!(second.try_recv().map(|response| response.partition), Ok(partition));
         });
     }
 }

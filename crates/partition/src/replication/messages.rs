@@ -6,7 +6,7 @@ mod golden_tests;
 use std::{io, time::Duration};
 
 use bytes::Bytes;
-use norn_config::LANES_MAX;
+use norn_config::REPLICATION_CONNECTIONS_MAX;
 use norn_core::{
     metadata::PartitionEpoch,
     replica::{Append, Body, DiskReport, DiskStatus, EpochEnd, EpochStart, LeaderCleaned, Message, OpenId},
@@ -18,7 +18,7 @@ use norn_protocol::{
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{continues, lane::Lane, Identity};
+use super::{connection_id::ConnectionId, continues, Identity};
 
 /// The version of these frames.
 const VERSION: u32 = 1;
@@ -34,10 +34,10 @@ struct IdentityFields {
     #[prost(string, tag = "4")]
     cluster_id: String,
     #[prost(uint32, tag = "5")]
-    lane: u32,
-    /// The number of lanes minus one. If a broker has only one connection, both fields are thus 0 and are not encoded.
+    connection_id: u32,
+    /// The number of connections minus one. If a broker has only one connection, both fields are thus 0 and are not encoded.
     #[prost(uint32, tag = "6")]
-    last_lane: u32,
+    last_connection: u32,
     /// The id of the process; empty from a node before version 0.4.
     #[prost(bytes = "vec", tag = "7")]
     incarnation: Vec<u8>,
@@ -128,7 +128,7 @@ fn decode_status(field: Option<u32>) -> DiskStatus {
 }
 
 impl Identity {
-    pub(super) fn encode(&self, lane: Lane) -> Bytes {
+    pub(super) fn encode(&self, connection_id: ConnectionId) -> Bytes {
         let node = self.node.0;
         let broker_epoch = self.broker_epoch.0;
         IdentityFields {
@@ -136,8 +136,8 @@ impl Identity {
             node,
             broker_epoch,
             cluster_id: self.cluster_id.clone(),
-            lane: lane.index as u32,
-            last_lane: lane.count as u32 - 1,
+            connection_id: connection_id.index as u32,
+            last_connection: connection_id.count as u32 - 1,
             incarnation: self.incarnation.map(|id| id.as_bytes().to_vec()).unwrap_or_default(),
         }
         .encode_to_vec()
@@ -145,7 +145,7 @@ impl Identity {
     }
 
     /// Reads the first frame of the other broker, which has to be of the same cluster.
-    pub(super) fn decode(&self, frame: &[u8]) -> io::Result<(Identity, Lane)> {
+    pub(super) fn decode(&self, frame: &[u8]) -> io::Result<(Identity, ConnectionId)> {
         let fields = IdentityFields::decode(frame).map_err(|error| invalid(error.to_string()))?;
         if fields.version != VERSION {
             return Err(invalid(format!(
@@ -158,9 +158,9 @@ impl Identity {
             return Err(invalid(format!("node {} belongs to cluster {}", fields.node, fields.cluster_id)));
         }
 
-        let index = fields.lane as usize;
-        let last = fields.last_lane as usize;
-        if index > last || last >= LANES_MAX {
+        let index = fields.connection_id as usize;
+        let last = fields.last_connection as usize;
+        if index > last || last >= REPLICATION_CONNECTIONS_MAX {
             return Err(invalid(format!(
                 "node {} opened replication connection {index}, with an invalid index or range 0 to {last}",
                 fields.node
@@ -172,7 +172,7 @@ impl Identity {
         let incarnation = Uuid::from_slice(&fields.incarnation).ok();
         Ok((
             Identity { node, broker_epoch, incarnation, cluster_id: fields.cluster_id },
-            Lane { index, count: last + 1 },
+            ConnectionId { index, count: last + 1 },
         ))
     }
 }
@@ -408,17 +408,22 @@ mod tests {
     }
 
     #[test]
-    fn an_only_lane_is_not_encoded_and_an_impossible_one_is_rejected() {
+    fn an_only_connection_is_not_encoded_and_an_impossible_one_is_rejected() {
         let own = Identity {
             node: NodeId(2),
             broker_epoch: BrokerEpoch(3),
             incarnation: None,
             cluster_id: "c".into(),
         };
-        assert_eq!(&own.encode(Lane::ONLY)[..], b"\x08\x01\x10\x02\x18\x03\x22\x01c");
-        let read = |index, count| own.decode(&own.encode(Lane { index, count })).ok().map(|(_, lane)| lane);
-        assert_eq!([read(0, 1), read(2, 3)], [Some(Lane::ONLY), Some(Lane { index: 2, count: 3 })]);
-        assert_eq!([read(3, 3), read(0, LANES_MAX + 1)], [None; 2]);
+        assert_eq!(&own.encode(ConnectionId::ONLY)[..], b"\x08\x01\x10\x02\x18\x03\x22\x01c");
+        let read = |index, count| {
+            own.decode(&own.encode(ConnectionId { index, count })).ok().map(|(_, connection)| connection)
+        };
+        assert_eq!(
+            [read(0, 1), read(2, 3)],
+            [Some(ConnectionId::ONLY), Some(ConnectionId { index: 2, count: 3 })]
+        );
+        assert_eq!([read(3, 3), read(0, REPLICATION_CONNECTIONS_MAX + 1)], [None; 2]);
     }
 
     #[test]

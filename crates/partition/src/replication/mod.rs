@@ -1,6 +1,6 @@
 //! Replication of partitions between brokers.
 //!
-//! A broker opens several connections (`lane`) to each other broker, and sends its leaders' messages to their followers over
+//! A broker opens several connections (`connection_id`) to each other broker, and sends its leaders' messages to their followers over
 //! them. Acknowledgements come back on the same connection. The tasks here only carry messages: `norn_core::replica`, in the
 //! partitions' tasks, decides what to send, truncate and acknowledge.
 //!
@@ -15,9 +15,9 @@
 //! - `read_timer` tells leaders when their followers wait for a read of the leader's disk.
 
 mod backlogs;
+mod connection_id;
 mod delivery;
 mod dialer;
-mod lane;
 mod links;
 mod messages;
 mod pace;
@@ -45,7 +45,7 @@ use norn_config::Threads;
 use norn_core::metadata::Image;
 use norn_env::{
     clock::{Duration, Instant},
-    rescue::{Awaited, Work},
+    stall::{Awaited, Work},
     task,
 };
 use norn_node::{
@@ -60,8 +60,7 @@ use uuid::Uuid;
 
 use crate::partition::PartitionTable;
 
-/// After this idle time, the leader's side of a connection sends an empty frame, and the follower's side sends a receipt (a
-/// transport-level ack).
+/// After this idle time, the leader's side of a connection sends an empty frame, and the follower's side sends a transport ack.
 const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// A connection ends if no byte has arrived for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);

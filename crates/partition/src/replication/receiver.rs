@@ -20,11 +20,11 @@ use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::{
+    connection_id::ConnectionId,
     delivery::pass_all,
-    lane::Lane,
     links::ToReplica,
     messages::{encode, Received},
-    transit::receipt,
+    transit::transport_ack,
     Connections, CONNECT_TIMEOUT, IDLE_INTERVAL, SILENCE_MAX,
 };
 use crate::partition::{PartitionTable, ReceivedAppend};
@@ -62,30 +62,30 @@ impl Receiver {
         peers: &PeerContext,
     ) -> io::Result<()> {
         let Connections { identity, links, images, partitions, .. } = &self.connections;
-        let (leader, lane) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
+        let (leader, connection_id) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
         if let Err(error) = self.connections.check_registered(&leader, clock::now() + CONNECT_TIMEOUT).await {
             // If the process has completed the peer handshake with this one, it is merely ahead of the image, or about to exit.
             if leader.incarnation.is_some_and(|incarnation| !peers.knows(leader.node.0 as u64, incarnation)) {
-                peers.strangers.refused(
+                peers.unknown_peers.refused(
                     leader.node,
                     "it tried to replicate records, but is not registered in this cluster",
                 );
             }
             return Err(error);
         }
-        sink.push(identity.encode(Lane::ONLY));
+        sink.push(identity.encode(ConnectionId::ONLY));
         sink.flush().await?;
 
         let node = leader.node;
         norn_env::sometimes!("connected for replication");
         debug!(%node, "replicating from another broker");
         source.accept_any_length();
-        if lane.index > 0 {
+        if connection_id.index > 0 {
             norn_env::sometimes!("replication in several lanes");
         }
 
         let link = links.to(node);
-        let queue = link.accepted(lane);
+        let queue = link.accepted(connection_id);
         let messages = AtomicU32::new(0);
         let arrived = |_: Option<&Received>| {
             let _ = messages.fetch_add(1, Relaxed);
@@ -95,10 +95,10 @@ impl Receiver {
         let replaced = async { images.wait_for(|image| !leader.is_registered(image)).await.is_ok() };
         let ended = select! {
             true = replaced => Err(io::Error::other(format!("the registration of node {node} has ended"))),
-            ended = answer_all(node, queue, sink, &messages) => ended,
+            ended = respond_to_all(node, queue, sink, &messages) => ended,
             ended = pass_all(source, partitions.clone(), arrived, pass) => ended,
         };
-        link.accepted_changed(lane);
+        link.accepted_changed(connection_id);
         ended
     }
 
@@ -155,16 +155,16 @@ impl Receiver {
     }
 }
 
-/// Sends the followers' answers, and transport-level acks (receipts) for the `messages` that have arrived.
-async fn answer_all(
+/// Sends the followers' answers, and transport-level acks for the `messages` that have arrived.
+async fn respond_to_all(
     node: NodeId,
     mut queue: mpsc::Receiver<ToReplica>,
     mut sink: FrameSink,
     messages: &AtomicU32,
 ) -> io::Result<()> {
-    let mut receipt_at = clock::now();
+    let mut transport_ack_at = clock::now();
     loop {
-        let idle = clock::wait_until(receipt_at, queue.recv());
+        let idle = clock::wait_until(transport_ack_at, queue.recv());
         match task::idle(|| format!("answers for node {node}"), idle).await {
             Ok(Some(first)) => {
                 task::gather().await;
@@ -178,9 +178,9 @@ async fn answer_all(
             Ok(None) => return Ok(()),
             Err(_) => {}
         }
-        if receipt_at <= clock::now() {
-            receipt_at = clock::now() + IDLE_INTERVAL;
-            sink.push(receipt(messages.load(Relaxed)));
+        if transport_ack_at <= clock::now() {
+            transport_ack_at = clock::now() + IDLE_INTERVAL;
+            sink.push(transport_ack(messages.load(Relaxed)));
         }
         sink.flush().await?;
     }

@@ -10,8 +10,9 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Instant},
-    rescue::{Awaited, Kind, Work},
-    select, task,
+    select,
+    stall::{Awaited, Kind, Work},
+    task,
 };
 use norn_log::ReadError;
 use norn_node::{
@@ -23,14 +24,14 @@ use tokio::sync::mpsc;
 
 use super::{
     backlogs::{Acknowledgements, Backlogs},
+    connection_id::ConnectionId,
     delivery::pass_all,
-    lane::Lane,
-    links::{DirQueue, LaneQueues, Queued, Records, ToReplica},
+    links::{ConnectionQueues, DirQueue, Queued, Records, ToReplica},
     messages::{encode, Received},
     read_timer::ReadTimer,
     records::{first_batch, from_tail, read_up_to},
     throttle::{Throttler, REVIEW_INTERVAL},
-    transit::{as_receipt, Transit},
+    transit::{as_transport_ack, Transit},
     Connections, IDLE_INTERVAL,
 };
 use crate::partition::PartitionTable;
@@ -38,36 +39,36 @@ use crate::partition::PartitionTable;
 /// A write takes no further message from the queue once its frames have this size.
 const BYTES_PER_WRITE: usize = 1 << 20;
 
-/// Sends the messages of a lane's queues, and passes the answers to their partitions, until the connection ends.
+/// Sends the messages of a connection's queues, and passes the responses to their partitions, until the connection ends.
 pub(super) async fn run(
     node: NodeId,
-    lane: Lane,
+    connection_id: ConnectionId,
     source: FrameSource,
     sink: FrameSink,
-    lane_queues: LaneQueues,
+    connection_queues: ConnectionQueues,
     context: Connections,
 ) -> io::Result<()> {
-    let LaneQueues { queues, transit } = lane_queues;
+    let ConnectionQueues { queues, transit } = connection_queues;
     let arrived = |received: Option<&Received>| {
-        if let Some(messages) = received.and_then(as_receipt) {
+        if let Some(messages) = received.and_then(as_transport_ack) {
             transit.arrived(messages, clock::now());
         }
     };
     let acknowledgements: Vec<_> = queues.iter().map(|_| Acknowledgements::default()).collect();
-    let pass_answer = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
+    let pass_response = |received, table: &PartitionTable| pass(node, received, table, &acknowledgements);
     let (writer, frames) = mpsc::channel(1);
     let senders = queues.into_iter().zip(&acknowledgements).map(|(queue, acknowledgements)| {
-        send_all(node, lane, queue, writer.clone(), acknowledgements, &transit, &context)
+        send_all(node, connection_id, queue, writer.clone(), acknowledgements, &transit, &context)
     });
     select! {
         // The link has closed its queues.
         _ = join_all(senders) => Ok(()),
         ended = write_all(node, frames, sink, &transit) => ended,
-        ended = pass_all(source, context.partitions.clone(), arrived, pass_answer) => ended,
+        ended = pass_all(source, context.partitions.clone(), arrived, pass_response) => ended,
     }
 }
 
-/// Passes a follower's answer to its partition. Returns the answer to an Open if the partition is not open for requests yet.
+/// Passes a follower's response to its partition. Returns the response to an Open if the partition is not open for requests yet.
 fn pass(
     node: NodeId,
     received: Received,
@@ -131,7 +132,7 @@ async fn write_all(
 /// since a disk that does not respond must not delay the partitions of another one.
 async fn send_all(
     node: NodeId,
-    lane: Lane,
+    connection_id: ConnectionId,
     dir_queue: DirQueue,
     writer: mpsc::Sender<Frames>,
     acknowledgements: &Acknowledgements,
@@ -139,14 +140,14 @@ async fn send_all(
     context: &Connections,
 ) {
     let DirQueue { messages: mut queue, read_timer } = dir_queue;
-    let mut backlogs = Backlogs::new(context.dirs, lane.count);
-    let mut throttler = Throttler::new(node, lane.count, context);
+    let mut backlogs = Backlogs::new(context.dirs, connection_id.count);
+    let mut throttler = Throttler::new(node, connection_id.count, context);
     let mut checked_at = clock::now();
     let mut has_released = false;
-    let shown = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
+    let pending_work = norn_env::pending::PendingWork::of(format_args!("replication to node {node}"));
     loop {
         backlogs.assert_at_rest();
-        shown.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
+        pending_work.show(|| [("long Appends", usize::from(!backlogs.is_empty()))]);
         let mut is_timer = false;
         let mut next = if backlogs.can_send() || has_released {
             queue.try_recv().ok()
@@ -469,7 +470,7 @@ mod tests {
             let context = context().await;
             let acks = Acknowledgements::default();
             let transit = Transit::default();
-            let sender = send_all(NodeId(2), Lane::ONLY, queue, writer, &acks, &transit, &context);
+            let sender = send_all(NodeId(2), ConnectionId::ONLY, queue, writer, &acks, &transit, &context);
             let exchange = async move {
                 leader.try_send(queued(Body::Append(append), Some(records))).unwrap();
                 assert_eq!(written.recv().await.unwrap().bytes / RECORD_BYTES, 1);

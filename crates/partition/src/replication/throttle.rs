@@ -16,11 +16,11 @@ pub(super) const REVIEW_INTERVAL: Duration = Duration::from_millis(25);
 /// The minimum interval between counts of the leaders that share a follower's rate.
 const COUNT_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Decides when the throttled Appends of one data directory are sent in one lane.
+/// Decides when the throttled Appends of one data directory are sent in one connection.
 pub(super) struct Throttler<'a> {
     pub follower: NodeId,
-    /// The number of lanes to that broker, which share a bucket's burst.
-    lanes: u64,
+    /// The number of connections to that broker, which share a bucket's burst.
+    connections: u64,
     pub context: &'a Connections,
     /// The rates, with the index of the image that they are from.
     rates: Option<(u64, Rates)>,
@@ -33,13 +33,13 @@ pub(super) struct Throttler<'a> {
 }
 
 impl<'a> Throttler<'a> {
-    pub fn new(follower: NodeId, lanes: usize, context: &'a Connections) -> Self {
+    pub fn new(follower: NodeId, connections: usize, context: &'a Connections) -> Self {
         let sources = Sources::default();
         let totals = BTreeMap::new();
         let reviewed_at = clock::now();
         Throttler {
             follower,
-            lanes: lanes as u64,
+            connections: connections as u64,
             context,
             rates: None,
             sources,
@@ -89,8 +89,9 @@ impl<'a> Throttler<'a> {
 
     /// Returns the maximum bytes of records per message under these limits.
     pub fn message_bytes(&self, limits: Limits) -> u64 {
-        self.rates
-            .map_or(u64::MAX, |(_, rates)| rates.message_bytes(limits, self.sources).div_ceil(self.lanes))
+        self.rates.map_or(u64::MAX, |(_, rates)| {
+            rates.message_bytes(limits, self.sources).div_ceil(self.connections)
+        })
     }
 
     /// Charges the bytes that were sent to each of these limits.

@@ -1,20 +1,20 @@
 //! Measures how long messages take to reach a follower's broker, so that leaders do not mistake a slow link
 //! for a lost message.
 //!
-//! A leader that gets no answer for 1 s opens a new exchange, and the follower then ignores the messages of
+//! A leader that gets no response for 1 s opens a new exchange, and the follower then ignores the messages of
 //! the old one. On a slow link, those messages are not lost but queued, in buffers that the sender cannot
 //! see. With a fixed timeout, each retry would invalidate the records in transit and add more to the queue.
 //!
-//! The receiving broker therefore sends transport-level acks, called receipts, with the number of messages
+//! The receiving broker therefore sends transport acks with the number of messages
 //! that have arrived on the connection. The sender remembers when it queued each write. The delay is the age
-//! of the oldest unconfirmed write, or the transit time that the last receipt showed, whichever is longer.
+//! of the oldest unconfirmed write, or the transit time that the last transport ack showed, whichever is longer.
 //! Leaders extend their timeouts by the part of that delay which exceeds the normal interval between
-//! receipts.
+//! transport acks.
 //!
-//! Receipts affect only the timing of retries. They do not say that a record was written, and never advance
+//! Transport acks affect only the timing of retries. They do not say that a record was written, and never advance
 //! the high watermark.
 //!
-//! A receipt is encoded as a `NotYet` for a partition that cannot exist.
+//! A transport ack is encoded as a `NotYet` for a partition that cannot exist.
 
 use std::collections::VecDeque;
 
@@ -31,24 +31,24 @@ use super::{
 
 /// A write that follows the previous one within this time counts as a part of it.
 const RESOLUTION: Duration = Duration::from_millis(50);
-/// The maximum number of tracked writes without a receipt. Later writes are merged into the last one.
+/// The maximum number of tracked writes without a transport ack. Later writes are merged into the last one.
 const WRITES_MAX: usize = 4096;
 
-/// A receipt is encoded as an answer for a partition that cannot exist.
+/// A transport ack is encoded as a response for a partition that cannot exist.
 const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
 
 /// The frame which says how many messages have arrived on this connection. The number wraps.
-pub(super) fn receipt(messages: u32) -> Bytes {
+pub(super) fn transport_ack(messages: u32) -> Bytes {
     let id = OpenId { leader_epoch: LeaderEpoch::NONE, attempt: messages };
     encode(NO_PARTITION, &Message { id, body: Body::NotYet })
 }
 
-/// The number in a receipt; `None` for any other message.
-pub(super) fn as_receipt(received: &Received) -> Option<u32> {
+/// The number in a transport ack; `None` for any other message.
+pub(super) fn as_transport_ack(received: &Received) -> Option<u32> {
     (received.partition == NO_PARTITION).then_some(received.message.id.attempt)
 }
 
-/// The messages of one connection that have no receipt yet. The connection's task changes it, and partitions read it.
+/// The messages of one connection that have no transport ack yet. The connection's task changes it, and partitions read it.
 #[derive(Debug, Default)]
 pub(super) struct Transit(Mutex<State>);
 
@@ -57,8 +57,8 @@ struct State {
     sent: u32,
     /// For each write, the time at which its oldest message was queued, and the sequence number of its last message.
     writes: VecDeque<(Instant, u32)>,
-    /// The longest transit time among the messages of the last receipt, whose answers may still be pending. It is `None` before
-    /// the first receipt.
+    /// The longest transit time among the messages of the last transport ack, whose responses may still be pending. It is `None` before
+    /// the first transport ack.
     last_transit: Option<Duration>,
 }
 
@@ -79,7 +79,7 @@ impl Transit {
         }
     }
 
-    /// Records a receipt. `messages` is the number of messages that have arrived on this connection.
+    /// Records a transport ack. `messages` is the number of messages that have arrived on this connection.
     pub fn arrived(&self, messages: u32, now: Instant) {
         let mut state = self.state();
         let oldest = state.writes.front().map(|(at, _)| *at);
@@ -97,7 +97,7 @@ impl Transit {
         state.last_transit = Some(now.saturating_duration_since(arrived_from));
     }
 
-    /// Returns how much longer a message currently takes than on an uncongested link, where its receipt arrives within
+    /// Returns how much longer a message currently takes than on an uncongested link, where its transport ack arrives within
     /// [`IDLE_INTERVAL`].
     pub fn delay(&self, now: Instant) -> Duration {
         let state = self.state();
@@ -115,7 +115,7 @@ mod tests {
     const FREE: Duration = Duration::from_millis(550);
 
     #[test]
-    fn the_delay_is_that_of_the_oldest_message_until_the_receipt_after_its_own() {
+    fn the_delay_is_that_of_the_oldest_message_until_the_transport_ack_after_its_own() {
         let transit = Transit::default();
         let start = norn_env::clock::now();
         // The count wraps between the two writes.
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broker_that_sends_no_receipts_delays_nothing_and_costs_little() {
+    fn a_broker_that_sends_no_transport_acks_delays_nothing_and_costs_little() {
         let transit = Transit::default();
         let start = norn_env::clock::now();
         for second in 0..10_000 {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_receipt_is_a_message_of_a_known_kind() {
-        assert_eq!(as_receipt(&decode(receipt(u32::MAX)).unwrap()), Some(u32::MAX));
+    fn a_transport_ack_is_a_message_of_a_known_kind() {
+        assert_eq!(as_transport_ack(&decode(transport_ack(u32::MAX)).unwrap()), Some(u32::MAX));
     }
 }

@@ -124,8 +124,11 @@ fn fetch_0_to_3() {
         let fetch: FetchRequest = request(ApiKey::Fetch, version).decode_body().unwrap();
         let max_bytes = if version == 3 { 5000 } else { i32::MAX };
         assert_eq!((fetch.max_wait_ms, fetch.min_bytes, fetch.max_bytes), (500, 1, max_bytes));
-        let asked = &fetch.topics[0].partitions[0];
-        assert_eq!((asked.partition, asked.fetch_offset, asked.partition_max_bytes), (7, 41, 1000));
+        let requested = &fetch.topics[0].partitions[0];
+        assert_eq!(
+            (requested.partition, requested.fetch_offset, requested.partition_max_bytes),
+            (7, 41, 1000)
+        );
         let partition = FetchedPartition::<()> {
             error: None,
             high_watermark: Offset(42),
@@ -144,12 +147,12 @@ fn fetch_0_to_3() {
 #[test]
 fn list_offsets_0() {
     let list: ListOffsetsRequest = request(ApiKey::ListOffsets, 0).decode_body().unwrap();
-    let asked: Vec<_> = list.topics[0]
+    let requested: Vec<_> = list.topics[0]
         .partitions
         .iter()
         .map(|partition| (partition.partition_index, partition.timestamp))
         .collect();
-    assert_eq!(asked, [(7, -2), (8, -1)]);
+    assert_eq!(requested, [(7, -2), (8, -1)]);
 
     let partitions = [(7, 0, 41), (8, 6, -1)].map(|(index, error, offset)| {
         ListOffsetsPartitionResponse::default()
@@ -168,8 +171,8 @@ fn offset_commit_1() {
     let commit: OffsetCommitRequest = request(ApiKey::OffsetCommit, 1).decode_body().unwrap();
     assert_eq!((commit.group_id.as_str(), commit.member_id.as_str()), ("g", "m"));
     assert_eq!((commit.generation_id_or_member_epoch, commit.retention_time_ms), (3, -1));
-    let asked = &commit.topics[0].partitions[0];
-    assert_eq!((asked.committed_offset, asked.committed_metadata.as_deref()), (41, Some("note")));
+    let requested = &commit.topics[0].partitions[0];
+    assert_eq!((requested.committed_offset, requested.committed_metadata.as_deref()), (41, Some("note")));
     let partition = OffsetCommitResponsePartition::default().with_partition_index(7).with_error_code(22);
     let topic =
         OffsetCommitResponseTopic::default().with_name(topic_name("t")).with_partitions(vec![partition]);

@@ -91,8 +91,8 @@ fn the_size_of_a_tagged_field_follows_its_content() {
 fn a_replaced_string_is_no_longer_than_a_string_may_be() {
     let long = vec![0xff; i16::MAX as usize];
     let body = [1_i32.to_be_bytes().to_vec(), short(&long)].concat();
-    let asked: MetadataRequest = head(ApiKey::Metadata, 1, &long, &body).decode_body().unwrap();
-    let name = asked.topics.unwrap()[0].name.clone().unwrap();
+    let request: MetadataRequest = head(ApiKey::Metadata, 1, &long, &body).decode_body().unwrap();
+    let name = request.topics.unwrap()[0].name.clone().unwrap();
     assert_eq!(name.len(), 3 * (i16::MAX as usize / 3));
     assert!(name.chars().all(|c| c == '\u{fffd}'));
 }

@@ -39,7 +39,7 @@ impl<S: StateMachine> Core<S> {
 
         // Published first, so that a caller with a result sees a state that includes it.
         self.machine.publish();
-        actions.extend(results.into_iter().map(|(token, result)| Action::Answer(token, Ok(result))));
+        actions.extend(results.into_iter().map(|(token, result)| Action::Respond(token, Ok(result))));
         self.node.advance_apply_to(self.applied.0);
         let is_leaderless = self.node.raft.leader_id == raft::INVALID_ID;
         if has_change && is_leaderless && self.in_flight.is_empty() && self.alone() {
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::config::QuorumConfig;
     use crate::error::ProposeError;
-    use crate::replay::{Replayed, FOUNDING};
+    use crate::replay::{Replayed, BOOTSTRAP_ENTRY};
     use crate::replicated::Replicated;
     use crate::tests::Log;
     use raft::eraftpb::{ConfChangeSingle, ConfChangeType, HardState, SnapshotMetadata};
@@ -112,7 +112,7 @@ mod tests {
         let mut snapshot = SnapshotMetadata { index: 1, term: 1, ..SnapshotMetadata::default() };
         snapshot.mut_conf_state().voters.push(1);
         let hard_state = HardState { term: 1, commit: 2, ..HardState::default() };
-        let replayed = Replayed { snapshot, hard_state, base: FOUNDING, entries: vec![entry] };
+        let replayed = Replayed { snapshot, hard_state, base: BOOTSTRAP_ENTRY, entries: vec![entry] };
         Core::new(QuorumConfig::new(0, Uuid::nil()), 1, replayed, machine, 0, 7).unwrap()
     }
 
@@ -130,7 +130,7 @@ mod tests {
             core.step(Event::Propose { token, command, term }, &mut actions).unwrap();
             assert!(actions
                 .iter()
-                .all(|action| matches!(action, Action::Answer(_, Err(ProposeError::Busy)))));
+                .all(|action| matches!(action, Action::Respond(_, Err(ProposeError::Busy)))));
             actions.is_empty()
         };
 
@@ -144,7 +144,7 @@ mod tests {
     #[test]
     fn a_change_of_voters_brings_the_members_with_it_and_a_snapshot_has_them() {
         let mut machine = Replicated::new(Log::default());
-        machine.members = Members::founded_by(&[(0, Uuid::nil())].into());
+        machine.members = Members::bootstrapped_with(&[(0, Uuid::nil())].into());
         let admission = machine.members.admit(5, Uuid::max()).unwrap();
         let learner = ConfChangeSingle {
             change_type: ConfChangeType::AddLearnerNode,

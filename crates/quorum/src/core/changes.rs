@@ -13,7 +13,7 @@
 //!
 //! The last step closes a race with restarts. A commit index is written only together with later entries, so
 //! a restarted node could consider the change uncommitted and use the former voters. Invariant: once the
-//! operator has an answer, a majority has written a commit index that covers the change.
+//! operator has a response, a majority has written a commit index that covers the change.
 //!
 //! raft-rs silently discards a change while another is under way. A `Change` therefore names the desired
 //! state, and each step is derived from the applied members. Any node can repeat the request until it has an
@@ -47,7 +47,7 @@ pub(super) struct PendingChange {
 impl<S: StateMachine> Core<S> {
     pub(super) fn begin_change(&mut self, token: Token, change: Change, actions: &mut Vec<Action>) {
         if self.change.is_some() {
-            return actions.push(Action::Answer(token, Err(ProposeError::Busy)));
+            return actions.push(Action::Respond(token, Err(ProposeError::Busy)));
         }
         let deadline = self.ticks + self.config.ticks(CHANGE_TIMEOUT) as u64;
         self.change = Some(PendingChange { token, change, deadline, probe: None });
@@ -59,7 +59,7 @@ impl<S: StateMachine> Core<S> {
         match self.try_step(&mut pending) {
             Ok(true) => self.proposed(pending.token),
             Ok(false) => self.change = Some(pending),
-            Err(error) => actions.push(Action::Answer(pending.token, Err(error))),
+            Err(error) => actions.push(Action::Respond(pending.token, Err(error))),
         }
     }
 

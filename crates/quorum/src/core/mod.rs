@@ -30,7 +30,7 @@ use crate::replicated::Replicated;
 use crate::storage::Storage;
 use crate::{Observation, StateMachine};
 use bytes::Bytes;
-use norn_env::rescue::{Awaited, Kind, Work};
+use norn_env::stall::{Awaited, Kind, Work};
 use norn_log::wal;
 use pending::Pending;
 use raft::eraftpb::{HardState, Message, MessageType, SnapshotMetadata};
@@ -104,10 +104,10 @@ pub(crate) enum Action {
     /// Read the installed snapshot, and pass its chunks.
     Restore(SnapshotMetadata),
     /// The result of a proposal.
-    Answer(Token, Result<Bytes, ProposeError>),
+    Respond(Token, Result<Bytes, ProposeError>),
     /// The outcome of a read: the state machine has applied everything that was committed when the read began, up to
     /// this index.
-    AnswerRead(Token, Result<u64, ReadError>),
+    RespondToRead(Token, Result<u64, ReadError>),
 }
 
 /// The Raft of one voter or learner, with its state machine.
@@ -414,7 +414,7 @@ impl<S: StateMachine> Core<S> {
             }
         };
         self.has_rejected = term.is_some();
-        actions.push(Action::Answer(token, Err(rejected)));
+        actions.push(Action::Respond(token, Err(rejected)));
     }
 
     fn proposed(&mut self, token: Token) {

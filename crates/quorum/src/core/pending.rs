@@ -29,14 +29,14 @@ impl Pending {
         if proposed_in == term {
             return Some(token);
         }
-        actions.push(Action::Answer(token, Err(ProposeError::NotLeader { leader: None })));
+        actions.push(Action::Respond(token, Err(ProposeError::NotLeader { leader: None })));
         None
     }
 
     /// Answers all callers with `NotLeader`, since leadership was lost. They may ask the new leader.
     pub fn fail_all(&mut self, leader: Option<u64>, actions: &mut Vec<Action>) {
         for (_, (_, token)) in std::mem::take(&mut self.waiting) {
-            actions.push(Action::Answer(token, Err(ProposeError::NotLeader { leader })));
+            actions.push(Action::Respond(token, Err(ProposeError::NotLeader { leader })));
         }
     }
 }
@@ -51,11 +51,11 @@ mod tests {
         let mut actions = vec![];
         pending.insert(5, 2, 9);
         assert!(pending.take(5, 3, &mut actions).is_none());
-        assert!(matches!(actions[..], [Action::Answer(9, Err(ProposeError::NotLeader { leader: None }))]));
+        assert!(matches!(actions[..], [Action::Respond(9, Err(ProposeError::NotLeader { leader: None }))]));
     }
 
     #[test]
-    fn losing_leadership_answers_every_pending_proposal() {
+    fn losing_leadership_responds_to_every_pending_proposal() {
         let mut pending = Pending::default();
         let mut actions = vec![];
         for index in 1..4 {
@@ -64,7 +64,7 @@ mod tests {
         pending.fail_all(Some(2), &mut actions);
         assert_eq!((pending.len(), actions.len()), (0, 3));
         let is_rejected = |action: &Action| {
-            matches!(action, Action::Answer(_, Err(ProposeError::NotLeader { leader: Some(2) })))
+            matches!(action, Action::Respond(_, Err(ProposeError::NotLeader { leader: Some(2) })))
         };
         assert!(actions.iter().all(is_rejected));
     }

@@ -65,7 +65,7 @@ impl Reads {
             readers.retain(|(token, deadline)| {
                 let is_pending = *deadline > now;
                 if !is_pending {
-                    actions.push(Action::AnswerRead(*token, Err(ReadError::DeadlineExceeded)));
+                    actions.push(Action::RespondToRead(*token, Err(ReadError::DeadlineExceeded)));
                 }
                 is_pending
             });
@@ -110,7 +110,7 @@ impl Reads {
             let is_pending = request.index.is_none_or(|index| index > applied);
             if !is_pending {
                 let readers = request.readers.drain(..);
-                actions.extend(readers.map(|(token, _)| Action::AnswerRead(token, Ok(applied))));
+                actions.extend(readers.map(|(token, _)| Action::RespondToRead(token, Ok(applied))));
             }
             is_pending
         });

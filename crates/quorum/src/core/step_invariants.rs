@@ -38,8 +38,8 @@ pub(super) struct DriveBefore {
 impl<S: StateMachine> Core<S> {
     /// The numbers of proposals and of reads that the core still has to answer.
     pub fn unanswered(&self) -> [usize; 2] {
-        let asked: usize = self.reads.requests.values().map(|request| request.readers.len()).sum();
-        [self.pending.len() + usize::from(self.change.is_some()), asked + self.reads.gathering.len()]
+        let requested: usize = self.reads.requests.values().map(|request| request.readers.len()).sum();
+        [self.pending.len() + usize::from(self.change.is_some()), requested + self.reads.gathering.len()]
     }
 
     pub(super) fn before_event(&self, event: &Event) -> EventBefore {
@@ -88,8 +88,8 @@ impl<S: StateMachine> Core<S> {
                     let is_stalled = self.in_flight.ticks_waiting >= self.config.write_stall_ticks();
                     assert!(!is_stalled || !is_leader, "a leader whose disk hangs steps down");
                 }
-                let asked = self.reads.requests.values().flat_map(|request| &request.readers);
-                let mut readers = asked.chain(&self.reads.gathering);
+                let requested = self.reads.requests.values().flat_map(|request| &request.readers);
+                let mut readers = requested.chain(&self.reads.gathering);
                 assert!(
                     readers.all(|(_, deadline)| *deadline >= self.ticks),
                     "no read outlasts its deadline"

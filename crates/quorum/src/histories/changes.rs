@@ -1,5 +1,5 @@
 //! Histories in which operators promote, demote and remove nodes among the faults, and nodes change their addresses. At the end all
-//! founders leave, one after the other, and all nodes lose power at each answer.
+//! initial voters leave, one after the other, and all nodes lose power at each response.
 
 use super::world::{Node, World};
 use crate::core::{Event, Token};
@@ -16,7 +16,7 @@ const FIRST_TOKEN: Token = 1 << 40;
 /// The changes of one history.
 #[derive(Default)]
 pub(super) struct Changes {
-    asked: BTreeMap<Token, Change>,
+    requested: BTreeMap<Token, Change>,
     outcomes: BTreeMap<Token, Result<(), ProposeError>>,
     /// The data directories whose end was acknowledged.
     ended: BTreeSet<Member>,
@@ -26,11 +26,11 @@ pub(super) struct Changes {
 
 impl Changes {
     pub fn has(&self, token: Token) -> bool {
-        self.asked.contains_key(&token)
+        self.requested.contains_key(&token)
     }
 
     pub fn is_empty(&self) -> bool {
-        self.asked.is_empty()
+        self.requested.is_empty()
     }
 }
 
@@ -76,8 +76,8 @@ impl World {
     }
 
     fn ask(&mut self, at: usize, change: Change) -> Result<Token, String> {
-        let token = FIRST_TOKEN + self.changes.asked.len() as u64;
-        self.changes.asked.insert(token, change);
+        let token = FIRST_TOKEN + self.changes.requested.len() as u64;
+        self.changes.requested.insert(token, change);
         self.event(at, Event::Change { token, change }).map(|()| token)
     }
 
@@ -110,7 +110,7 @@ impl World {
         token: Token,
         outcome: Result<(), ProposeError>,
     ) -> Result<(), String> {
-        let change = self.changes.asked[&token];
+        let change = self.changes.requested[&token];
         let members = if outcome.is_ok() { self.members_at(at).cloned() } else { None };
         if let Some(members) = members {
             if members.fulfil(change) != Ok(true) {
@@ -173,15 +173,15 @@ impl World {
 
     /// Repeats the change until it is made, with all nodes up.
     fn make(&mut self, change: Change) -> Result<(), String> {
-        let mut asked: Option<Token> = None;
+        let mut requested: Option<Token> = None;
         for _ in 0..CHANGE_ROUNDS {
             self.start_all()?;
-            match asked.map(|token| self.changes.outcomes.get(&token).map(Result::is_ok)) {
+            match requested.map(|token| self.changes.outcomes.get(&token).map(Result::is_ok)) {
                 Some(Some(true)) => return Ok(()),
                 Some(None) => {}
                 None | Some(Some(false)) => {
                     let leader = self.nodes.iter().position(Node::leads);
-                    asked = leader.map(|at| self.ask(at, change)).transpose()?;
+                    requested = leader.map(|at| self.ask(at, change)).transpose()?;
                 }
             }
             self.round()?;

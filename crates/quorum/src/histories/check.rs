@@ -98,7 +98,7 @@ impl Check {
     }
 
     /// A proposal got its result, and must have been committed in the term that it was bound to.
-    pub fn answer(&mut self, index: u64, command: u64, term: u64) -> Result<(), String> {
+    pub fn check_response(&mut self, index: u64, command: u64, term: u64) -> Result<(), String> {
         self.answered = self.answered.max(index);
         let in_term = self.answered_in.entry(term).or_default();
         *in_term = index.max(*in_term);

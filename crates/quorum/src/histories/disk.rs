@@ -2,7 +2,7 @@
 //! come between any two.
 
 use crate::core::{Action, Event, SeededRandom};
-use crate::members::{Founders, Members};
+use crate::members::{InitialVoters, Members};
 use crate::record::Record;
 use crate::replay::{self, Replay, ReplayError, Replayed};
 use bytes::Bytes;
@@ -43,10 +43,10 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk with a metadata log of these founders.
-    pub fn founded(founders: &Founders) -> Disk {
-        let members = Members::founded_by(founders);
-        let (index, term) = replay::FOUNDING;
+    /// Creates a disk with a metadata log of these initial voters.
+    pub fn bootstrapped(initial_voters: &InitialVoters) -> Disk {
+        let members = Members::bootstrapped_with(initial_voters);
+        let (index, term) = replay::BOOTSTRAP_ENTRY;
         let mut metadata = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
         metadata.mut_conf_state().voters = members.raft_ids().collect();
         let state = HardState { term, commit: index, ..HardState::default() };

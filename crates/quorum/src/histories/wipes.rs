@@ -41,7 +41,7 @@ impl World {
         self.nodes.iter().all(|node| members.is_voter(node.id))
     }
 
-    /// Has a random node say under which Raft id the empty disk takes part, or pass it on to the leader, as `founding` does.
+    /// Has a random node say under which Raft id the empty disk takes part, or pass it on to the leader, as `bootstrap` does.
     pub(super) fn join(&mut self, at: usize) -> Result<(), String> {
         let other = self.random.below(self.nodes.len() as u64) as usize;
         let members = self.nodes[other].core.as_ref().map(|core: &Core<_>| core.machine.members.clone());
@@ -51,7 +51,7 @@ impl World {
             Some(id) => {
                 let node = &mut self.nodes[at];
                 node.id = id;
-                node.disk = Disk::founded(members.founders());
+                node.disk = Disk::bootstrapped(members.initial_voters());
                 self.start(at)
             }
             None => self.event(other, Event::Admit(member)),

@@ -6,7 +6,7 @@ use super::disk::{Disk, File};
 use super::machine::Commands;
 use crate::config::QuorumConfig;
 use crate::core::{Action, Core, Event, SeededRandom};
-use crate::members::Founders;
+use crate::members::InitialVoters;
 use crate::replicated::Replicated;
 use crate::StateMachine;
 use bytes::Bytes;
@@ -104,9 +104,10 @@ impl World {
         let mut random = SeededRandom::new(seed);
         let count = [1, 3, 3, 3, 3, 5][random.below(6) as usize];
         // The Raft id of a node is the next number.
-        let founders: Founders = (0..count).map(|node| (node, Uuid::nil())).collect();
+        let initial_voters: InitialVoters = (0..count).map(|node| (node, Uuid::nil())).collect();
         let directory = Uuid::nil();
-        let node = |id| Node { id, directory, disk: Disk::founded(&founders), core: None, checked: 0 };
+        let node =
+            |id| Node { id, directory, disk: Disk::bootstrapped(&initial_voters), core: None, checked: 0 };
         let loss = [0, 5, 20, 40][random.below(4) as usize];
         World {
             nodes: (1..=count).map(node).collect(),
@@ -371,18 +372,18 @@ impl World {
                     }
                 }
                 Action::Restore(metadata) => self.restore(at, metadata.index)?,
-                Action::Answer(token, outcome) if self.changes.has(token) => {
+                Action::Respond(token, outcome) if self.changes.has(token) => {
                     self.answered_change(at, token, outcome.map(drop))?;
                 }
-                Action::Answer(command, Ok(index)) => {
+                Action::Respond(command, Ok(index)) => {
                     let index = u64::from_le_bytes(index.as_ref().try_into().map_err(|_| "no index")?);
                     self.totals.answered += 1;
                     let term = self.nodes[at].core.as_ref().map_or(0, |core| core.applied_term());
-                    self.check.answer(index, command, term)?;
+                    self.check.check_response(index, command, term)?;
                 }
-                Action::Answer(_, Err(_)) => {}
-                Action::AnswerRead(token, Ok(applied)) => self.answered_read(token, applied)?,
-                Action::AnswerRead(..) => {}
+                Action::Respond(_, Err(_)) => {}
+                Action::RespondToRead(token, Ok(applied)) => self.answered_read(token, applied)?,
+                Action::RespondToRead(..) => {}
                 disk => self.nodes[at].disk.perform(disk),
             }
         }

@@ -86,8 +86,8 @@ mod tests {
 
     /// Voters 1 and 2, and learner 3, each under its node id as Raft id.
     fn members() -> Members {
-        let founders = [1, 2].map(|node| (node, member(node).directory)).into();
-        Members::founded_by(&founders).admit(3, member(3).directory).unwrap().members
+        let initial_voters = [1, 2].map(|node| (node, member(node).directory)).into();
+        Members::bootstrapped_with(&initial_voters).admit(3, member(3).directory).unwrap().members
     }
 
     #[test]

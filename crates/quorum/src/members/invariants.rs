@@ -62,7 +62,7 @@ mod tests {
     #[test]
     #[should_panic = "no Raft id is given twice"]
     fn a_new_disk_under_a_former_raft_id_is_noticed() {
-        let members = Members::founded_by(&[(1, Uuid::nil())].into());
-        members.check_successor(&Members::founded_by(&[(1, Uuid::max())].into()).successor());
+        let members = Members::bootstrapped_with(&[(1, Uuid::nil())].into());
+        members.check_successor(&Members::bootstrapped_with(&[(1, Uuid::max())].into()).successor());
     }
 }

@@ -5,10 +5,11 @@ use futures::future::try_join;
 use norn_core::{
     metadata::Image,
     tier::{
-        api::{Claims, Detail, Entry, Source, TopicState, PAGE},
+        api::{Detail, Entry, Leases, Source, TopicState, PAGE},
         cluster_folder, cluster_of_folder, is_fork, newest_manifest,
-        restoring::{unfinished_name, Taken, TopicSurvey},
-        store_folder, topic_folder, Claim, Lease, LeaseState, Manifest, ObjectKind, ObjectName, Prefix,
+        restoring::{unfinished_name, Taken, TopicScan},
+        store_folder, topic_folder, FencingToken, Lease, LeaseState, Manifest, ObjectKind, ObjectName,
+        Prefix,
     },
 };
 use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
@@ -28,10 +29,10 @@ const NAMES_CHECKED: usize = 100;
 const UNKNOWN_REPLICAS: usize = 3;
 
 /// Everything that the store and this cluster's metadata record about a topic's folder.
-pub(super) struct Found {
+pub(super) struct CatalogEntry {
     pub source: Source,
     /// The summary of the folder. It has no manifests if the topic that took the folder over has deleted them.
-    pub survey: TopicSurvey,
+    pub scan: TopicScan,
     pub state: TopicState,
     pub taken: Option<Taken>,
     /// Whether this cluster has the topic, or has deleted it.
@@ -39,14 +40,14 @@ pub(super) struct Found {
     pub is_taken_here: bool,
 }
 
-impl From<Found> for Entry {
-    fn from(found: Found) -> Entry {
+impl From<CatalogEntry> for Entry {
+    fn from(found: CatalogEntry) -> Entry {
         Entry {
             source: found.source,
-            topic: found.survey.topic,
+            topic: found.scan.topic,
             state: found.state,
             is_own: found.is_own,
-            store: found.survey.store,
+            store: found.scan.store,
             successor: found.taken.map(|taken| taken.successor),
             is_taken_here: found.is_taken_here,
         }
@@ -109,14 +110,14 @@ pub(super) async fn inspect(
     context: &TierContext,
     source: &Source,
     detail: Detail,
-) -> Result<Option<Found>, TierError> {
+) -> Result<Option<CatalogEntry>, TierError> {
     let store = &context.store;
-    let (mut survey, taken) = try_join(survey(store, source, detail), sealed::taken(store, source)).await?;
-    if survey.topic.manifests == 0 {
+    let (mut scanned, taken) = try_join(scan(store, source, detail), sealed::taken(store, source)).await?;
+    if scanned.topic.manifests == 0 {
         let Some(taken) = &taken else { return Ok(None) };
-        survey.topic.name = taken.name.clone();
+        scanned.topic.name = taken.name.clone();
     }
-    classify(context, source, survey, taken).await.map(Some)
+    classify(context, source, scanned, taken).await.map(Some)
 }
 
 /// Like [`inspect`], but also finds a topic that has records and has lost all manifests. The topic's id is then used as its
@@ -125,18 +126,18 @@ pub(super) async fn inspect_records(
     context: &TierContext,
     source: &Source,
     detail: Detail,
-) -> Result<Option<Found>, TierError> {
+) -> Result<Option<CatalogEntry>, TierError> {
     if let Some(found) = inspect(context, source, detail).await? {
         return Ok(Some(found));
     }
-    let mut survey = TopicSurvey::default();
-    survey.topic.name = source.topic_id.to_string();
-    guess_layout(context, source, &mut survey).await?;
-    if survey.topic.partitions == 0 {
+    let mut scan = TopicScan::default();
+    scan.topic.name = source.topic_id.to_string();
+    guess_layout(context, source, &mut scan).await?;
+    if scan.topic.partitions == 0 {
         return Ok(None);
     }
 
-    let found = classify(context, source, survey, None).await?;
+    let found = classify(context, source, scan, None).await?;
     // The leaders of an existing topic upload new manifests, and a purge deletes the manifests first.
     let is_restorable = match found.state {
         TopicState::Tiered => !found.is_own,
@@ -149,7 +150,7 @@ pub(super) async fn inspect_records(
 pub(super) async fn guess_layout(
     context: &TierContext,
     source: &Source,
-    survey: &mut TopicSurvey,
+    scan: &mut TopicScan,
 ) -> Result<(), TierError> {
     let store = &context.store;
     let folder = topic_folder(&source.cluster, source.topic_id);
@@ -161,17 +162,17 @@ pub(super) async fn guess_layout(
 
     let last = partitions(store, source).await?.into_iter().max().unwrap_or(0);
     let brokers = context.controller.image().brokers().count();
-    survey.topic.partitions = last.saturating_add(1);
-    survey.topic.replication_factor = brokers.min(UNKNOWN_REPLICAS) as i16;
+    scan.topic.partitions = last.saturating_add(1);
+    scan.topic.replication_factor = brokers.min(UNKNOWN_REPLICAS) as i16;
     Ok(())
 }
 
 async fn classify(
     context: &TierContext,
     source: &Source,
-    survey: TopicSurvey,
+    scan: TopicScan,
     taken: Option<Taken>,
-) -> Result<Found, TierError> {
+) -> Result<CatalogEntry, TierError> {
     let store = &context.store;
     let image = context.controller.catch_up().await;
     let known = state_in(&image, source.topic_id);
@@ -181,9 +182,9 @@ async fn classify(
         state
     } else if is_fork(source.topic_id) {
         TopicState::Fork
-    } else if survey.is_deleted {
+    } else if scan.is_deleted {
         TopicState::Deleted
-    } else if !survey.was_led && is_unfinished(store, source).await? {
+    } else if !scan.was_led && is_unfinished(store, source).await? {
         TopicState::Unfinished
     } else {
         TopicState::Tiered
@@ -192,9 +193,9 @@ async fn classify(
     let own = own_store(context);
     let is_taken_here = taken.as_ref().is_some_and(|taken| taken.store == own);
     // The metadata has no record of a deletion after a startup from a backup, or after an interrupted restore.
-    let was_deleted_here = survey.store == Some(own) && (survey.is_deleted || is_taken_here);
+    let was_deleted_here = scan.store == Some(own) && (scan.is_deleted || is_taken_here);
     let is_own = known.is_some() || was_deleted_here;
-    Ok(Found { source: source.clone(), survey, state, taken, is_own, is_taken_here })
+    Ok(CatalogEntry { source: source.clone(), scan, state, taken, is_own, is_taken_here })
 }
 
 async fn is_unfinished(store: &Store, source: &Source) -> Result<bool, TierError> {
@@ -228,14 +229,14 @@ pub(super) async fn partitions(store: &Store, source: &Source) -> Result<Vec<i32
     Ok(folders.iter().filter_map(|folder| folder.parse().ok()).collect())
 }
 
-async fn survey(store: &Store, source: &Source, detail: Detail) -> Result<TopicSurvey, TierError> {
+async fn scan(store: &Store, source: &Source, detail: Detail) -> Result<TopicScan, TierError> {
     let mut partitions = partitions(store, source).await?;
-    let mut survey = TopicSurvey::default();
+    let mut scan = TopicScan::default();
     if detail == Detail::Brief && !partitions.is_empty() {
         match newest(store, prefix_of(source, partitions[0])).await {
             Ok(Some(manifest)) => {
-                survey.add(&manifest);
-                return Ok(survey);
+                scan.add(&manifest);
+                return Ok(scan);
             }
             Ok(None) => {
                 partitions.swap_remove(0);
@@ -254,14 +255,14 @@ async fn survey(store: &Store, source: &Source, detail: Detail) -> Result<TopicS
     };
     let mut unreadable = None;
     let add = |read: Result<Option<Manifest>, TierError>| match read {
-        Ok(Some(manifest)) => survey.add(&manifest),
+        Ok(Some(manifest)) => scan.add(&manifest),
         Ok(None) => {}
         Err(error) => unreadable = Some(error),
     };
     concurrent::run(partitions, PARTITIONS_AT_ONCE, read, add).await?;
     match unreadable {
-        Some(error) if survey.topic.manifests == 0 => Err(error),
-        _ => Ok(survey),
+        Some(error) if scan.topic.manifests == 0 => Err(error),
+        _ => Ok(scan),
     }
 }
 
@@ -308,12 +309,12 @@ pub(super) async fn stores(store: &Store, cluster: &str) -> Result<Vec<Uuid>, Ti
 }
 
 /// Returns the leases of all clusters that have this cluster id, except this cluster's own leases.
-pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claims, TierError> {
+pub(super) async fn leases(context: &TierContext, cluster: &str) -> Result<Leases, TierError> {
     let store = &context.store;
     let mut names = vec![];
     for id in stores(store, cluster).await? {
         let listed = store.list(&store_folder(cluster, id)).await?;
-        names.extend(listed.into_iter().filter(|name| Claim::of_name(name).is_some()));
+        names.extend(listed.into_iter().filter(|name| FencingToken::of_name(name).is_some()));
         names.truncate(PAGE);
     }
 
@@ -321,14 +322,16 @@ pub(super) async fn claims(context: &TierContext, cluster: &str) -> Result<Claim
     names.retain(|name: &String| !is_own_lease(context, &image, name));
     let intervals = names.iter().filter_map(|name| Lease::of_name(name)).map(|lease| lease.interval);
     let interval = intervals.fold(context.settings.task_interval, Ord::max);
-    Ok(Claims { names, interval_ms: interval.as_millis() as u64 })
+    Ok(Leases { names, interval_ms: interval.as_millis() as u64 })
 }
 
 /// Returns whether a lease belongs to this cluster. A clone shares its folder with the original, and possibly its fencing token
-/// (claim), so only the brokers' incarnation ids tell them apart.
+///, so only the brokers' incarnation ids tell them apart.
 fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
     let Some(own) = image.tier_store() else { return false };
-    if !name.starts_with(&store_folder(&context.cluster, own.id)) || Claim::of_name(name) > Some(own.claim) {
+    if !name.starts_with(&store_folder(&context.cluster, own.id))
+        || FencingToken::of_name(name) > Some(own.fencing_token)
+    {
         return false;
     }
     let Some(lease) = Lease::of_name(name) else { return true };

@@ -7,7 +7,7 @@ use norn_core::{
     controller::{CreatableTopic, Failure, Request, Response},
     metadata::{ConfigMap, Tier},
     tier::{
-        restoring::{receipts_folder, unfinished_name, Receipt},
+        restoring::{offsets_markers_folder, unfinished_name, OffsetsMarker},
         topic_folder, ObjectName, Prefix,
     },
 };
@@ -16,7 +16,7 @@ use norn_node::controller::RequestError;
 use tracing::warn;
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     concurrent::{self, PARTITIONS_AT_ONCE},
     fence, refusal,
     revival::{self, Uncopied},
@@ -50,7 +50,7 @@ impl Attempt {
 /// A restore that has passed its checks.
 pub(super) struct Creation<'a> {
     pub context: &'a TierContext,
-    pub found: &'a Found,
+    pub found: &'a CatalogEntry,
     pub topic: CreatableTopic,
     pub configs: &'a ConfigMap,
     /// Whether the topic takes the objects over.
@@ -123,7 +123,7 @@ impl Creation<'_> {
             uncopied.require_none()?;
         }
         let manifests = tiers.iter().filter(|tier| tier.manifest.is_some()).count();
-        if manifests < self.found.survey.topic.manifests as usize {
+        if manifests < self.found.scan.topic.manifests as usize {
             return Err(refusal(
                 "the topic's manifests are being deleted: `norn tier list` shows its state".to_owned(),
             ));
@@ -131,17 +131,17 @@ impl Creation<'_> {
 
         if self.with_groups {
             let ends = tiers.iter().map(|tier| tier.end).collect();
-            let store = self.found.survey.store.unwrap_or_default();
-            let receipt = Receipt::new(self.found.source.clone(), store, clock::wall_ms(), ends);
-            put_while_mounted(context, &self.receipt_name(), vec![receipt.encode()]).await?;
+            let store = self.found.scan.store.unwrap_or_default();
+            let offsets_marker = OffsetsMarker::new(self.found.source.clone(), store, clock::wall_ms(), ends);
+            put_while_mounted(context, &self.offsets_marker_name(), vec![offsets_marker.encode()]).await?;
         }
         Ok((tiers, uncopied))
     }
 
-    fn receipt_name(&self) -> String {
+    fn offsets_marker_name(&self) -> String {
         format!(
             "{}/{}",
-            receipts_folder(&self.context.cluster, catalog::own_store(self.context)),
+            offsets_markers_folder(&self.context.cluster, catalog::own_store(self.context)),
             self.topic.id
         )
     }
@@ -224,7 +224,7 @@ impl Creation<'_> {
         names.retain(|name| ObjectName::parse(name).is_some_and(|object| attempt.has_put(&object)));
         context.store.delete(&names).await?;
         if self.with_groups && !is_created {
-            context.store.delete(&[self.receipt_name()]).await?;
+            context.store.delete(&[self.offsets_marker_name()]).await?;
         }
         Ok(())
     }

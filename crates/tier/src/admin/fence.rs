@@ -10,7 +10,7 @@ use norn_protocol::types::TopicId;
 use tracing::info;
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     refusal,
 };
 use crate::{
@@ -20,8 +20,12 @@ use crate::{
 };
 
 /// Records that `successor` owns the topic's objects. Fails if another topic has already taken them over.
-pub(super) async fn take(context: &TierContext, found: &Found, successor: TopicId) -> Result<(), Failure> {
-    let name = found.survey.topic.name.clone();
+pub(super) async fn take(
+    context: &TierContext,
+    found: &CatalogEntry,
+    successor: TopicId,
+) -> Result<(), Failure> {
+    let name = found.scan.topic.name.clone();
     let successor = catalog::own_source(context, successor);
     let own = Taken::new(name, successor, catalog::own_store(context), clock::wall_ms());
     context.confirm_owner().await?;
@@ -70,13 +74,13 @@ pub(super) async fn withdraw(
 
 /// Closes the folder of the cluster that wrote the topic, unless that is this cluster. A manifest without an extension
 /// does not say which of the clusters with its cluster id wrote it.
-pub(super) async fn close(context: &TierContext, found: &Found) -> Result<(), TierError> {
+pub(super) async fn close(context: &TierContext, found: &CatalogEntry) -> Result<(), TierError> {
     if found.is_own {
         return Ok(());
     }
     let store = &context.store;
     let cluster = &found.source.cluster;
-    let mut ids = match found.survey.store {
+    let mut ids = match found.scan.store {
         Some(id) => vec![id],
         None => while_mounted(context, catalog::stores(store, cluster)).await?,
     };

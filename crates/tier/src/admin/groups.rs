@@ -1,4 +1,4 @@
-//! Restores the offsets of groups in restored topics. A topic's *receipt*, an object that records its restore, is kept until
+//! Restores the offsets of groups in restored topics. A topic's *offsets marker*, an object that records its restore, is kept until
 //! this has succeeded, so a repeated command resumes the work.
 
 use std::{
@@ -15,7 +15,7 @@ use norn_core::{
         groups::{
             groups_folder, Choice, Ends, OffsetSnapshot, SnapshotName, StoredOffset, SNAPSHOT_BYTES_MAX,
         },
-        restoring::{receipts_folder, Receipt, RECEIPT_LIFETIME_MS},
+        restoring::{offsets_markers_folder, OffsetsMarker, OFFSETS_MARKER_LIFETIME_MS},
     },
 };
 use norn_env::{
@@ -75,7 +75,7 @@ pub(super) async fn restore(context: &TierContext, groups: &TierGroups) -> Resul
         return Ok(RestoredGroups::default());
     }
     let retry_until = clock::now() + RETRY_TIME;
-    let (batches, receipts) = read_receipts(context, &image).await?;
+    let (batches, offsets_markers) = read_offsets_markers(context, &image).await?;
     let mut outcome = Outcome::default();
     for batch in &batches {
         let store = &context.store;
@@ -87,46 +87,49 @@ pub(super) async fn restore(context: &TierContext, groups: &TierGroups) -> Resul
     }
 
     let report = outcome.report();
-    if report.errors.is_empty() && !receipts.is_empty() {
+    if report.errors.is_empty() && !offsets_markers.is_empty() {
         context.confirm_owner().await?;
-        context.store.delete(&receipts).await?;
+        context.store.delete(&offsets_markers).await?;
     }
     Ok(report)
 }
 
-/// Returns the batches to restore, and the names of the receipts that can be deleted afterwards.
-async fn read_receipts(context: &TierContext, image: &Image) -> Result<(Vec<Batch>, Vec<String>), TierError> {
+/// Returns the batches to restore, and the names of the offsets markers that can be deleted afterwards.
+async fn read_offsets_markers(
+    context: &TierContext,
+    image: &Image,
+) -> Result<(Vec<Batch>, Vec<String>), TierError> {
     let store = &context.store;
-    let folder = receipts_folder(&context.cluster, catalog::own_store(context));
+    let folder = offsets_markers_folder(&context.cluster, catalog::own_store(context));
     let topic_of = |name: &str| parse_uuid(name.rsplit_once('/')?.1).map(TopicId);
     let mut names = while_mounted(context, store.list(&folder)).await?;
     names.retain(|name| topic_of(name).is_some());
     let read = |name: String| async move {
-        let reading = sealed::read(store, &name, sealed::MARK_BYTES_MAX, Receipt::decode);
-        let receipt = while_mounted(context, reading).await?;
-        Ok::<_, TierError>(receipt.map(|receipt| (name, receipt)))
+        let reading = sealed::read(store, &name, sealed::MARK_BYTES_MAX, OffsetsMarker::decode);
+        let offsets_marker = while_mounted(context, reading).await?;
+        Ok::<_, TierError>(offsets_marker.map(|offsets_marker| (name, offsets_marker)))
     };
-    let mut receipts: BTreeMap<String, Receipt> = BTreeMap::new();
-    concurrent::run(names, PARTITIONS_AT_ONCE, read, |found| receipts.extend(found)).await?;
+    let mut offsets_markers: BTreeMap<String, OffsetsMarker> = BTreeMap::new();
+    concurrent::run(names, PARTITIONS_AT_ONCE, read, |found| offsets_markers.extend(found)).await?;
 
     let mut batches: Vec<Batch> = vec![];
     let mut done = vec![];
-    for (name, receipt) in receipts {
-        if clock::wall_ms().saturating_sub(receipt.at_ms) > RECEIPT_LIFETIME_MS {
+    for (name, offsets_marker) in offsets_markers {
+        if clock::wall_ms().saturating_sub(offsets_marker.at_ms) > OFFSETS_MARKER_LIFETIME_MS {
             done.push(name);
             continue;
         }
         // Another command may be about to create the topic.
         let Some(topic) = topic_of(&name).and_then(|id| image.topic(id)) else { continue };
-        let former = receipt.source.topic_id;
-        let folder = groups_folder(&receipt.source.cluster, receipt.store);
+        let former = offsets_marker.source.topic_id;
+        let folder = groups_folder(&offsets_marker.source.cluster, offsets_marker.store);
         let fitting =
             batches.iter().position(|batch| batch.folder == folder && !batch.ends.contains_key(&former));
         let index = fitting.unwrap_or(batches.len());
         if fitting.is_none() {
             batches.push(Batch { folder, ..Batch::default() });
         }
-        batches[index].ends.insert(former, receipt.ends);
+        batches[index].ends.insert(former, offsets_marker.ends);
         batches[index].new_ids.insert(former, topic.id);
         done.push(name);
     }

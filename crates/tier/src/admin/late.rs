@@ -11,7 +11,7 @@ use norn_env::{clock, rand};
 use norn_protocol::types::{PartitionIndex, TopicId};
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     concurrent::{self, PARTITIONS_AT_ONCE},
     fence, refusal, stored,
 };
@@ -50,7 +50,7 @@ pub(super) async fn descends(
 /// Takes the source's objects over. Returns a warning if the take-over is incomplete.
 pub(super) async fn take_over(
     context: &TierContext,
-    found: &Found,
+    found: &CatalogEntry,
     topic: &Topic,
     is_dry_run: bool,
 ) -> Result<Option<String>, Failure> {

@@ -68,14 +68,14 @@ impl TierAdmin {
     pub async fn execute(&self, command: Command) -> Result<Value, Failure> {
         let uses_store = !matches!(command, Command::Status { .. } | Command::Waiting { .. });
         // A topic may be deleted while its purge waits for a permit.
-        let asked_state = match &command {
+        let requested_state = match &command {
             Command::Purge { source } => {
                 let image = self.groups.context.controller.catch_up().await;
                 catalog::state_in(&image, source.topic_id)
             }
             _ => None,
         };
-        self.limited(uses_store, Box::pin(self.dispatch(command, asked_state))).await
+        self.limited(uses_store, Box::pin(self.dispatch(command, requested_state))).await
     }
 
     async fn limited(
@@ -97,7 +97,11 @@ impl TierAdmin {
         })
     }
 
-    async fn dispatch(&self, command: Command, asked_state: Option<TopicState>) -> Result<Value, Failure> {
+    async fn dispatch(
+        &self,
+        command: Command,
+        requested_state: Option<TopicState>,
+    ) -> Result<Value, Failure> {
         let context = &*self.groups.context;
         Ok(match command {
             Command::Status { is_led, after } => json!(status::page(context, is_led, after).await),
@@ -105,7 +109,7 @@ impl TierAdmin {
                 json!(catalog::folders(&context.store, cluster, after).await?)
             }
             Command::Describe { source, detail } => json!(describe(context, &source, detail).await?),
-            Command::Claims { cluster } => json!(catalog::claims(context, &cluster).await?),
+            Command::Leases { cluster } => json!(catalog::leases(context, &cluster).await?),
             Command::Verify { source, partition, from } => {
                 json!(verify::from_offset(context, catalog::prefix_of(&source, partition), from).await?)
             }
@@ -118,12 +122,12 @@ impl TierAdmin {
             Command::VerifyPartitions { source, partitions } if partitions.len() <= VERIFIED_AT_ONCE => {
                 json!(verify::partitions(context, &source, &partitions).await?)
             }
-            Command::Restore(asked) | Command::RestoreTopic(asked) => {
-                json!(restore::restore(context, &self.readers, &asked).await?)
+            Command::Restore(requested) | Command::RestoreTopic(requested) => {
+                json!(restore::restore(context, &self.readers, &requested).await?)
             }
             Command::RestoreGroups {} => json!(groups::restore(context, &self.groups).await?),
             Command::Purge { source } => {
-                json!(purge(context, &source, asked_state, Mode::Remove).await?)
+                json!(purge(context, &source, requested_state, Mode::Remove).await?)
             }
             Command::CheckPurge { source } => {
                 json!(purge(context, &source, None, Mode::Check).await?)
@@ -144,14 +148,14 @@ async fn describe(context: &TierContext, source: &Source, detail: Detail) -> Res
     let found = catalog::inspect(context, source, detail).await?;
     let is_own = catalog::is_known(&context.controller.image(), source.topic_id);
     let shown = found.filter(|found| is_own || matches!(found.state, TopicState::Tiered | TopicState::Taken));
-    let topic = shown.map(|found| found.survey.topic).filter(|topic| topic.manifests > 0);
+    let topic = shown.map(|found| found.scan.topic).filter(|topic| topic.manifests > 0);
     Ok(Described { topic, is_own })
 }
 
 async fn entries(context: &TierContext, source: &Source, detail: Detail) -> Result<Vec<Entry>, TierError> {
     let Some(found) = catalog::inspect_records(context, source, detail).await? else { return Ok(vec![]) };
     // The marker of a take-over remains after the objects are deleted.
-    if found.survey.topic.manifests == 0 && !has_objects(&context.store, source).await? {
+    if found.scan.topic.manifests == 0 && !has_objects(&context.store, source).await? {
         return Ok(vec![]);
     }
     let mut entry = Entry::from(found);

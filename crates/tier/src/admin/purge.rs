@@ -15,7 +15,7 @@ use norn_core::{
 use norn_env::clock;
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     fence,
     readers::Readers,
     refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
@@ -34,11 +34,11 @@ pub(super) enum Mode {
     Check,
 }
 
-/// Returns whether the topic's objects are gone from the store. `asked_state` is the topic's state when the command arrived.
+/// Returns whether the topic's objects are gone from the store. `requested_state` is the topic's state when the command arrived.
 pub(super) async fn purge(
     context: &TierContext,
     source: &Source,
-    asked_state: Option<TopicState>,
+    requested_state: Option<TopicState>,
     mode: Mode,
 ) -> Result<bool, Failure> {
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
@@ -66,8 +66,8 @@ pub(super) async fn purge(
     }
 
     let image = context.controller.current_image(clock::now() + CLUSTER_TIMEOUT).await?;
-    let has_existed = matches!(asked_state, Some(TopicState::Tiered | TopicState::SwitchedOff));
-    if has_existed && catalog::state_in(&image, topic) != asked_state {
+    let has_existed = matches!(requested_state, Some(TopicState::Tiered | TopicState::SwitchedOff));
+    if has_existed && catalog::state_in(&image, topic) != requested_state {
         return Ok(false);
     }
     let before_ms = clock::wall_ms();
@@ -116,7 +116,7 @@ async fn purge_unknown(
         return Ok(true);
     };
     let is_written_here =
-        *source.cluster == *context.cluster && found.survey.store == Some(catalog::own_store(context));
+        *source.cluster == *context.cluster && found.scan.store == Some(catalog::own_store(context));
     let is_inherited_fork =
         found.state == TopicState::Fork && !is_written_here && owns_parent(context, &found).await?;
     match found.state {
@@ -152,8 +152,8 @@ async fn purge_unknown(
 }
 
 /// Returns whether this cluster was the last to take over the fork's parent topic.
-async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierError> {
-    let Some(mut topic) = fork.survey.parent.clone() else { return Ok(false) };
+async fn owns_parent(context: &TierContext, fork: &CatalogEntry) -> Result<bool, TierError> {
+    let Some(mut topic) = fork.scan.parent.clone() else { return Ok(false) };
     let mut is_own = false;
     for _ in 0..SUCCESSORS_MAX {
         let Some(taken) = sealed::taken(&context.store, &topic).await? else { return Ok(is_own) };
@@ -164,8 +164,8 @@ async fn owns_parent(context: &TierContext, fork: &Found) -> Result<bool, TierEr
 }
 
 /// Fails if a topic of this cluster needs objects that the purge would delete.
-async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
-    let origin = found.survey.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
+async fn check_unread(context: &TierContext, image: &Image, found: &CatalogEntry) -> Result<(), Failure> {
+    let origin = found.scan.owned.iter().copied().find(|origin| image.topic(*origin).is_some());
     let user = origin.or(Readers::default().find(context, image, &found.source, None).await?);
     if let Some(topic) = user.and_then(|id| image.topic(id)) {
         return Err(refusal(format!(
@@ -180,8 +180,12 @@ async fn check_unread(context: &TierContext, image: &Image, found: &Found) -> Re
 
 /// Fails if the fork's parent topic is missing objects. The fork's writer may have merged them, and readers then find the
 /// records through the fork.
-async fn check_parent_is_whole(context: &TierContext, image: &Image, found: &Found) -> Result<(), Failure> {
-    let (TopicState::Fork, Some(parent)) = (found.state, &found.survey.parent) else { return Ok(()) };
+async fn check_parent_is_whole(
+    context: &TierContext,
+    image: &Image,
+    found: &CatalogEntry,
+) -> Result<(), Failure> {
+    let (TopicState::Fork, Some(parent)) = (found.state, &found.scan.parent) else { return Ok(()) };
     let Some(topic) = image.topic(parent.topic_id).filter(|topic| topic.is_tiered()) else { return Ok(()) };
     for partition in catalog::partitions(&context.store, &found.source).await? {
         let prefix = catalog::prefix_of(parent, partition);
@@ -212,8 +216,8 @@ async fn first_missing(context: &TierContext, prefix: &Prefix) -> Result<Option<
 
 /// Abandons an interrupted restore. The purger cannot do this, because it would also empty the folders that the restore's
 /// manifests take over.
-async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> Result<(), Failure> {
-    let age_ms = clock::wall_ms().saturating_sub(found.survey.topic.written_ms);
+async fn remove_unfinished(context: &TierContext, found: &CatalogEntry, mode: Mode) -> Result<(), Failure> {
+    let age_ms = clock::wall_ms().saturating_sub(found.scan.topic.written_ms);
     if age_ms < COMMAND_TIMEOUT.as_millis() as i64 {
         let minutes = COMMAND_TIMEOUT.as_secs() / 60;
         return Err(refusal(format!(
@@ -222,12 +226,12 @@ async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> 
     }
 
     let Source { cluster, topic_id } = &found.source;
-    if let Some(parent) = &found.survey.parent {
+    if let Some(parent) = &found.scan.parent {
         // The source's manifests are deleted only by a topic that was actually created. That topic's manifests are then the
         // only ones.
         let original = catalog::inspect(context, parent, Detail::Full).await?;
-        let manifests = original.map_or(0, |original| original.survey.topic.manifests);
-        if found.survey.owned.contains(&parent.topic_id) && manifests < found.survey.topic.manifests {
+        let manifests = original.map_or(0, |original| original.scan.topic.manifests);
+        if found.scan.owned.contains(&parent.topic_id) && manifests < found.scan.topic.manifests {
             return Err(refusal(
                 "no other manifests list the topic's records: restore it by its id".to_owned(),
             ));
@@ -237,7 +241,7 @@ async fn remove_unfinished(context: &TierContext, found: &Found, mode: Mode) -> 
         return Ok(());
     }
 
-    if let Some(parent) = &found.survey.parent {
+    if let Some(parent) = &found.scan.parent {
         fence::withdraw(context, parent, *topic_id).await?;
     }
     remove_folder(context, &found.source).await?;

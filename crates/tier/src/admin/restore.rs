@@ -13,7 +13,7 @@ use norn_core::{
     tier::{
         api::{Detail, Restore, Restored, Source, TopicState},
         is_fork,
-        restoring::TopicSurvey,
+        restoring::TopicScan,
     },
 };
 use norn_env::{clock, rand};
@@ -21,7 +21,7 @@ use norn_protocol::{types::TopicId, ErrorCode};
 use uuid::Uuid;
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     creation::{request, Creation},
     fence, late,
     readers::Readers,
@@ -34,43 +34,43 @@ use crate::{error::TierError, probe_store, sealed, TierContext};
 pub(super) async fn restore(
     context: &TierContext,
     readers: &Readers,
-    asked: &Restore,
+    requested: &Restore,
 ) -> Result<Restored, Failure> {
-    let found = catalog::inspect_records(context, &asked.source, Detail::Full).await?;
-    let found = found.filter(|found| found.survey.topic.name == asked.name);
+    let found = catalog::inspect_records(context, &requested.source, Detail::Full).await?;
+    let found = found.filter(|found| found.scan.topic.name == requested.name);
     let found = found.ok_or_else(|| no_such_topic(context))?;
-    let image = prepare(context, asked).await?;
+    let image = prepare(context, requested).await?;
 
     let mut warnings = vec![];
-    let existing = image.topic_by_name(asked.target_name());
+    let existing = image.topic_by_name(requested.target_name());
     let mut found =
-        follow_successors(context, asked, found, existing.map(|topic| topic.id), &mut warnings).await?;
-    let owns = check_source(context, &image, asked, &found).await?;
+        follow_successors(context, requested, found, existing.map(|topic| topic.id), &mut warnings).await?;
+    let owns = check_source(context, &image, requested, &found).await?;
     if owns && !found.is_own && !found.is_taken_here {
-        check_no_drill(context, readers, &image, asked, &found).await?;
+        check_no_drill(context, readers, &image, requested, &found).await?;
     }
     if let Some(existing) = existing {
-        return repeat(context, asked, &found, existing, owns).await;
+        return repeat(context, requested, &found, existing, owns).await;
     }
-    let has_manifests = found.survey.topic.manifests > 0;
+    let has_manifests = found.scan.topic.manifests > 0;
     if !has_manifests {
-        warnings.push(check_without_manifests(context, asked, &mut found).await?);
+        warnings.push(check_without_manifests(context, requested, &mut found).await?);
     }
 
     // A source that still exists keeps deleting its objects even if another topic reads them, so they must be copied.
     let copies = image.topic(found.source.topic_id).is_some();
-    let records = Box::pin(StoredRecords::read(context, &image, &found, asked.with_deleted)).await?;
-    if records.survey.topic.manifests == 0 {
+    let records = Box::pin(StoredRecords::read(context, &image, &found, requested.with_deleted)).await?;
+    if records.scan.topic.manifests == 0 {
         return Err(no_such_topic(context));
     }
-    warnings.extend(records.check(asked.accepts_loss)?);
-    let mut fitted = records.survey;
-    warnings.extend(fit(context, &image, asked, &mut fitted, found.is_own && has_manifests)?);
+    warnings.extend(records.check(requested.accepts_loss)?);
+    let mut fitted = records.scan;
+    warnings.extend(fit(context, &image, requested, &mut fitted, found.is_own && has_manifests)?);
     if copies && !fitted.is_copyable() {
         return Err(too_large(context, &found));
     }
-    warnings.extend(source_warnings(asked, &found, owns, copies));
-    let obstacle = obstacle_to_groups(asked, &found);
+    warnings.extend(source_warnings(requested, &found, owns, copies));
+    let obstacle = obstacle_to_groups(requested, &found);
     if let Some(obstacle) = obstacle {
         warnings.push(format!("the offsets of its consumer groups are not restored, because {obstacle}"));
     }
@@ -86,7 +86,7 @@ pub(super) async fn restore(
         configs: stored.configs.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect(),
     };
     validate(context, &image, topic.clone()).await?;
-    if asked.is_dry_run {
+    if requested.is_dry_run {
         return Ok(Restored { topic: stored, warnings });
     }
 
@@ -98,8 +98,8 @@ pub(super) async fn restore(
         owns,
         copies,
         was_pending: image.is_deleted_tier(found.source.topic_id),
-        with_deleted: asked.with_deleted,
-        accepts_loss: asked.accepts_loss,
+        with_deleted: requested.with_deleted,
+        accepts_loss: requested.accepts_loss,
         with_groups: obstacle.is_none(),
     };
     let (tiers, uncopied) = Box::pin(creation.run()).await?;
@@ -113,19 +113,19 @@ pub(super) async fn restore(
 /// Fails unless a topic without manifests can be rebuilt from its objects. Returns a warning.
 async fn check_without_manifests(
     context: &TierContext,
-    asked: &Restore,
-    found: &mut Found,
+    requested: &Restore,
+    found: &mut CatalogEntry,
 ) -> Result<String, Failure> {
     // Any other successor has deleted the manifests, and owns the objects.
     if found.is_taken_here {
-        catalog::guess_layout(context, &found.source, &mut found.survey).await?;
+        catalog::guess_layout(context, &found.source, &mut found.scan).await?;
     }
-    if found.survey.topic.partitions == 0 {
+    if found.scan.topic.partitions == 0 {
         return Err(no_such_topic(context));
     }
 
     let id = found.source.topic_id.to_string();
-    if asked.target_name() == id {
+    if requested.target_name() == id {
         return Err(refusal(format!(
             "it has records, but no manifest with its name: restore it alone, with `--as NAME -- {id}`"
         )));
@@ -138,7 +138,7 @@ fn no_such_topic(context: &TierContext) -> Failure {
     Failure { code: ErrorCode::UnknownTopicId, message }
 }
 
-fn too_large(context: &TierContext, found: &Found) -> Failure {
+fn too_large(context: &TierContext, found: &CatalogEntry) -> Failure {
     let cluster = &found.source.cluster;
     // Without a delay, the deletion of the topic would be final.
     if context.settings.delete_delay.is_zero() {
@@ -157,8 +157,8 @@ fn too_large(context: &TierContext, found: &Found) -> Failure {
 }
 
 /// Checks that this cluster can host the topic, and returns the current metadata image.
-async fn prepare(context: &TierContext, asked: &Restore) -> Result<Arc<Image>, Failure> {
-    if !asked.is_dry_run {
+async fn prepare(context: &TierContext, requested: &Restore) -> Result<Arc<Image>, Failure> {
+    if !requested.is_dry_run {
         probe_store(&context.controller, clock::now() + CLUSTER_TIMEOUT).await?;
         context.await_owner(clock::now() + CLUSTER_TIMEOUT).await?;
     } else if !context.settings.is_enabled {
@@ -178,18 +178,18 @@ async fn prepare(context: &TierContext, asked: &Restore) -> Result<Arc<Image>, F
 /// The result is marked as taken over only if its successor is `existing`, or was never created.
 async fn follow_successors(
     context: &TierContext,
-    asked: &Restore,
-    mut found: Found,
+    requested: &Restore,
+    mut found: CatalogEntry,
     existing: Option<TopicId>,
     warnings: &mut Vec<String>,
-) -> Result<Found, Failure> {
+) -> Result<CatalogEntry, Failure> {
     for _ in 0..SUCCESSORS_MAX {
         let Some(taken) = found.taken.clone() else { return Ok(found) };
         let Source { cluster, topic_id } = &taken.successor;
         if existing == Some(*topic_id) {
             return Ok(found);
         }
-        if asked.takes_over && !found.is_taken_here {
+        if requested.takes_over && !found.is_taken_here {
             return Err(fence::already_taken(&found.source, &taken));
         }
 
@@ -221,12 +221,12 @@ async fn follow_successors(
 async fn check_source(
     context: &TierContext,
     image: &Image,
-    asked: &Restore,
-    found: &Found,
+    requested: &Restore,
+    found: &CatalogEntry,
 ) -> Result<bool, Failure> {
     let id = found.source.topic_id;
     if image.topic(id).is_some() {
-        if asked.new_name.is_none() {
+        if requested.new_name.is_none() {
             let advice = "restore its stored records as a separate topic with --as NAME";
             return Err(refusal(format!("it is this cluster's own topic, and still exists: {advice}")));
         }
@@ -242,13 +242,13 @@ async fn check_source(
 
     // The objects of a fork belong to its parent topic.
     let is_ownable = found.state != TopicState::Fork && (found.taken.is_none() || found.is_taken_here);
-    let owns = is_ownable && (found.is_own || asked.takes_over);
+    let owns = is_ownable && (found.is_own || requested.takes_over);
     if found.state == TopicState::Unfinished && !is_whole(context, found).await? {
         return Err(refusal(
             "the topic was left behind by an interrupted restore: restore the original topic".to_owned(),
         ));
     }
-    match found.survey.owned.iter().find(|origin| catalog::is_known(image, **origin)) {
+    match found.scan.owned.iter().find(|origin| catalog::is_known(image, **origin)) {
         Some(origin) if owns => Err(refusal(format!(
             "it has records of topic {origin}, which this cluster uses or is deleting: delete that topic first"
         ))),
@@ -261,10 +261,10 @@ async fn check_no_drill(
     context: &TierContext,
     readers: &Readers,
     image: &Image,
-    asked: &Restore,
-    found: &Found,
+    requested: &Restore,
+    found: &CatalogEntry,
 ) -> Result<(), Failure> {
-    let owner = image.topic_by_name(asked.target_name()).map(|topic| topic.id);
+    let owner = image.topic_by_name(requested.target_name()).map(|topic| topic.id);
     let drill = Box::pin(readers.find(context, image, &found.source, owner)).await?;
     if let Some(drill) = drill.and_then(|id| image.topic(id)) {
         let name = &drill.name;
@@ -278,12 +278,12 @@ async fn check_no_drill(
 
 /// Returns whether an unfinished restore completed every step before the creation of its topic. If so, the topic may have
 /// existed.
-async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierError> {
-    let survey = &found.survey;
-    if survey.topic.manifests < survey.topic.partitions {
+async fn is_whole(context: &TierContext, found: &CatalogEntry) -> Result<bool, TierError> {
+    let scan = &found.scan;
+    if scan.topic.manifests < scan.topic.partitions {
         return Ok(false);
     }
-    let Some(parent) = survey.parent.as_ref().filter(|parent| survey.owned.contains(&parent.topic_id)) else {
+    let Some(parent) = scan.parent.as_ref().filter(|parent| scan.owned.contains(&parent.topic_id)) else {
         return Ok(true);
     };
     Ok(sealed::taken(&context.store, parent).await?.is_some_and(|taken| taken.successor == found.source))
@@ -293,8 +293,8 @@ async fn is_whole(context: &TierContext, found: &Found) -> Result<bool, TierErro
 /// in which case it takes the folder over.
 async fn repeat(
     context: &TierContext,
-    asked: &Restore,
-    found: &Found,
+    requested: &Restore,
+    found: &CatalogEntry,
     existing: &Topic,
     owns: bool,
 ) -> Result<Restored, Failure> {
@@ -315,9 +315,9 @@ async fn repeat(
 
     let mut warnings = vec!["it was restored before, and keeps its records and settings".to_owned()];
     if owns && !found.is_own {
-        warnings.extend(Box::pin(late::take_over(context, found, existing, asked.is_dry_run)).await?);
+        warnings.extend(Box::pin(late::take_over(context, found, existing, requested.is_dry_run)).await?);
     }
-    let mut topic = found.survey.topic.clone();
+    let mut topic = found.scan.topic.clone();
     topic.name = name.to_string();
     topic.partitions = existing.partition_count();
     topic.replication_factor = existing.replication_factor() as i16;
@@ -328,15 +328,15 @@ async fn repeat(
 }
 
 /// Returns the id for the new topic. An interrupted take-over reuses its id, which the controller assigns to at most one topic.
-fn new_id(found: &Found) -> TopicId {
+fn new_id(found: &CatalogEntry) -> TopicId {
     match &found.taken {
         Some(taken) if found.is_taken_here => taken.successor.topic_id,
         _ => TopicId(Uuid::from_bytes(rand::uuid_bytes())),
     }
 }
 
-fn source_warnings(asked: &Restore, found: &Found, owns: bool, copies: bool) -> Vec<String> {
-    let topic = &found.survey.topic;
+fn source_warnings(requested: &Restore, found: &CatalogEntry, owns: bool, copies: bool) -> Vec<String> {
+    let topic = &found.scan.topic;
     let mut warnings = vec![];
     if is_fork(found.source.topic_id) && topic.manifests < topic.partitions {
         let missing = topic.partitions - topic.manifests;
@@ -367,7 +367,7 @@ fn source_warnings(asked: &Restore, found: &Found, owns: bool, copies: bool) -> 
     } else if found.state == TopicState::Fork {
         let until = "until `norn tier purge` deletes that";
         warnings.push(format!("it reads the objects of a fork {until}"));
-    } else if is_deleted || asked.with_deleted {
+    } else if is_deleted || requested.with_deleted {
         let advice = "copy their records out before remote.log.delete.delay.ms expires";
         warnings.push(format!("it reads objects that await deletion, and does not own them: {advice}"));
     } else if found.is_own {
@@ -384,24 +384,24 @@ fn source_warnings(asked: &Restore, found: &Found, owns: bool, copies: bool) -> 
 fn fit(
     context: &TierContext,
     image: &Image,
-    asked: &Restore,
-    survey: &mut TopicSurvey,
+    requested: &Restore,
+    scan: &mut TopicScan,
     is_home: bool,
 ) -> Result<Vec<String>, Failure> {
     let mut warnings = vec![];
-    let former = survey.topic.replication_factor;
+    let former = scan.topic.replication_factor;
     let brokers = i16::try_from(image.brokers().count()).unwrap_or(i16::MAX);
-    if asked.replication_factor.is_none() && brokers < former {
+    if requested.replication_factor.is_none() && brokers < former {
         warnings.push(format!(
             "it had {former} replicas, but this cluster has only enough brokers for {brokers}"
         ));
     }
-    survey.topic.replication_factor = asked.replication_factor.unwrap_or(former.min(brokers));
+    scan.topic.replication_factor = requested.replication_factor.unwrap_or(former.min(brokers));
 
     let here = context.effective_config.broker_layers(image);
     let now_ms = clock::wall_ms();
-    warnings.extend(survey.fit(asked, &here, is_home, now_ms));
-    let checked = survey.check(&here, now_ms);
+    warnings.extend(scan.fit(requested, &here, is_home, now_ms));
+    let checked = scan.check(&here, now_ms);
     if checked.map_err(|error| Failure { code: ErrorCode::InvalidConfig, message: error.to_string() })? {
         warnings
             .push("its oldest records expire at once, because of the retention.ms of --config".to_owned());
@@ -409,14 +409,14 @@ fn fit(
     Ok(warnings)
 }
 
-fn obstacle_to_groups(asked: &Restore, found: &Found) -> Option<&'static str> {
+fn obstacle_to_groups(requested: &Restore, found: &CatalogEntry) -> Option<&'static str> {
     if is_fork(found.source.topic_id) {
         Some("it is a fork")
-    } else if found.survey.topic.manifests == 0 {
+    } else if found.scan.topic.manifests == 0 {
         Some("it has no manifest")
-    } else if found.survey.store.is_none() {
+    } else if found.scan.store.is_none() {
         Some("its cluster was below feature level 7")
-    } else if !asked.with_groups {
+    } else if !requested.with_groups {
         Some("this `norn` command is older than the broker")
     } else {
         None

@@ -52,7 +52,7 @@ fn status(
         tiered_end: tier.end.max(start),
         tiered_bytes: tier.bytes,
         local: view.as_ref().map(|view| (view.log.start.max(start), view.high_watermark)),
-        error: view.and_then(|_| context.board.tier_error(topic.id, index.0)),
+        error: view.and_then(|_| context.shared_status.tier_error(topic.id, index.0)),
     }
 }
 

@@ -9,7 +9,7 @@ use norn_core::{
     controller::Failure,
     metadata::Image,
     tier::{
-        is_fork, restoring::TopicSurvey, DropCause, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
+        is_fork, restoring::TopicScan, DropCause, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
         Prefix,
     },
 };
@@ -17,7 +17,7 @@ use norn_env::{clock, objects::Listed};
 use norn_protocol::types::{Offset, PartitionIndex};
 
 use super::{
-    catalog::{self, Found},
+    catalog::{self, CatalogEntry},
     concurrent::{self, PARTITIONS_AT_ONCE},
     refusal,
 };
@@ -236,7 +236,7 @@ impl StoredPartition {
 /// Everything that a restore can recover of a topic.
 #[derive(Default)]
 pub(super) struct StoredRecords {
-    pub survey: TopicSurvey,
+    pub scan: TopicScan,
     /// The number of partitions without a manifest.
     rebuilt: usize,
     gaps: Vec<Gap>,
@@ -251,7 +251,7 @@ impl StoredRecords {
     pub async fn read(
         context: &TierContext,
         image: &Image,
-        found: &Found,
+        found: &CatalogEntry,
         with_deleted: bool,
     ) -> Result<StoredRecords, TierError> {
         let mut records = StoredRecords::default();
@@ -268,20 +268,20 @@ impl StoredRecords {
                 records.gaps.push(Gap { partition, offsets: None, cause });
             }
         };
-        let listed = &found.survey.topic;
+        let listed = &found.scan.topic;
         concurrent::run((0..listed.partitions).collect(), PARTITIONS_AT_ONCE, read_partition, add).await?;
 
         records.gaps.sort_by_key(|gap| gap.partition);
-        let topic = &mut records.survey.topic;
+        let topic = &mut records.scan.topic;
         topic.partitions = topic.partitions.max(listed.partitions);
         topic.replication_factor = listed.replication_factor;
         Ok(records)
     }
 
-    fn add(&mut self, image: &Image, found: &Found, stored: &StoredPartition, with_deleted: bool) {
+    fn add(&mut self, image: &Image, found: &CatalogEntry, stored: &StoredPartition, with_deleted: bool) {
         let manifest = &stored.manifest;
         let partition = manifest.prefix.partition;
-        self.survey.add(manifest);
+        self.scan.add(manifest);
         self.gaps.extend(stored.gaps(image));
         for offsets in &stored.absent {
             let offsets = Some(offsets.clone());
@@ -298,7 +298,7 @@ impl StoredRecords {
             return;
         }
         self.rebuilt += 1;
-        if found.survey.parent.is_some() && manifest.start > Offset::ZERO {
+        if found.scan.parent.is_some() && manifest.start > Offset::ZERO {
             let cause =
                 "the objects from before an earlier restore are listed only in its manifest, which is lost";
             self.gaps.push(Gap { partition, offsets: None, cause });

@@ -43,8 +43,8 @@ use futures::future::select;
 use norn_core::{metadata::Tier, tier::TierChange};
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Instant};
-use norn_env::duty::Duty;
 use norn_env::task;
+use norn_env::watched_task::WatchedTask;
 use norn_node::status::TierWork;
 
 use self::{
@@ -98,9 +98,9 @@ pub(super) async fn run(led: &LedPartition) {
         manifest_at: clock::now(),
         retry: None,
     };
-    let duty = Duty::about("tier copier rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("tier copier rounds", || (led.prefix.topic_id, led.index));
     loop {
-        duty.due_in(led.context.manifest_interval());
+        watched_task.due_in(led.context.manifest_interval());
         let flush_began = pin!(led.context.flush_began.notified());
         // Boxed, so that an idle partition does not keep the memory of a step.
         match Box::pin(copier.step()).await {

@@ -16,9 +16,9 @@ use norn_core::{
 };
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration, Instant};
-use norn_env::rescue::Awaited;
+use norn_env::stall::Awaited;
 use norn_node::rpc::{
-    topic_id, Answer, Handler, RestoreOffsetsRequest, RestoreOffsetsResponse, RestoredOffset,
+    topic_id, CallResult, Handler, RestoreOffsetsRequest, RestoreOffsetsResponse, RestoredOffset,
 };
 use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
@@ -97,7 +97,7 @@ impl Handler<RestoreOffsetsRequest> for TierGroups {
         &self,
         request: RestoreOffsetsRequest,
         deadline: Instant,
-    ) -> Answer<RestoreOffsetsRequest> {
+    ) -> CallResult<RestoreOffsetsRequest> {
         Ok(respond(self.set_here(request, deadline).await.unwrap_or_else(|error| vec![Some(error)])))
     }
 }
@@ -112,11 +112,11 @@ fn respond(outcomes: Outcomes) -> RestoreOffsetsResponse {
 async fn commit(
     coordinator: &CoordinatorHandle,
     topic: &Topic,
-    asked: RestoreOffsetsRequest,
+    requested: RestoreOffsetsRequest,
     deadline: Instant,
 ) -> Result<Outcomes, ErrorCode> {
     // The stored offset may have been lowered, and would then belong to another leader epoch.
-    let partitions = asked.offsets.into_iter().map(|restored: RestoredOffset| PartitionCommit {
+    let partitions = requested.offsets.into_iter().map(|restored: RestoredOffset| PartitionCommit {
         partition: PartitionIndex(restored.partition),
         offset: Offset(restored.offset),
         leader_epoch: LeaderEpoch::NONE,
@@ -124,7 +124,7 @@ async fn commit(
     });
     let commits =
         TopicCommits { topic: topic.name.clone(), topic_id: topic.id, partitions: partitions.collect() };
-    let request = CopyRequest::of_restore(asked.group.into(), vec![commits]);
+    let request = CopyRequest::of_restore(requested.group.into(), vec![commits]);
     let response = coordinator.submit(deadline, move |slot| Event::CopyOffsets { slot, request }).await?;
     let Response::CommitOffsets(response) = await_response(response, deadline).await? else {
         return Err(ErrorCode::UnknownServerError);
@@ -136,10 +136,10 @@ async fn commit(
 async fn set_starts(
     coordinator: &CoordinatorHandle,
     topic: TopicId,
-    asked: RestoreOffsetsRequest,
+    request: RestoreOffsetsRequest,
     deadline: Instant,
 ) -> Result<Outcomes, ErrorCode> {
-    let group: Arc<str> = asked.group.into();
+    let group: Arc<str> = request.group.into();
     let id = group.clone();
     let response =
         coordinator.query(deadline, move |state: &Coordinator| state.share_partitions(&id)).await?;
@@ -147,7 +147,7 @@ async fn set_starts(
 
     let mut outcomes = vec![];
     let mut offsets = BTreeMap::new();
-    for restored in asked.offsets {
+    for restored in request.offsets {
         let partition = PartitionIndex(restored.partition);
         if stored.initialized.get(&topic).is_some_and(|partitions| partitions.contains(&partition)) {
             outcomes.push(Some(CopyRequest::COMMITTED_HERE));

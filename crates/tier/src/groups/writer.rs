@@ -12,15 +12,15 @@ use norn_core::{
     tier::{
         api::Source,
         groups::{groups_folder, Ends, History, OffsetSnapshot, SnapshotName, SNAPSHOT_BYTES_MAX},
-        restoring::RECEIPT_LIFETIME_MS,
+        restoring::OFFSETS_MARKER_LIFETIME_MS,
         OwnerEpoch,
     },
 };
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration, Instant},
-    duty::Duty,
     rand, task,
+    watched_task::WatchedTask,
 };
 use norn_node::status::TierWork;
 use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
@@ -89,9 +89,9 @@ pub(super) async fn run(groups: &TierGroups) {
         unknown: BTreeMap::new(),
     };
     let mut clean_at = clock::now();
-    let duty = Duty::new("group snapshots");
+    let watched_task = WatchedTask::new("group snapshots");
     loop {
-        duty.due_in(interval);
+        watched_task.due_in(interval);
         task::idle(|| "the next snapshot of groups' offsets".into(), clock::idle_for(interval)).await;
         let is_used = context.controller.image().uses_store();
         if !is_used && clock::now() < clean_at {
@@ -256,7 +256,7 @@ async fn is_in_store(context: &TierContext, topic_id: TopicId) -> Result<bool, T
         return Ok(false);
     }
     let taken = sealed::taken(&context.store, &source).await?;
-    Ok(taken.is_none_or(|taken| clock::wall_ms().saturating_sub(taken.at_ms) <= RECEIPT_LIFETIME_MS))
+    Ok(taken.is_none_or(|taken| clock::wall_ms().saturating_sub(taken.at_ms) <= OFFSETS_MARKER_LIFETIME_MS))
 }
 
 impl Shelf {

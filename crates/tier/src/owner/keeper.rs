@@ -118,8 +118,8 @@ impl Keeper {
 
     /// Releases the lease while nothing uses the store.
     pub async fn pause(&mut self) {
-        self.context.board.tier.end_wait();
-        self.context.board.tier.end_wait_for_owner();
+        self.context.shared_status.tier.end_wait();
+        self.context.shared_status.tier.end_wait_for_owner();
         self.context.release_lease().await;
         self.reach = Reach::default();
         self.candidate.end_wait();
@@ -166,11 +166,11 @@ impl Keeper {
             return Ok(());
         };
 
-        self.raise_claim().await;
+        self.raise_fencing_token().await;
         let context = &*self.context;
-        self.lease.claim = context.controller.image().tier_store().unwrap_or(store).claim;
+        self.lease.fencing_token = context.controller.image().tier_store().unwrap_or(store).fencing_token;
         self.lease.epoch = epoch.number;
-        self.generations.renewing(self.lease.claim);
+        self.generations.renewing(self.lease.fencing_token);
         *context.owner_status.lease.lock() = Some((self.folder.clone(), self.lease));
         put_while_mounted(context, &self.lease.name(&self.folder), vec![context.lease_text()]).await?;
         self.written = Some(self.lease);
@@ -178,13 +178,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// Commits a higher claim (fencing token) if this broker has modified the store, or if the next generation is due.
-    async fn raise_claim(&self) {
+    /// Commits a higher fencing token if this broker has modified the store, or if the next generation is due.
+    async fn raise_fencing_token(&self) {
         let owner_status = &self.context.owner_status;
         let controller = &self.context.controller;
         let has_changed = owner_status.has_changed_store.swap(false, SeqCst);
         owner_status.is_idle.store(!has_changed, SeqCst);
-        let Some(TierStore { claim: present, .. }) = controller.image().tier_store() else { return };
+        let Some(TierStore { fencing_token: present, .. }) = controller.image().tier_store() else { return };
         let next = if self.lease.state == LeaseState::Held && self.generations.is_next_due(present) {
             next_generation(present, rand::u64() as u32)
         } else if has_changed {
@@ -193,7 +193,7 @@ impl Keeper {
             return;
         };
 
-        let request = TierRequest::Claim { present, next, takes_over: false };
+        let request = TierRequest::RaiseFencingToken { present, next, takes_over: false };
         let raised = controller.request(Request::Tier(request), clock::now() + CONTROLLER_TIMEOUT).await;
         if has_changed && raised.is_err() {
             owner_status.has_changed_store.store(true, SeqCst);
@@ -357,9 +357,9 @@ impl Keeper {
             OwnerStep::Acquire { number, above } => {
                 let takes_over = facts.store.is_superseded;
                 let next = OwnerEpoch::new(number, rand::u64());
-                let claim = above.just_above(rand::u64() as u16);
+                let fencing_token = above.just_above(rand::u64() as u16);
                 context
-                    .request(TierRequest::Acquire { present: facts.epoch, next, claim, takes_over })
+                    .request(TierRequest::Acquire { present: facts.epoch, next, fencing_token, takes_over })
                     .await?;
                 if takes_over {
                     context.log_take_over();
@@ -379,7 +379,7 @@ impl Keeper {
     ) -> Result<Next, TierError> {
         self.found_store();
         let context = self.context.clone();
-        context.board.tier.end_wait_for_owner();
+        context.shared_status.tier.end_wait_for_owner();
         let epoch = facts.epoch;
         let reopenings = listing.reopenings();
         let is_current = |tenure: &Tenure| tenure.epoch == epoch && tenure.reopenings == *reopenings;
@@ -484,7 +484,7 @@ impl Keeper {
     /// Records that this is the cluster's store, and that the metadata now shows whether it is older than the store.
     fn found_store(&self) {
         self.context.verified.send_replace(Some(self.id));
-        self.context.board.tier.end_wait();
+        self.context.shared_status.tier.end_wait();
     }
 
     fn step_down(&mut self) {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use futures::future::join;
 use norn_env::{
     clock::{self, Duration},
-    duty::Duty,
     select, task,
+    watched_task::WatchedTask,
 };
 use norn_node::status::TierWork;
 use uuid::Uuid;
@@ -34,14 +34,14 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
     let owner_status = &context.owner_status;
     let mut reporter = Reporter::new(context, TierWork::Check, "this broker".to_owned());
     let mut keeper = Keeper::new(context.clone(), id);
-    let duty = Duty::new("store checks");
+    let watched_task = WatchedTask::new("store checks");
     loop {
-        duty.due_in(context.settings.task_interval);
+        watched_task.due_in(context.settings.task_interval);
         if !owner_status.is_needed() {
             reporter.succeeded();
             context.verified.send_replace(None);
             keeper.pause().await;
-            duty.due_at(None);
+            watched_task.due_at(None);
             task::idle(|| "a use of the remote storage".into(), owner_status.changed.notified()).await;
             continue;
         }
@@ -68,7 +68,7 @@ async fn check_regularly(context: &Arc<TierContext>, id: Uuid) {
                 reporter.report(&error);
             }
             Err(error) => {
-                let pause_max = if context.board.tier.awaits_store() {
+                let pause_max = if context.shared_status.tier.awaits_store() {
                     interval.min(STARTUP_PAUSE_MAX)
                 } else {
                     interval

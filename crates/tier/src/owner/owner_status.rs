@@ -10,8 +10,8 @@ use norn_core::{
     controller::TierRequest,
     metadata::Image,
     tier::{
-        closed_name, cluster_folder, marker_name, reopened_name, store_folder, Claim, Lease, LeaseState,
-        OwnerEpoch, Prefix, CONFIRMED_INTERVALS,
+        closed_name, cluster_folder, marker_name, reopened_name, store_folder, FencingToken, Lease,
+        LeaseState, OwnerEpoch, Prefix, CONFIRMED_INTERVALS,
     },
 };
 use norn_env::{
@@ -64,9 +64,9 @@ pub(crate) struct OwnerStatus {
     pub(super) taken: Mutex<BTreeSet<TopicId>>,
     /// The last lease that this process has tried to put, with its folder.
     pub(super) lease: Mutex<Option<(String, Lease)>>,
-    /// Whether this broker has modified the store since it last raised the claim (fencing token).
+    /// Whether this broker has modified the store since it last raised the fencing token.
     pub(super) has_changed_store: AtomicBool,
-    /// Whether the keeper's last check had no reason to raise the claim.
+    /// Whether the keeper's last check had no reason to raise the fencing token.
     pub(super) is_idle: AtomicBool,
     pub(super) is_reclaimed: AtomicBool,
 }
@@ -150,10 +150,11 @@ impl TierContext {
     /// Waits for a recent listing that shows this cluster as the owner. If the broker was paused, another cluster may have
     /// become the owner since.
     pub(crate) async fn confirm_owner(&self) -> Result<(), TierError> {
-        let asked_at = clock::now();
+        let requested_at = clock::now();
         let valid_for = CONFIRMED_INTERVALS * self.manifest_interval();
         let mut confirmations = self.owner_status.confirmation.subscribe();
-        let decided = confirmations.wait_for(|last| last.is_none_or(|last| asked_at <= last.at + valid_for));
+        let decided =
+            confirmations.wait_for(|last| last.is_none_or(|last| requested_at <= last.at + valid_for));
         let decided = clock::timeout_at(self.store.deadline(), decided);
         let is_decided = task::wait(|| "the object store to name its owner".into(), decided).await.is_ok();
         if is_decided && self.may_change() {
@@ -186,10 +187,12 @@ impl TierContext {
     fn not_owner(&self) -> TierError {
         let waiting =
             "after a crash of all brokers, this takes twelve times remote.log.manager.task.interval.ms";
-        TierError::NotOwner(self.board.tier.cause(TierWork::Check).unwrap_or_else(|| waiting.to_owned()))
+        TierError::NotOwner(
+            self.shared_status.tier.cause(TierWork::Check).unwrap_or_else(|| waiting.to_owned()),
+        )
     }
 
-    /// Requests a higher claim (fencing token), so that metadata from before this change can be recognised as stale.
+    /// Requests a higher fencing token, so that metadata from before this change can be recognised as stale.
     pub(crate) fn note_change(&self) {
         self.owner_status.has_changed_store.store(true, SeqCst);
         // Further changes wait for the next regular check.
@@ -217,7 +220,7 @@ impl TierContext {
             self.check_directory(store.id).await?;
         }
         // Only a lease could prove that this metadata is not from an old backup, so the leaders must look for newer manifests.
-        let has_expired = !names.iter().any(|name| *name == marker || Claim::of_name(name).is_some());
+        let has_expired = !names.iter().any(|name| *name == marker || FencingToken::of_name(name).is_some());
         if has_expired {
             let epoch = self.controller.image().tier_owner().epoch;
             self.request(TierRequest::Resign(epoch)).await?;

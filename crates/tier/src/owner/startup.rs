@@ -10,7 +10,7 @@ use norn_env::{
     task,
 };
 use norn_node::{
-    rpc::{Answer, Handler, StoreStandingRequest, StoreStandingResponse},
+    rpc::{CallResult, Handler, StoreStatusRequest, StoreStatusResponse},
     status::TierWork,
 };
 use tracing::warn;
@@ -22,10 +22,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 /// A wait that lasts this long counts as a failure.
 const REPORTED_AFTER: Duration = Duration::from_secs(2);
 
-impl Handler<StoreStandingRequest> for TierContext {
-    async fn handle(&self, _: StoreStandingRequest, _: Instant) -> Answer<StoreStandingRequest> {
-        Ok(StoreStandingResponse {
-            accepts_records: !self.board.tier.awaits_store(),
+impl Handler<StoreStatusRequest> for TierContext {
+    async fn handle(&self, _: StoreStatusRequest, _: Instant) -> CallResult<StoreStatusRequest> {
+        Ok(StoreStatusResponse {
+            accepts_records: !self.shared_status.tier.awaits_store(),
             is_member: self.owner_status.is_member(&self.controller.image()),
         })
     }
@@ -56,28 +56,28 @@ fn has_learned(context: &TierContext) -> bool {
     let image = context.controller.image();
     // A cluster that has resigned needs a new epoch, which this broker will see committed.
     let has_resigned = image.tier_store().is_some_and(|store| store.is_superseded);
-    !context.board.tier.awaits_store() && (has_resigned || context.owner_status.is_member(&image))
+    !context.shared_status.tier.awaits_store() && (has_resigned || context.owner_status.is_member(&image))
 }
 
 async fn ask_peers(context: &TierContext) {
     let controller = &context.controller;
     let deadline = clock::now() + ASK_TIMEOUT;
-    let mut answers = FuturesUnordered::new();
+    let mut responses = FuturesUnordered::new();
     for broker in controller.image().brokers() {
         if broker.node != controller.node() && !broker.fenced {
-            answers.push(controller.calls().ask(broker.node, StoreStandingRequest {}, deadline));
+            responses.push(controller.calls().ask(broker.node, StoreStatusRequest {}, deadline));
         }
     }
 
-    while let Some(answer) = answers.next().await {
-        let Some(answer) = answer.filter(|answer| answer.accepts_records) else { continue };
+    while let Some(response) = responses.next().await {
+        let Some(response) = response.filter(|response| response.accepts_records) else { continue };
         // The peer may just have committed that the tiers are outdated.
         if controller.current_image(clock::now() + ASK_TIMEOUT).await.is_err() {
             return;
         }
-        context.board.tier.end_wait();
-        if answer.is_member {
-            context.board.tier.end_wait_for_owner();
+        context.shared_status.tier.end_wait();
+        if response.is_member {
+            context.shared_status.tier.end_wait_for_owner();
             context.owner_status.set_vouched();
             context.owner_status.changed.notify_one();
             return;
@@ -86,7 +86,7 @@ async fn ask_peers(context: &TierContext) {
 }
 
 async fn limit_wait(context: &TierContext) {
-    let failures = &context.board.tier;
+    let failures = &context.shared_status.tier;
     let began = clock::now();
     while failures.awaits_store() {
         let waited = clock::now() - began;
@@ -96,7 +96,7 @@ async fn limit_wait(context: &TierContext) {
                 "tiered partitions accept records without the remote storage, because \
                  remote.log.startup.wait.ms has elapsed"
             );
-            context.board.tier.end_wait();
+            context.shared_status.tier.end_wait();
             break;
         }
         if waited >= REPORTED_AFTER {

@@ -143,8 +143,8 @@ mod tests {
     #[test]
     fn records_may_be_deleted_up_to_the_requested_offset() {
         let found = |before| {
-            let asked = Event::DeleteRecordsAsked { tp: tp(), before };
-            verdict(check, &[topic(true, Trim::Records), acked(0, 1, 10), asked, read_back(11, 11)])
+            let requested = Event::DeleteRecordsRequested { tp: tp(), before };
+            verdict(check, &[topic(true, Trim::Records), acked(0, 1, 10), requested, read_back(11, 11)])
         };
         assert_eq!([11, 10].map(found), [0, 1]);
     }
@@ -181,7 +181,7 @@ mod tests {
 
     #[test]
     fn a_deleted_topic_promises_nothing() {
-        let deleted = Event::DeleteTopicAsked { topic: tp().topic, id: uuid::Uuid::nil() };
+        let deleted = Event::DeleteTopicRequested { topic: tp().topic, id: uuid::Uuid::nil() };
         assert_eq!(after_ack(&[deleted, Event::ReadBackEnded], &ctx()), 0);
     }
 }

@@ -117,10 +117,11 @@ impl Readers<'_> {
             }
 
             // Clocks may jump until the faults end, so only later reads count.
-            let is_recent = |asked: Duration| {
-                asked >= self.ctx.healed && at - asked < self.delete_retention.mul_f64(RETAINED_AT_LEAST)
+            let is_recent = |requested: Duration| {
+                requested >= self.ctx.healed
+                    && at - requested < self.delete_retention.mul_f64(RETAINED_AT_LEAST)
             };
-            if let Some((older, _)) = pass.values.get(&key).filter(|(_, asked)| is_recent(*asked)) {
+            if let Some((older, _)) = pass.values.get(&key).filter(|(_, requested)| is_recent(*requested)) {
                 self.found.push(format!(
                     "client {client} got key {key} at offset {older}, and at {at_s:.3} s missed its tombstone at offset {offset}"
                 ));

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::degradations::Degradations;
 use super::event::printed_id;
 use super::event::{Span, TopicPartition};
 use super::store::StoreFacts;
-use super::troubles::Troubles;
 
 /// The longest time that a broker may take after a fault to learn of a metadata change.
 const METADATA_LAG: Duration = Duration::from_secs(5);
@@ -39,8 +39,8 @@ pub struct CheckContext {
     #[serde(default)]
     pub causes: Option<Causes>,
     /// The brokers, links and partitions that the faults affected. With `None`, each fault is assumed to affect all requests.
-    #[serde(default)]
-    pub troubles: Option<Troubles>,
+    #[serde(rename = "troubles", default)]
+    pub degradations: Option<Degradations>,
     /// The facts about the object store. `None` without tiered storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub store: Option<StoreFacts>,
@@ -104,10 +104,10 @@ pub struct Causes {
 impl Causes {
     /// Whether a fault or another cause affected this client during the span. With `None`, any client counts.
     pub fn explain(&self, client: Option<u32>, span: Span) -> bool {
-        let is_felt =
+        let is_disruptive =
             |cause: &&FaultSpan| client.is_none() || cause.client.is_none() || cause.client == client;
         self.lasting_since.is_some_and(|since| since <= span.done)
-            || self.spans.iter().filter(is_felt).any(|cause| cause.meets(span))
+            || self.spans.iter().filter(is_disruptive).any(|cause| cause.meets(span))
     }
 
     /// Whether there was a fault or an election up to this time.
@@ -216,7 +216,7 @@ impl CheckContext {
 
     /// Whether a fault that ended at `end` may still have effects at `at`. It may until the cluster is seen to have recovered, or
     /// until `limit` has passed.
-    pub fn is_felt(&self, end: Duration, at: Duration, limit: Duration) -> bool {
+    pub fn is_disruptive(&self, end: Duration, at: Duration, limit: Duration) -> bool {
         let at_that_time = Span { sent: at, done: at };
         at <= end || (at <= end + limit && !self.is_quiet(None, at_that_time))
     }
@@ -232,9 +232,9 @@ impl CheckContext {
         // Goes backwards in time, since an isolation may begin before the broker has caught up after the previous one.
         let isolations = self.isolations.iter().rev().filter(|(of, _)| *of == broker);
         isolations.fold(current_until, |until, (_, isolation)| {
-            let is_felt =
-                *isolation.start() <= span.done && self.is_felt(*isolation.end(), until, METADATA_LAG);
-            if is_felt {
+            let is_disruptive =
+                *isolation.start() <= span.done && self.is_disruptive(*isolation.end(), until, METADATA_LAG);
+            if is_disruptive {
                 until.min(*isolation.start())
             } else {
                 until

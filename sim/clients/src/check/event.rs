@@ -9,7 +9,7 @@ use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{AccessEvent, GroupEvent, Route, ShareEvent, SharePartition, TopicAnswer, TopicOp, TxnEvent};
+use super::{AccessEvent, GroupEvent, Route, ShareEvent, SharePartition, TopicOp, TopicOutcome, TxnEvent};
 
 /// A topic's id as Kafka prints it.
 pub fn printed_id(id: Uuid) -> String {
@@ -106,7 +106,7 @@ pub struct Span {
 /// The timestamp that ListOffsets searches for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum AskedTime {
+pub enum RequestedTime {
     /// The first record with at least this timestamp (Unix ms).
     Since(i64),
     /// The record with the largest timestamp.
@@ -217,20 +217,36 @@ pub enum Event {
     /// DeleteRecords responds once all in-sync replicas have this log start offset.
     Start { tp: TopicPartition, start: i64, deleted: bool, span: Span },
     /// ListOffsets found a record (offset, timestamp) by its timestamp, or none.
-    TimeFound { tp: TopicPartition, asked: AskedTime, found: Option<(i64, i64)>, span: Span },
+    TimeFound {
+        tp: TopicPartition,
+        #[serde(rename = "asked")]
+        requested: RequestedTime,
+        found: Option<(i64, i64)>,
+        span: Span,
+    },
     /// ListOffsets reported the log as corrupt.
     TimeCorrupt { tp: TopicPartition, span: Span },
     /// OffsetForLeaderEpoch returned the largest epoch up to the requested one, with its end offset. `current` is the current
     /// leader epoch in the request, which the broker has verified. It is -1 if the client knew no epoch.
-    EpochEnd { tp: TopicPartition, current: i32, asked: i32, found: Option<(i32, i64)>, span: Span },
+    EpochEnd {
+        tp: TopicPartition,
+        current: i32,
+        #[serde(rename = "asked")]
+        requested: i32,
+        found: Option<(i32, i64)>,
+        span: Span,
+    },
     /// A client requested to delete all records before this offset.
-    DeleteRecordsAsked { tp: TopicPartition, before: i64 },
+    #[serde(rename = "delete-records-asked")]
+    DeleteRecordsRequested { tp: TopicPartition, before: i64 },
     /// A client requested to delete the topic.
-    DeleteTopicAsked { topic: Arc<str>, id: Uuid },
+    #[serde(rename = "delete-topic-asked")]
+    DeleteTopicRequested { topic: Arc<str>, id: Uuid },
     /// The deletion was acknowledged.
     DeleteTopicAcked { topic: Arc<str>, id: Uuid, at: Duration },
     /// A client requested this number of partitions for a topic.
-    PartitionsAsked { topic: Arc<str>, id: Uuid, count: i32 },
+    #[serde(rename = "partitions-asked")]
+    PartitionsRequested { topic: Arc<str>, id: Uuid, count: i32 },
     /// The creation or extension of the topic was acknowledged.
     PartitionsAcked { topic: Arc<str>, id: Uuid, count: i32, at: Duration },
     /// A client listed all topics.
@@ -246,8 +262,13 @@ pub enum Event {
     SettingsDescribed { topic: Arc<str>, settings: BTreeMap<String, String>, span: Span },
     /// An operation on a topic that several clients change was sent to the broker with this index.
     TopicOpSent { call: u64, topic: Arc<str>, op: TopicOp, broker: usize, at: Duration },
-    /// The operation got a definite answer.
-    TopicOpDone { call: u64, answer: TopicAnswer, at: Duration },
+    /// The operation got a definite response.
+    TopicOpDone {
+        call: u64,
+        #[serde(rename = "answer")]
+        response: TopicOutcome,
+        at: Duration,
+    },
     /// A group member was assigned these partitions in this generation.
     Assigned {
         group: Arc<str>,

@@ -110,10 +110,10 @@ fn decreases(
         let lost =
             log.lost_from(ctx, tp, *sent, observation.span.done).is_some_and(|lost| observation.hw >= lost);
         if observation.hw < *hw && !lost {
-            let asked = observation.span.sent.as_secs_f64();
+            let requested = observation.span.sent.as_secs_f64();
             let known = done.as_secs_f64();
             found.push(format!(
-                "{tp}: client {client} sent a request at {asked:.3} s and got offset {}, but offset {hw} was already known at {known:.3} s",
+                "{tp}: client {client} sent a request at {requested:.3} s and got offset {}, but offset {hw} was already known at {known:.3} s",
                 observation.hw
             ));
         }

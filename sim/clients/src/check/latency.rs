@@ -32,7 +32,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use super::super::{Course, FaultSpan, Route, Subject, Troubles, OUTAGE};
+    use super::super::{Degradations, DelayHistory, FaultSpan, Route, Subject, OUTAGE};
     use super::*;
 
     /// Checks a response that took `took` seconds. The request allows 1 s. The world adds 2 s, and 1 s after all faults, from
@@ -93,11 +93,11 @@ mod tests {
     #[test]
     fn a_fault_explains_only_its_own_subject_and_size() {
         let found = |(broker, delay)| {
-            let course = Course { delays: vec![(secs(20)..=secs(21), delay)], leaders: vec![] };
+            let delay_history = DelayHistory { delays: vec![(secs(20)..=secs(21), delay)], leaders: vec![] };
             let ctx = CheckContext {
                 fault_spans: vec![FaultSpan { client: None, span: secs(20)..=secs(21) }],
-                troubles: Some(Troubles {
-                    courses: vec![(Subject::Node(broker), course)],
+                degradations: Some(Degradations {
+                    delay_histories: vec![(Subject::Node(broker), delay_history)],
                     offsets_partitions: 1,
                 }),
                 ..ctx()

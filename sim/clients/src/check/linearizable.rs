@@ -33,10 +33,10 @@ pub enum TopicOp {
     DescribePartitions,
 }
 
-/// The definite answer to a [`TopicOp`].
+/// The definite response to a [`TopicOp`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum TopicAnswer {
+pub enum TopicOutcome {
     Done,
     UnknownTopic,
     /// The topic or the partitions exist already.
@@ -49,29 +49,29 @@ pub enum TopicAnswer {
 type State = Option<(usize, Vec<u64>)>;
 
 /// Applies an operation to the sequential model.
-fn apply(state: &mut State, op: TopicOp) -> TopicAnswer {
+fn apply(state: &mut State, op: TopicOp) -> TopicOutcome {
     match (op, state.as_mut()) {
         (TopicOp::Create, None) => *state = Some((1, vec![])),
-        (_, None) => return TopicAnswer::UnknownTopic,
+        (_, None) => return TopicOutcome::UnknownTopic,
         (TopicOp::Delete, _) => *state = None,
         (TopicOp::Grow(count), Some((partitions, _))) if count > *partitions => *partitions = count,
-        (TopicOp::Create | TopicOp::Grow(_), _) => return TopicAnswer::Exists,
+        (TopicOp::Create | TopicOp::Grow(_), _) => return TopicOutcome::Exists,
         (TopicOp::Append(entry), Some((_, list))) if list.contains(&entry) => {}
         (TopicOp::Append(entry), Some((_, list))) => list.push(entry),
         (TopicOp::Subtract(entry), Some((_, list))) => list.retain(|other| *other != entry),
         (TopicOp::Replace(entry), Some((_, list))) => *list = entry.into_iter().collect::<Vec<_>>(),
-        (TopicOp::DescribeList, Some((_, list))) => return TopicAnswer::List(list.clone()),
-        (TopicOp::DescribePartitions, Some((partitions, _))) => return TopicAnswer::Partitions(*partitions),
+        (TopicOp::DescribeList, Some((_, list))) => return TopicOutcome::List(list.clone()),
+        (TopicOp::DescribePartitions, Some((partitions, _))) => return TopicOutcome::Partitions(*partitions),
     }
-    TopicAnswer::Done
+    TopicOutcome::Done
 }
 
 struct Call<'a> {
     op: TopicOp,
     broker: usize,
     sent: Duration,
-    /// Without an answer, the operation may take effect at any later time, or never.
-    answer: Option<(&'a TopicAnswer, Duration)>,
+    /// Without a response, the operation may take effect at any later time, or never.
+    response: Option<(&'a TopicOutcome, Duration)>,
 }
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
@@ -85,28 +85,28 @@ pub fn linearizability_violation(events: &[Event]) -> Option<Violation> {
 }
 
 fn check_events(events: &[Event]) -> Vec<String> {
-    let mut answers = BTreeMap::new();
+    let mut responses = BTreeMap::new();
     let mut topics: BTreeMap<&str, Vec<Call<'_>>> = BTreeMap::new();
     for event in events.iter().rev() {
         match event {
-            Event::TopicOpDone { call, answer, at } => {
-                answers.insert(call, (answer, *at));
+            Event::TopicOpDone { call, response, at } => {
+                responses.insert(call, (response, *at));
             }
             Event::TopicOpSent { call, topic, op, broker, at } => {
-                let call = Call { op: *op, broker: *broker, sent: *at, answer: answers.remove(call) };
+                let call = Call { op: *op, broker: *broker, sent: *at, response: responses.remove(call) };
                 topics.entry(topic).or_default().push(call);
             }
             _ => {}
         }
     }
     let finding = |(topic, calls): (&&str, &Vec<Call<'_>>)| {
-        let (Call { op, broker, sent, answer }, state) = first_unexplained(calls)?;
+        let (Call { op, broker, sent, response }, state) = first_unexplained(calls)?;
         Some(format!(
             "{topic}: no order of operations explains that {} answered {op:?}, sent at {:.3} s, with {:?}; \
              one possible state before it (partition count, list) is {state:?}",
             broker_name(*broker),
             sent.as_secs_f64(),
-            answer.as_ref()?.0
+            response.as_ref()?.0
         ))
     };
     topics.iter().filter_map(finding).collect()
@@ -119,12 +119,12 @@ fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)>
     let mut visited = BTreeSet::new();
     let mut furthest = None;
     while let Some((left, state)) = stack.pop() {
-        let (done, first) = left.iter().filter_map(|at| Some((calls[*at].answer?.1, *at))).min()?;
+        let (done, first) = left.iter().filter_map(|at| Some((calls[*at].response?.1, *at))).min()?;
         for at in left.iter().filter(|at| calls[**at].sent <= done) {
             let mut next = state.clone();
             let expected = apply(&mut next, calls[*at].op);
             // An unanswered call is worth applying only if it changes the state.
-            if calls[*at].answer.map_or(next != state, |(answer, _)| *answer == expected) {
+            if calls[*at].response.map_or(next != state, |(response, _)| *response == expected) {
                 let step = (left.iter().copied().filter(|other| other != at).collect::<Vec<_>>(), next);
                 if visited.insert(step.clone()) {
                     stack.push(step);
@@ -139,17 +139,17 @@ fn first_unexplained<'a>(calls: &'a [Call<'a>]) -> Option<(&'a Call<'a>, State)>
 #[cfg(test)]
 mod tests {
     use super::super::testing::{ctx, secs};
-    use super::TopicAnswer::*;
     use super::TopicOp::*;
+    use super::TopicOutcome::*;
     use super::*;
 
-    /// The findings for a topic that was created at first. An answer at second 0 never came.
-    fn findings(calls: &[(u64, TopicOp, u64, TopicAnswer)]) -> Vec<String> {
+    /// The findings for a topic that was created at first. A response at second 0 never came.
+    fn findings(calls: &[(u64, TopicOp, u64, TopicOutcome)]) -> Vec<String> {
         let mut events = vec![];
-        for (call, (sent, op, done, answer)) in (0..).zip([&[(0, Create, 1, Done)], calls].concat()) {
+        for (call, (sent, op, done, response)) in (0..).zip([&[(0, Create, 1, Done)], calls].concat()) {
             events.push(Event::TopicOpSent { call, topic: "t".into(), op, broker: 0, at: secs(sent) });
             if done > 0 {
-                events.push(Event::TopicOpDone { call, answer, at: secs(done) });
+                events.push(Event::TopicOpDone { call, response, at: secs(done) });
             }
         }
         check(&Log::new(&events), &ctx())
@@ -168,7 +168,7 @@ mod tests {
 
     #[test]
     fn one_of_two_concurrent_deletions_succeeds() {
-        let second = |answer| findings(&[(2, Delete, 5, Done), (3, Delete, 4, answer)]).len();
+        let second = |response| findings(&[(2, Delete, 5, Done), (3, Delete, 4, response)]).len();
         assert_eq!([UnknownTopic, Done].map(second), [0, 1]);
         assert_eq!(findings(&[(2, Delete, 3, UnknownTopic)]).len(), 1);
     }

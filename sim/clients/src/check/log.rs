@@ -64,11 +64,11 @@ impl<'a> Log<'a> {
                 }
                 Event::Healed { at } => log.healed = Some(*at),
                 Event::ReadBackEnded => log.read_back_ended = true,
-                Event::DeleteRecordsAsked { tp, before } => {
+                Event::DeleteRecordsRequested { tp, before } => {
                     let most = log.trimmed.entry(tp).or_insert(*before);
                     *most = (*most).max(*before);
                 }
-                Event::DeleteTopicAsked { topic, id } => log.deleted.push((topic, *id)),
+                Event::DeleteTopicRequested { topic, id } => log.deleted.push((topic, *id)),
                 Event::ReadBack { tp, start, end, .. } => {
                     let read = log.read_back.entry(tp).or_default();
                     read.start = *start;

@@ -16,8 +16,8 @@ struct Topic {
     /// Acknowledged partition counts, with their times.
     counts: Vec<(Duration, i32)>,
     /// The largest requested partition count.
-    asked: i32,
-    deletion_asked: bool,
+    requested: i32,
+    deletion_requested: bool,
     deleted: Option<Duration>,
 }
 
@@ -30,18 +30,18 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     // A request precedes its effect: the event that explains a listing comes before it in the history.
     for event in log.events {
         match event {
-            Event::PartitionsAsked { topic, id, count } => {
+            Event::PartitionsRequested { topic, id, count } => {
                 let of = topics.entry((topic, *id)).or_default();
-                of.asked = of.asked.max(*count);
+                of.requested = of.requested.max(*count);
             }
             Event::PartitionsAcked { topic, id, count, at } => {
                 let of = topics.entry((topic, *id)).or_default();
                 of.created.get_or_insert(*at);
-                of.asked = of.asked.max(*count);
+                of.requested = of.requested.max(*count);
                 of.counts.push((*at, *count));
             }
-            Event::DeleteTopicAsked { topic, id } => {
-                topics.entry((topic, *id)).or_default().deletion_asked = true;
+            Event::DeleteTopicRequested { topic, id } => {
+                topics.entry((topic, *id)).or_default().deletion_requested = true;
             }
             Event::DeleteTopicAcked { topic, id, at } => {
                 topics.entry((topic, *id)).or_default().deleted = Some(*at);
@@ -95,7 +95,7 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
         ));
     }
 
-    let at = of.created.filter(|at| *at <= span.sent && !of.deletion_asked)?;
+    let at = of.created.filter(|at| *at <= span.sent && !of.deletion_requested)?;
     let Some(here) = here else {
         return Some(format!("{name}[{id}], which was created at {:.3} s, is not listed", at.as_secs_f64()));
     };
@@ -105,9 +105,9 @@ fn problem(name: &str, id: Uuid, of: &Topic, listed: &[ListedTopic], span: Span)
 
     let count = partitions.len() as i32;
     let whole = partitions.into_iter().eq(0..count);
-    let fits = whole && (least..=of.asked).contains(&count);
+    let fits = whole && (least..=of.requested).contains(&count);
     let listed = &here.partitions;
-    let most = of.asked;
+    let most = of.requested;
     if fits {
         return None;
     }
@@ -135,8 +135,8 @@ mod tests {
     }
 
     fn deleted(at: u64) -> [Event; 2] {
-        let asked = Event::DeleteTopicAsked { topic: "t".into(), id: ID };
-        [asked, Event::DeleteTopicAcked { topic: "t".into(), id: ID, at: secs(at) }]
+        let requested = Event::DeleteTopicRequested { topic: "t".into(), id: ID };
+        [requested, Event::DeleteTopicAcked { topic: "t".into(), id: ID, at: secs(at) }]
     }
 
     #[test]
@@ -154,8 +154,8 @@ mod tests {
 
     #[test]
     fn requested_partitions_may_exist_and_acknowledged_ones_must() {
-        let asked = Event::PartitionsAsked { topic: "t".into(), id: ID, count: 3 };
-        let grown = |end: &[Event]| verdict(check, &[&[created(2, 1), asked.clone()], end].concat());
+        let requested = Event::PartitionsRequested { topic: "t".into(), id: ID, count: 3 };
+        let grown = |end: &[Event]| verdict(check, &[&[created(2, 1), requested.clone()], end].concat());
         assert_eq!((grown(&[listed(ID, &[0, 1], 4)]), grown(&[listed(ID, &[0, 1, 2], 4)])), (0, 0));
         assert_eq!(grown(&[created(3, 3), listed(ID, &[0, 1], 4)]), 1);
     }

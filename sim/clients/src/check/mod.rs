@@ -12,6 +12,7 @@ mod bounded;
 mod committed_reads;
 mod compaction;
 mod context;
+mod degradations;
 mod event;
 pub mod file;
 mod group_event;
@@ -44,33 +45,33 @@ mod store;
 mod testing;
 mod timeouts;
 mod tolerance;
-mod troubles;
 mod txn;
 mod undisturbed;
 mod unique_offsets;
 mod well_formed;
 
 pub use access::acl::{Acl, Operation, Question, Resource, EVERYONE, WILDCARD};
-pub use access::event::{AccessEvent, Claim, Quota, Rule, Rules};
+pub use access::event::{AccessEvent, LoginCredentials, Quota, Rule, Rules};
 pub use access::provider::ProviderPlan;
 pub use context::{Causes, CheckContext, DeclaredLoss, FaultSpan, Flip, NOTED_LAG_MIN};
+pub(crate) use degradations::ALL_PARTITIONS;
+pub use degradations::{Degradations, DelayHistory, Route, Subject, OUTAGE};
 pub(crate) use event::printed_id;
 pub use event::{
-    AskedTime, Content, Event, ListedTopic, MemberStep, Reader, Seen, Span, TopicFacts, TopicPartition, Trim,
+    Content, Event, ListedTopic, MemberStep, Reader, RequestedTime, Seen, Span, TopicFacts, TopicPartition,
+    Trim,
 };
 pub use group_event::GroupEvent;
 pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};
 pub(crate) use linearizable::linearizability_violation;
-pub use linearizable::{TopicAnswer, TopicOp};
+pub use linearizable::{TopicOp, TopicOutcome};
 use log::{Log, FINAL_READER};
 pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};
 pub use stats::{AckTimes, Stats};
 pub use store::{LocalStart, StoreFacts};
-pub(crate) use troubles::ALL_PARTITIONS;
-pub use troubles::{Course, Route, Subject, Troubles, OUTAGE};
 pub use txn::event::{Lookup, TxnEvent, TxnRecord};
 
 /// A violation of a guarantee.

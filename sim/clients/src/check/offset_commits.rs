@@ -87,9 +87,9 @@ impl Slot {
         is_back.then(|| format!("a fetch found {} at {:.3} s", before.offset, before.done.as_secs_f64()))
     }
 
-    /// The largest offset acknowledged until `asked`, among the commits that `kept` accepts.
-    fn most_by(&self, asked: Duration, kept: Option<impl Fn(&Acked) -> bool>) -> Option<Acked> {
-        let by_then = &self.acked[..self.acked.partition_point(|acked| acked.at <= asked)];
+    /// The largest offset acknowledged until `requested`, among the commits that `kept` accepts.
+    fn most_by(&self, requested: Duration, kept: Option<impl Fn(&Acked) -> bool>) -> Option<Acked> {
+        let by_then = &self.acked[..self.acked.partition_point(|acked| acked.at <= requested)];
         match kept {
             None => by_then.last().map(|last| self.acked[last.most]),
             Some(kept) => {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::keys::Keys;
-use super::{AskedTime, CheckContext, Event, Log, Seen, Span, TopicPartition, Trim, FINAL_READER};
+use super::{CheckContext, Event, Log, RequestedTime, Seen, Span, TopicPartition, Trim, FINAL_READER};
 
 /// The records and high watermarks of one partition.
 #[derive(Default)]
@@ -26,19 +26,19 @@ struct Known<'a> {
 }
 
 impl Known<'_> {
-    /// Returns the offset from which the leader certainly had all records. `answer` is the offset that the leader returned, if
+    /// Returns the offset from which the leader certainly had all records. `response` is the offset that the leader returned, if
     /// any. DeleteRecords may have removed the records below `deleted`.
-    fn start(&self, deleted: i64, answer: Option<i64>, span: Span) -> i64 {
+    fn start(&self, deleted: i64, response: Option<i64>, span: Span) -> i64 {
         if span.sent < self.later_start_until {
-            deleted.max(answer.unwrap_or(i64::MAX))
+            deleted.max(response.unwrap_or(i64::MAX))
         } else {
             deleted
         }
     }
 
-    /// The records from offset `start` on and below the high watermark known at `asked`.
-    fn by(&self, asked: Duration, start: i64) -> &[&Seen] {
-        let known = self.high_watermarks.partition_point(|(done, _)| *done <= asked);
+    /// The records from offset `start` on and below the high watermark known at `requested`.
+    fn by(&self, requested: Duration, start: i64) -> &[&Seen] {
+        let known = self.high_watermarks.partition_point(|(done, _)| *done <= requested);
         let end = known.checked_sub(1).map_or(0, |last| self.high_watermarks[last].1);
         self.between(start, end)
     }
@@ -69,29 +69,31 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut starts: BTreeMap<&TopicPartition, i64> = BTreeMap::new();
     let start_of = |starts: &BTreeMap<_, i64>, tp| starts.get(tp).copied().unwrap_or(0);
     for event in log.events {
-        let (tp, span, asked, problem) = match event {
-            Event::TimeFound { tp, asked, found, span } => {
+        let (tp, span, requested, problem) = match event {
+            Event::TimeFound { tp, requested, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
-                let what = match asked {
-                    AskedTime::Since(time) => format!("the first record since {time}"),
-                    AskedTime::Largest => "the record with the largest timestamp".to_owned(),
+                let what = match requested {
+                    RequestedTime::Since(time) => format!("the first record since {time}"),
+                    RequestedTime::Largest => "the record with the largest timestamp".to_owned(),
                 };
-                let checked =
-                    found.is_some() || *asked != AskedTime::Largest || finds_largest(log, ctx, tp, *span);
+                let checked = found.is_some()
+                    || *requested != RequestedTime::Largest
+                    || finds_largest(log, ctx, tp, *span);
                 let start = known.start(start_of(&starts, tp), found.map(|(offset, _)| offset), *span);
                 // The response does not contain the leader's epoch, which is at least the epoch of the returned record.
                 let current = found.and_then(|(offset, _)| known.at(offset)).map_or(-1, |seen| seen.epoch);
                 let here = known.held_by_leader(ctx, *span, start, current);
-                let problem = if checked { time_problem(known, here, *asked, *found, start) } else { None };
+                let problem =
+                    if checked { time_problem(known, here, *requested, *found, start) } else { None };
                 (tp, span, what, problem)
             }
-            Event::EpochEnd { tp, current, asked, found, span } => {
+            Event::EpochEnd { tp, current, requested, found, span } => {
                 let Some(known) = known.get(tp) else { continue };
                 let start = known.start(start_of(&starts, tp), found.map(|(_, end)| end), *span);
                 let here = known.held_by_leader(ctx, *span, start, *current);
-                (tp, span, format!("the end of epoch {asked}"), epoch_problem(here, *asked, *found))
+                (tp, span, format!("the end of epoch {requested}"), epoch_problem(here, *requested, *found))
             }
-            Event::DeleteRecordsAsked { tp, before } => {
+            Event::DeleteRecordsRequested { tp, before } => {
                 let start = starts.entry(tp).or_default();
                 *start = before.max(start).to_owned();
                 continue;
@@ -108,7 +110,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         }
 
         let sent = span.sent.as_secs_f64();
-        found.push(format!("{tp}: lookup at {sent:.3} s of {asked}: {problem}"));
+        found.push(format!("{tp}: lookup at {sent:.3} s of {requested}: {problem}"));
     }
     found
 }
@@ -168,15 +170,15 @@ fn known<'a>(log: &Log<'a>, ctx: &CheckContext) -> BTreeMap<&'a TopicPartition, 
 fn time_problem(
     known: &Known<'_>,
     here: &[&Seen],
-    asked: AskedTime,
+    requested: RequestedTime,
     found: Option<(i64, i64)>,
     start: i64,
 ) -> Option<String> {
     let Some((offset, timestamp)) = found else {
-        let missed = match asked {
-            AskedTime::Since(time) => here.iter().find(|seen| seen.timestamp >= time)?,
+        let missed = match requested {
+            RequestedTime::Since(time) => here.iter().find(|seen| seen.timestamp >= time)?,
             // Kafka returns none while the record with the largest timestamp is above the high watermark.
-            AskedTime::Largest => here.iter().max_by_key(|seen| seen.timestamp).filter(|largest| {
+            RequestedTime::Largest => here.iter().max_by_key(|seen| seen.timestamp).filter(|largest| {
                 let later = known.between(largest.offset, i64::MAX);
                 !later.iter().any(|seen| seen.timestamp > largest.timestamp)
             })?,
@@ -186,29 +188,29 @@ fn time_problem(
     if let Some(seen) = known.at(offset).filter(|seen| seen.timestamp != timestamp) {
         return Some(format!("offset {offset} with timestamp {timestamp} was found, but {}", shown(seen)));
     }
-    let better = match asked {
-        AskedTime::Since(time) if timestamp < time => {
+    let better = match requested {
+        RequestedTime::Since(time) if timestamp < time => {
             return Some(format!("the returned timestamp {timestamp} is older than the requested one"))
         }
-        AskedTime::Since(time) => known.between(start, offset).iter().find(|seen| seen.timestamp >= time),
-        AskedTime::Largest => here.iter().find(|seen| seen.timestamp > timestamp),
+        RequestedTime::Since(time) => known.between(start, offset).iter().find(|seen| seen.timestamp >= time),
+        RequestedTime::Largest => here.iter().find(|seen| seen.timestamp > timestamp),
     };
     let better = better?;
     Some(format!("offset {offset} with timestamp {timestamp} was found, but {}", shown(better)))
 }
 
 /// The error in an epoch's end offset, if any. `here` are the records that the broker had.
-fn epoch_problem(here: &[&Seen], asked: i32, found: Option<(i32, i64)>) -> Option<String> {
+fn epoch_problem(here: &[&Seen], requested: i32, found: Option<(i32, i64)>) -> Option<String> {
     let Some((epoch, end)) = found else {
-        let missed = here.iter().find(|seen| seen.epoch == asked)?;
+        let missed = here.iter().find(|seen| seen.epoch == requested)?;
         return Some(format!("the broker does not know the epoch, but {}", shown(missed)));
     };
     let said = format!("epoch {epoch} ends at {end}");
-    if epoch > asked {
+    if epoch > requested {
         return Some(said);
     }
 
-    let between = here.iter().find(|seen| seen.epoch > epoch && seen.epoch <= asked);
+    let between = here.iter().find(|seen| seen.epoch > epoch && seen.epoch <= requested);
     // The leader of this epoch may have continued to append after the response.
     let behind = here.iter().find(|seen| seen.offset >= end && seen.epoch <= epoch);
     // Records above the high watermark may have been lost since, and their offsets reused.
@@ -240,16 +242,16 @@ mod tests {
         check(&Log::new(&[events, vec![event]].concat()), ctx).len()
     }
 
-    fn answered(sent: u64, asked: AskedTime, found: Option<(i64, i64)>) -> Event {
-        Event::TimeFound { tp: tp(), asked, found, span: span(sent, sent + 1) }
+    fn answered(sent: u64, requested: RequestedTime, found: Option<(i64, i64)>) -> Event {
+        Event::TimeFound { tp: tp(), requested, found, span: span(sent, sent + 1) }
     }
 
-    fn at(sent: u64, asked: AskedTime, found: Option<(i64, i64)>) -> usize {
-        verdict_in(world(), answered(sent, asked, found), &ctx())
+    fn at(sent: u64, requested: RequestedTime, found: Option<(i64, i64)>) -> usize {
+        verdict_in(world(), answered(sent, requested, found), &ctx())
     }
 
     fn since(time: i64, found: Option<(i64, i64)>) -> usize {
-        at(20, AskedTime::Since(time), found)
+        at(20, RequestedTime::Since(time), found)
     }
 
     #[test]
@@ -265,26 +267,26 @@ mod tests {
 
     #[test]
     fn records_after_the_request_are_ignored() {
-        assert_eq!(at(8, AskedTime::Since(300), None), 0);
-        assert_eq!(at(8, AskedTime::Largest, Some((5, 100))), 0);
-        assert_eq!(at(20, AskedTime::Largest, Some((5, 100))), 1);
+        assert_eq!(at(8, RequestedTime::Since(300), None), 0);
+        assert_eq!(at(8, RequestedTime::Largest, Some((5, 100))), 0);
+        assert_eq!(at(20, RequestedTime::Largest, Some((5, 100))), 1);
     }
 
     #[test]
     fn the_largest_timestamp_is_expected() {
-        assert_eq!(at(20, AskedTime::Largest, Some((7, 300))), 0);
-        assert_eq!(at(20, AskedTime::Largest, Some((8, 200))), 1);
-        assert_eq!(at(20, AskedTime::Largest, None), 1);
+        assert_eq!(at(20, RequestedTime::Largest, Some((7, 300))), 0);
+        assert_eq!(at(20, RequestedTime::Largest, Some((8, 200))), 1);
+        assert_eq!(at(20, RequestedTime::Largest, None), 1);
         // Offset 7 may have been appended, but not yet below the high watermark.
-        assert_eq!(at(8, AskedTime::Largest, None), 0);
+        assert_eq!(at(8, RequestedTime::Largest, None), 0);
     }
 
     #[test]
     fn records_that_were_to_be_deleted_need_not_be_found() {
         let found = |start| {
             let mut events = world();
-            events.push(Event::DeleteRecordsAsked { tp: tp(), before: start });
-            verdict_in(events, answered(20, AskedTime::Largest, Some((8, 200))), &ctx())
+            events.push(Event::DeleteRecordsRequested { tp: tp(), before: start });
+            verdict_in(events, answered(20, RequestedTime::Largest, Some((8, 200))), &ctx())
         };
         assert_eq!((found(7), found(8)), (1, 0));
     }
@@ -293,7 +295,7 @@ mod tests {
     fn a_former_leader_may_have_deleted_more_by_retention() {
         let problems = |trim, single_broker, sent, found| {
             let events = [vec![topic(true, trim)], world().split_off(1)].concat();
-            let event = answered(sent, AskedTime::Since(95), found);
+            let event = answered(sent, RequestedTime::Since(95), found);
             verdict_in(events, event, &CheckContext { single_broker, ..ctx() })
         };
         for found in [None, Some((7, 300))] {
@@ -308,15 +310,15 @@ mod tests {
 
     #[test]
     fn the_largest_may_have_been_lost_before_it_was_visible() {
-        let none = answered(20, AskedTime::Largest, None);
+        let none = answered(20, RequestedTime::Largest, None);
         let mut trimmed = world();
         trimmed[0] = topic(true, Trim::Records);
         assert_eq!(verdict_in(trimmed, none.clone(), &ctx()), 1);
         assert_eq!([power_loss(50), ctx()].map(|ctx| verdict_in(world(), none.clone(), &ctx)), [0, 1]);
     }
 
-    fn end(asked: i32, found: Option<(i32, i64)>) -> usize {
-        let end = Event::EpochEnd { tp: tp(), current: 3, asked, found, span: span(20, 21) };
+    fn end(requested: i32, found: Option<(i32, i64)>) -> usize {
+        let end = Event::EpochEnd { tp: tp(), current: 3, requested, found, span: span(20, 21) };
         verdict_in(world(), end, &ctx())
     }
 
@@ -324,14 +326,15 @@ mod tests {
     fn a_deposed_leader_need_not_know_later_epochs_during_faults() {
         let faults = vec![FaultSpan { client: None, span: secs(15)..=secs(25) }];
         let cluster = CheckContext { single_broker: false, fault_spans: faults, ..ctx() };
-        let unknown = |current, asked, sent| {
-            let end = Event::EpochEnd { tp: tp(), current, asked, found: None, span: span(sent, sent + 1) };
+        let unknown = |current, requested, sent| {
+            let end =
+                Event::EpochEnd { tp: tp(), current, requested, found: None, span: span(sent, sent + 1) };
             verdict_in(world(), end, &cluster)
         };
         assert_eq!((unknown(1, 3, 20), unknown(-1, 1, 20)), (0, 0));
         assert_eq!((unknown(1, 1, 20), unknown(3, 3, 20), unknown(1, 3, 80)), (1, 1, 1));
         let largest =
-            |found, sent| verdict_in(world(), answered(sent, AskedTime::Largest, Some(found)), &cluster);
+            |found, sent| verdict_in(world(), answered(sent, RequestedTime::Largest, Some(found)), &cluster);
         assert_eq!((largest((5, 100), 20), largest((6, 90), 20), largest((5, 100), 80)), (0, 1, 1));
     }
 
@@ -345,7 +348,7 @@ mod tests {
 
     #[test]
     fn flips_and_losses_explain_only_affected_topics() {
-        let wrong = || answered(20, AskedTime::Largest, Some((8, 200)));
+        let wrong = || answered(20, RequestedTime::Largest, Some((8, 200)));
         assert_eq!(verdict_in(world(), wrong(), &flipped(7..=7)), 0);
         let mut elsewhere = flipped(7..=7);
         elsewhere.flips[0].partition = 1;

@@ -244,8 +244,8 @@ fn lacks_acked_batch(
 
 #[cfg(test)]
 mod tests {
+    use super::super::degradations::{Degradations, DelayHistory, Subject};
     use super::super::testing::*;
-    use super::super::troubles::{Course, Subject, Troubles};
     use super::*;
 
     fn out(position: i64, without_epoch_at: Option<usize>, sent: u64) -> Event {
@@ -329,9 +329,9 @@ mod tests {
     #[test]
     fn a_position_within_bounds_is_in_range() {
         assert_eq!(verdict(check, &[topic(true, Trim::Never), out(3, None, 5)]), 1);
-        let asked = || Event::DeleteRecordsAsked { tp: tp(), before: 4 };
-        assert_eq!(verdict(check, &[topic(true, Trim::Records), asked(), out(3, None, 5)]), 0);
-        assert_eq!(verdict(check, &[topic(true, Trim::Records), asked(), out(4, None, 5)]), 1);
+        let requested = || Event::DeleteRecordsRequested { tp: tp(), before: 4 };
+        assert_eq!(verdict(check, &[topic(true, Trim::Records), requested(), out(3, None, 5)]), 0);
+        assert_eq!(verdict(check, &[topic(true, Trim::Records), requested(), out(4, None, 5)]), 1);
     }
 
     #[test]
@@ -364,10 +364,12 @@ mod tests {
     #[test]
     fn a_new_leader_may_have_a_lower_log_start() {
         let with_election = |partition, at| {
-            let course = Course { delays: vec![], leaders: vec![(secs(0), Some(0)), (secs(at), Some(1))] };
-            let courses = vec![(Subject::Partition(tp().topic.to_string(), partition), course)];
-            let troubles = Some(Troubles { courses, offsets_partitions: 1 });
-            let ctx = CheckContext { single_broker: false, troubles, ..ctx() };
+            let delay_history =
+                DelayHistory { delays: vec![], leaders: vec![(secs(0), Some(0)), (secs(at), Some(1))] };
+            let delay_histories =
+                vec![(Subject::Partition(tp().topic.to_string(), partition), delay_history)];
+            let degradations = Some(Degradations { delay_histories, offsets_partitions: 1 });
+            let ctx = CheckContext { single_broker: false, degradations, ..ctx() };
             let start = Event::Start { tp: tp(), start: 4, deleted: false, span: span(7, 8) };
             verdict_in(check, &[topic(true, Trim::Retention), out(8, None, 5), start], &ctx)
         };

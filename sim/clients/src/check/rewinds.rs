@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kafka_protocol::ResponseError;
 
-use super::troubles::Subject;
+use super::degradations::Subject;
 use super::{CheckContext, Event, Log, Span, TopicPartition, Trim};
 
 /// What each idempotent producer has sent and received so far, by client.
@@ -110,8 +110,8 @@ fn may_name(log: &Log<'_>, subject: &Subject, tp: &TopicPartition) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use super::super::degradations::Route;
     use super::super::testing::{acked, ctx, produced, span, topic};
-    use super::super::troubles::Route;
     use super::*;
 
     fn rejected(sent: u64) -> Event {

@@ -50,8 +50,8 @@
 use std::time::Duration;
 
 use super::context::{CheckContext, FaultSpan};
+use super::degradations::{Route, Subject, OUTAGE};
 use super::event::{Span, TopicPartition};
-use super::troubles::{Route, Subject, OUTAGE};
 
 /// How long delays are tolerated after a fault has ended, while processes restart and peers retransmit.
 const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
@@ -59,7 +59,7 @@ const RECOVERED_WITHIN: Duration = Duration::from_secs(6);
 impl CheckContext {
     /// The delay that causes within the span may have added to a request of this client or, with `None`, of any client.
     pub fn delay(&self, client: Option<u32>, route: &Route, span: Span) -> Duration {
-        self.troubles.as_ref().map_or(OUTAGE, |troubles| troubles.delay(client, route, span))
+        self.degradations.as_ref().map_or(OUTAGE, |degradations| degradations.delay(client, route, span))
     }
 
     /// Whether a request on this route may have failed within the span.
@@ -91,8 +91,8 @@ impl CheckContext {
     pub(super) fn tolerated_delay(&self, client: u32, route: &Route, span: Span) -> Duration {
         // A planned election or a reassignment may cause errors, but no delay.
         let has_outages = self.may_be_late(client, span);
-        let of_cluster = match &self.troubles {
-            Some(troubles) => troubles.longest(Some(client), route, span, has_outages),
+        let of_cluster = match &self.degradations {
+            Some(degradations) => degradations.longest(Some(client), route, span, has_outages),
             None if has_outages => OUTAGE,
             None => Duration::ZERO,
         };
@@ -123,12 +123,13 @@ impl CheckContext {
 
     /// Whether it is known that the route's broker has led all its partitions throughout the span.
     pub(super) fn has_led(&self, route: &Route, span: Span) -> bool {
-        self.single_broker || self.troubles.as_ref().is_some_and(|troubles| troubles.has_led(route, span))
+        self.single_broker
+            || self.degradations.as_ref().is_some_and(|degradations| degradations.has_led(route, span))
     }
 
     /// Whether it is known that a leader epoch of this partition began within the span.
     pub(super) fn has_new_epoch(&self, tp: &TopicPartition, span: Span) -> bool {
-        self.troubles.as_ref().is_some_and(|troubles| troubles.has_new_epoch(tp, span))
+        self.degradations.as_ref().is_some_and(|degradations| degradations.has_new_epoch(tp, span))
     }
 
     /// The smallest `connections.max.idle.ms`. `None` if the causes of errors are unknown.

@@ -13,11 +13,11 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 
 use super::context::CheckContext;
+use super::degradations::{Route, Subject, OUTAGE};
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
 use super::lost_assignments;
 use super::rewinds::Rewinds;
-use super::troubles::{Route, Subject, OUTAGE};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let Some(idle_max) = ctx.idle_max() else { return vec![] };
@@ -187,8 +187,8 @@ impl Group {
                     renewal.generation == generation && span.done < renewal.sent + renewal.session
                 });
                 let is_complete = self.size == Some((generation, alive.count()));
-                let is_asked_for = self.changes.values().any(|ended| *ended >= last.sent);
-                return (is_complete && !is_asked_for).then(|| "was told of a rebalance".to_owned());
+                let is_requested = self.changes.values().any(|ended| *ended >= last.sent);
+                return (is_complete && !is_requested).then(|| "was told of a rebalance".to_owned());
             }
             MemberStep::Evicted { error } => {
                 let last = undisturbed()?;
@@ -224,8 +224,8 @@ fn written_by(log: &Log<'_>, client: u32, span: Span) -> Vec<Subject> {
 #[cfg(test)]
 mod tests {
     use super::super::context::{Causes, FaultSpan};
+    use super::super::degradations::{Degradations, DelayHistory};
     use super::super::testing::*;
-    use super::super::troubles::{Course, Troubles};
     use super::*;
 
     /// Checks the events of a cluster whose fault, if any, is felt from second 10 to 12. Connections may be idle for 30 s.
@@ -280,13 +280,13 @@ mod tests {
 
     #[test]
     fn the_outage_of_a_partition_ends_only_connections_with_unacknowledged_records() {
-        let course = Course { delays: vec![(secs(10)..=secs(12), OUTAGE)], leaders: vec![] };
-        let courses = vec![(Subject::Partition("t".to_owned(), 0), course)];
+        let delay_history = DelayHistory { delays: vec![(secs(10)..=secs(12), OUTAGE)], leaders: vec![] };
+        let delay_histories = vec![(Subject::Partition("t".to_owned(), 0), delay_history)];
         let spans = vec![FaultSpan { client: None, span: secs(0)..=secs(30) }];
         let ctx = CheckContext {
             single_broker: true,
             causes: Some(Causes { spans, first_fault: None, lasting_since: None, idle_max: secs(30) }),
-            troubles: Some(Troubles { courses, offsets_partitions: 1 }),
+            degradations: Some(Degradations { delay_histories, offsets_partitions: 1 }),
             ..CheckContext::default()
         };
         let found = |sent_unanswered, at| {

@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::identity::Identity;
 use super::misbehaving::{Habits, Misbehaviour};
 use super::sasl::Login;
-use super::{CallError, Connection, ProduceAnswer, Release};
+use super::{CallError, Connection, ProduceResult, Release};
 use crate::check::{History, Span};
 
 /// The `floor` of a call that may use any version of its API.
@@ -202,7 +202,7 @@ impl Cluster {
     ) -> Result<(R::Response, Span), CallError> {
         let version = self.version::<R>(connection, floor)?;
         let pending = connection.send_at(version, &build(version)).await?;
-        pending.answer(self.deadline()).await
+        pending.response(self.deadline()).await
     }
 
     /// A connection to any broker. Retries until one succeeds.
@@ -317,7 +317,7 @@ impl Cluster {
 
     /// Returns the per-partition results of a Produce response for one topic. Updates the metadata with any new leaders that its
     /// errors report (KIP-951).
-    pub fn take_answers(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceAnswer> {
+    pub fn take_responses(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceResult> {
         for node in &response.node_endpoints {
             self.brokers.extend(address(&node.host, node.port).map(|addr| (node.node_id.0, addr)));
         }
@@ -331,7 +331,7 @@ impl Cluster {
                 }
             }
         }
-        ProduceAnswer::all(response)
+        ProduceResult::all(response)
     }
 
     /// Discards the metadata of a topic before a retry, unless an error has named a new leader.

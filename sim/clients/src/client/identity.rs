@@ -8,7 +8,7 @@ use norn_env::sync::Mutex;
 use super::error::CallError;
 use super::misbehaving::Misbehaviour;
 use super::sasl::{Login, Mechanism};
-use crate::check::{AccessEvent, Claim, Event, History, Route, Span, Subject};
+use crate::check::{AccessEvent, Event, History, LoginCredentials, Route, Span, Subject};
 
 #[derive(Clone)]
 pub struct Identity {
@@ -52,11 +52,11 @@ impl Identity {
             }
             CallError::Malformed(detail) => self.note_malformed(detail),
             CallError::LoginRefused(_) if self.own_login.is_none() => {
-                let claim = match login.mechanism {
-                    Mechanism::Oauthbearer => Claim::Token { key: 0 },
-                    _ => Claim::Valid(login.user.clone()),
+                let credentials = match login.mechanism {
+                    Mechanism::Oauthbearer => LoginCredentials::Token { key: 0 },
+                    _ => LoginCredentials::Valid(login.user.clone()),
                 };
-                let refused = AccessEvent::Login { client, broker, claim, is_accepted: false, span };
+                let refused = AccessEvent::Login { client, broker, credentials, is_accepted: false, span };
                 self.history.record(Event::Access(refused));
             }
             CallError::LoginRefused(_) | CallError::Unsupported => {}

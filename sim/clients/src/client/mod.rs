@@ -4,7 +4,6 @@
 
 mod access;
 mod allowance;
-mod answer;
 mod bare;
 mod batch;
 mod cluster;
@@ -20,13 +19,13 @@ mod needs;
 mod private;
 mod produce;
 mod records;
+mod response;
 pub mod sasl;
 mod share;
 mod transactional;
 mod wire;
 
 pub use access::{Access, AccessSource};
-pub use answer::{Answer, AnswerObserver};
 pub use bare::BareConnection;
 pub use batch::{Compression, Defect, Sequenced};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
@@ -39,10 +38,11 @@ pub use legacy::Release;
 pub(crate) use misbehaving::Habits;
 pub use private::call_private;
 pub(crate) use produce::ACKS_ALL;
-pub use produce::{produce_request, ProduceAnswer};
+pub use produce::{produce_request, ProduceResult};
 pub use records::{
     decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
 };
+pub use response::{ObservedResponse, ResponseObserver};
 pub use share::{ack_batches, decode_shared, SharedBatches, GROUP_PREFIX};
 pub(crate) use transactional::in_transaction;
 pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};

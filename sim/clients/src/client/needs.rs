@@ -66,14 +66,14 @@ fn for_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
         needs.push(Subject::Group(heartbeat.group_id.to_string()));
     } else if let Some(fetch) = request.downcast_ref::<ShareFetchRequest>() {
         for topic in &fetch.topics {
-            for asked in &topic.partitions {
-                needs.push(Subject::Partition(printed_id(topic.topic_id), asked.partition_index));
+            for requested in &topic.partitions {
+                needs.push(Subject::Partition(printed_id(topic.topic_id), requested.partition_index));
             }
         }
     } else {
         for topic in &request.downcast_ref::<ShareAcknowledgeRequest>()?.topics {
-            for asked in &topic.partitions {
-                needs.push(Subject::Partition(printed_id(topic.topic_id), asked.partition_index));
+            for requested in &topic.partitions {
+                needs.push(Subject::Partition(printed_id(topic.topic_id), requested.partition_index));
             }
         }
     }
@@ -113,22 +113,22 @@ pub fn for_request(request: &dyn Any) -> Vec<Subject> {
     } else if let Some(fetch) = request.downcast_ref::<FetchRequest>() {
         for topic in &fetch.topics {
             let name = name_or_id(&topic.topic, topic.topic_id);
-            for asked in &topic.partitions {
-                needs.push(Subject::Record(name.clone(), asked.partition, asked.fetch_offset));
+            for requested in &topic.partitions {
+                needs.push(Subject::Record(name.clone(), requested.partition, requested.fetch_offset));
             }
-            for asked in &topic.partitions {
-                needs.push(partition(&topic.topic, topic.topic_id, asked.partition));
+            for requested in &topic.partitions {
+                needs.push(partition(&topic.topic, topic.topic_id, requested.partition));
             }
         }
     } else if let Some(list) = request.downcast_ref::<ListOffsetsRequest>() {
         for topic in &list.topics {
-            for asked in &topic.partitions {
-                if matches!(asked.timestamp, 0.. | MAX_TIMESTAMP) {
-                    needs.push(Subject::Search(topic.name.to_string(), asked.partition_index));
+            for requested in &topic.partitions {
+                if matches!(requested.timestamp, 0.. | MAX_TIMESTAMP) {
+                    needs.push(Subject::Search(topic.name.to_string(), requested.partition_index));
                 }
             }
-            for asked in &topic.partitions {
-                needs.push(partition(&topic.name, Uuid::nil(), asked.partition_index));
+            for requested in &topic.partitions {
+                needs.push(partition(&topic.name, Uuid::nil(), requested.partition_index));
             }
         }
     } else {
@@ -137,8 +137,8 @@ pub fn for_request(request: &dyn Any) -> Vec<Subject> {
 
     if let Some(lookup) = request.downcast_ref::<OffsetForLeaderEpochRequest>() {
         for topic in &lookup.topics {
-            for asked in &topic.partitions {
-                needs.push(Subject::Search(topic.topic.to_string(), asked.partition));
+            for requested in &topic.partitions {
+                needs.push(Subject::Search(topic.topic.to_string(), requested.partition));
             }
         }
     }

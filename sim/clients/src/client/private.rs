@@ -15,13 +15,13 @@ const CORRELATION: i32 = 1;
 /// The length of the request header: API key, version, correlation id, and a null client id.
 const HEADER_LEN: usize = 10;
 
-/// Sends one command over a connection of its own, and returns the answer.
+/// Sends one command over a connection of its own, and returns the response.
 pub async fn call_private(addr: SocketAddr, command: &Value, deadline: Instant) -> Result<Value, CallError> {
     let mut connection = Access::of(addr).enter(deadline).await?;
     let exchange = clock::timeout_at(deadline, connection.round_trip(frame(command)));
-    let answer = task::wait(|| format!("the answer to {command}"), exchange).await;
-    let answer = answer.unwrap_or(Err(CallError::TimedOut))?;
-    let body = answer.get(CORRELATION.to_be_bytes().len()..).unwrap_or_default();
+    let response = task::wait(|| format!("the answer to {command}"), exchange).await;
+    let response = response.unwrap_or(Err(CallError::TimedOut))?;
+    let body = response.get(CORRELATION.to_be_bytes().len()..).unwrap_or_default();
     serde_json::from_slice(body).map_err(|error| CallError::Malformed(error.to_string()))
 }
 

@@ -33,7 +33,7 @@ pub fn produce_request(
 
 /// The response for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ProduceAnswer {
+pub struct ProduceResult {
     pub partition: i32,
     pub error: i16,
     /// The offset of the first record; -1 if unknown.
@@ -42,7 +42,7 @@ pub struct ProduceAnswer {
     pub append_time: i64,
 }
 
-impl ProduceAnswer {
+impl ProduceResult {
     /// The responses for all partitions.
     pub fn all(response: &ProduceResponse) -> Vec<Self> {
         let parts = response.responses.iter().flat_map(|topic| &topic.partition_responses);

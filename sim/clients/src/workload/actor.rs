@@ -7,7 +7,7 @@ use std::time::Duration;
 use norn_env::{clock, select};
 use tokio::sync::watch;
 
-use super::{ClientPlan, Manners, Phase, Plan, TopicPlan};
+use super::{ClientMisbehaviour, ClientPlan, Phase, Plan, TopicPlan};
 use crate::check::{Event, GroupEvent, History, OpGuard, Span, TopicPartition, TxnEvent};
 use crate::client::Cluster;
 
@@ -19,7 +19,7 @@ pub struct Actor {
     pub cluster: Cluster,
     pub plan: Arc<Plan>,
     pub me: ClientPlan,
-    pub manners: Manners,
+    pub misbehaviour: ClientMisbehaviour,
     /// The number of this process, counted from 0 over the client's restarts.
     pub process: u32,
     pub phase: watch::Receiver<Phase>,
@@ -36,7 +36,16 @@ impl Actor {
         phase: watch::Receiver<Phase>,
     ) -> Self {
         let first = process * STREAMS_PER_PROCESS;
-        Self { cluster, plan, me, manners: Manners::default(), process, phase, streams: first, passes: first }
+        Self {
+            cluster,
+            plan,
+            me,
+            misbehaviour: ClientMisbehaviour::default(),
+            process,
+            phase,
+            streams: first,
+            passes: first,
+        }
     }
 
     /// Whether to start new work, that is, whether faults are still possible.

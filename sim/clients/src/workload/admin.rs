@@ -280,16 +280,15 @@ pub async fn delete_before(
     tp: &TopicPartition,
     before: Option<i64>,
 ) -> Result<(), CallError> {
-    actor.record(Event::DeleteRecordsAsked { tp: tp.clone(), before: before.unwrap_or(i64::MAX) });
+    actor.record(Event::DeleteRecordsRequested { tp: tp.clone(), before: before.unwrap_or(i64::MAX) });
     let request = |_| requests::delete_records(tp, before.unwrap_or(-1));
     let (response, span) = actor.cluster.call(connection, ANY_VERSION, request).await?;
-    for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-        if answer.error_code == 0 {
-            actor.record(Event::Start { tp: tp.clone(), start: answer.low_watermark, deleted: true, span });
+    for reply in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        if reply.error_code == 0 {
+            actor.record(Event::Start { tp: tp.clone(), start: reply.low_watermark, deleted: true, span });
         }
-        if let Some(before) = before.filter(|before| answer.error_code == 0 && answer.low_watermark < *before)
-        {
-            let low = answer.low_watermark;
+        if let Some(before) = before.filter(|before| reply.error_code == 0 && reply.low_watermark < *before) {
+            let low = reply.low_watermark;
             actor.unexpected(format!("DeleteRecords of {tp} before {before} left a low watermark of {low}"));
         }
     }

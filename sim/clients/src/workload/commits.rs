@@ -39,7 +39,7 @@ fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
 /// Returns the topic ids for a request of this version. Returns `None` if the request must use names, for example because an id
 /// is unknown or may belong to a deleted topic.
 fn topic_ids<T>(actor: &Actor, version: i16, topics: &BTreeMap<&str, T>) -> Option<Vec<(Uuid, TopicName)>> {
-    let is_deletion = |event: &Event| matches!(event, Event::DeleteTopicAsked { topic, .. } if topics.contains_key(&**topic));
+    let is_deletion = |event: &Event| matches!(event, Event::DeleteTopicRequested { topic, .. } if topics.contains_key(&**topic));
     if version <= WITH_NAMES || !actor.works() || actor.has_met(is_deletion) {
         return None;
     }
@@ -127,7 +127,7 @@ pub async fn send_commit_from<'a>(
 impl Commit<'_> {
     /// Waits for the response and records it. Returns the first error code, or 0.
     pub async fn record_response(self, actor: &Actor) -> Result<i16, CallError> {
-        let (mut response, span) = self.pending.answer(actor.cluster.deadline()).await?;
+        let (mut response, span) = self.pending.response(actor.cluster.deadline()).await?;
         for topic in &mut response.topics {
             topic.name = name_of(&self.ids, topic.topic_id, &topic.name);
         }
@@ -201,7 +201,7 @@ pub fn fetch_request(
 }
 
 /// The topic, partition, offset and metadata of a commit.
-pub type Found<'a> = (String, i32, i64, &'a Option<StrBytes>);
+pub type FetchedCommit<'a> = (String, i32, i64, &'a Option<StrBytes>);
 
 /// All error codes in a response of any version.
 pub fn errors_in(response: &OffsetFetchResponse) -> Vec<i16> {
@@ -215,7 +215,7 @@ pub fn errors_in(response: &OffsetFetchResponse) -> Vec<i16> {
 }
 
 /// The commits in a response of any version. `None` if it has an error.
-pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<Found<'_>>> {
+pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<FetchedCommit<'_>>> {
     let mut found = vec![];
     for topic in &response.topics {
         for part in &topic.partitions {
@@ -255,13 +255,13 @@ pub async fn fetch_committed(
     let version = if ids.is_some() { version } else { version.min(WITH_NAMES) };
     let named = if all && version >= 2 { None } else { Some(&topics) };
     let mut request = fetch_request(version, group, named, stable);
-    let asked = request.groups.first_mut().and_then(|group| group.topics.as_mut()).into_iter().flatten();
-    for (topic, (id, _)) in asked.zip(ids.iter().flatten()) {
+    let requested = request.groups.first_mut().and_then(|group| group.topics.as_mut()).into_iter().flatten();
+    for (topic, (id, _)) in requested.zip(ids.iter().flatten()) {
         topic.topic_id = *id;
     }
 
     let pending = connection.send_at(version, &request).await?;
-    let (mut response, span) = pending.answer(actor.cluster.deadline()).await?;
+    let (mut response, span) = pending.response(actor.cluster.deadline()).await?;
     let answered = response.groups.iter_mut().flat_map(|group| &mut group.topics);
     for topic in answered {
         topic.name = name_of(&ids, topic.topic_id, &topic.name);

@@ -14,7 +14,7 @@ use crate::check::TopicPartition;
 use crate::client::{CallError, Connection, FetchLimits};
 
 /// The limit on the epochs that OffsetForLeaderEpoch requests. It is about the number of leader epochs in a run.
-const EPOCHS_ASKED: u64 = 8;
+const EPOCHS_REQUESTED: u64 = 8;
 
 /// Reads until the end of the faults, and then to the end of the partitions.
 pub async fn run(actor: &mut Actor) {
@@ -131,7 +131,7 @@ async fn ask(actor: &mut Actor, connection: &Connection, tp: &TopicPartition) ->
             other => other.map(drop),
         },
         _ => {
-            let epoch = actor.cluster.rng().below(EPOCHS_ASKED) as i32;
+            let epoch = actor.cluster.rng().below(EPOCHS_REQUESTED) as i32;
             epoch_end(actor, connection, tp, epoch).await
         }
     }

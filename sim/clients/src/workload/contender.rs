@@ -9,7 +9,7 @@ use kafka_protocol::messages::{AlterConfigsRequest, DescribeTopicPartitionsReque
 use super::actor::Actor;
 use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION};
 use super::requests::{self, APPEND, SUBTRACT, TOPIC};
-use crate::check::{Event, Span, TopicAnswer, TopicOp};
+use crate::check::{Event, Span, TopicOp, TopicOutcome};
 use crate::client::{topic_name, Cluster, Connection, ANY_VERSION};
 
 /// How long all clients use one name.
@@ -38,24 +38,24 @@ pub async fn run(actor: &mut Actor) {
         let broker = connection.broker();
         actor.record(Event::TopicOpSent { call, topic: topic.as_str().into(), op, broker, at });
 
-        let answer = send(&mut actor.cluster, &connection, &topic, op).await;
+        let response = send(&mut actor.cluster, &connection, &topic, op).await;
         // A stale read is most likely right after a change. Each unanswered change doubles the checker's work, so a long pause
         // follows it.
         let pause_ms;
-        (next, pause_ms) = match (&answer, op) {
+        (next, pause_ms) = match (&response, op) {
             (None, _) => (None, 2_500),
-            (Some(TopicAnswer::Done), TopicOp::Create) if actor.cluster.rng().chance(0.4) => {
+            (Some(TopicOutcome::Done), TopicOp::Create) if actor.cluster.rng().chance(0.4) => {
                 (Some(TopicOp::Delete), 0)
             }
-            (Some(TopicAnswer::UnknownTopic), _) => (Some(TopicOp::Create), 100),
-            (Some(TopicAnswer::Done | TopicAnswer::Exists), TopicOp::Grow(_)) => {
+            (Some(TopicOutcome::UnknownTopic), _) => (Some(TopicOp::Create), 100),
+            (Some(TopicOutcome::Done | TopicOutcome::Exists), TopicOp::Grow(_)) => {
                 (Some(TopicOp::DescribePartitions), 0)
             }
-            (Some(TopicAnswer::Done | TopicAnswer::Exists), _) => (Some(TopicOp::DescribeList), 0),
+            (Some(TopicOutcome::Done | TopicOutcome::Exists), _) => (Some(TopicOp::DescribeList), 0),
             _ => (None, actor.cluster.rng().below(1_500)),
         };
-        if let Some(answer) = answer {
-            actor.record(Event::TopicOpDone { call, answer, at: actor.history().now() });
+        if let Some(response) = response {
+            actor.record(Event::TopicOpDone { call, response, at: actor.history().now() });
         }
         actor.rest(Duration::from_millis(pause_ms)).await;
     }
@@ -75,13 +75,13 @@ fn draw(actor: &Actor) -> TopicOp {
     }
 }
 
-/// Sends the operation. Returns the answer if it shows for certain whether the operation took effect.
+/// Sends the operation. Returns the response if it shows for certain whether the operation took effect.
 pub(super) async fn send(
     cluster: &mut Cluster,
     connection: &Connection,
     topic: &str,
     op: TopicOp,
-) -> Option<TopicAnswer> {
+) -> Option<TopicOutcome> {
     let value = |entry: u64| format!("{entry}:1");
     let error = match op {
         TopicOp::Create => {
@@ -124,28 +124,28 @@ pub(super) async fn send(
             let entries =
                 result.configs.iter().flat_map(|config| &config.value).flat_map(|list| list.split(','));
             let list = entries.filter_map(|entry| entry.strip_suffix(":1")?.parse().ok());
-            return answer(result.error_code, TopicAnswer::List(list.collect()));
+            return topic_outcome(result.error_code, TopicOutcome::List(list.collect()));
         }
         TopicOp::DescribePartitions => {
             let topics = vec![TopicRequest::default().with_name(topic_name(topic))];
             let request = |_| DescribeTopicPartitionsRequest::default().with_topics(topics);
             let (response, span) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
             let result = current(response, span)?.topics.pop()?;
-            return answer(result.error_code, TopicAnswer::Partitions(result.partitions.len()));
+            return topic_outcome(result.error_code, TopicOutcome::Partitions(result.partitions.len()));
         }
     };
-    answer(error, TopicAnswer::Done)
+    topic_outcome(error, TopicOutcome::Done)
 }
 
 fn current<T>(description: T, span: Span) -> Option<T> {
     (span.done - span.sent < CURRENT_WITHIN).then_some(description)
 }
 
-fn answer(error: i16, success: TopicAnswer) -> Option<TopicAnswer> {
+fn topic_outcome(error: i16, success: TopicOutcome) -> Option<TopicOutcome> {
     match error {
         0 => Some(success),
-        UNKNOWN_TOPIC_OR_PARTITION => Some(TopicAnswer::UnknownTopic),
-        TOPIC_ALREADY_EXISTS | INVALID_PARTITIONS => Some(TopicAnswer::Exists),
+        UNKNOWN_TOPIC_OR_PARTITION => Some(TopicOutcome::UnknownTopic),
+        TOPIC_ALREADY_EXISTS | INVALID_PARTITIONS => Some(TopicOutcome::Exists),
         _ => None,
     }
 }

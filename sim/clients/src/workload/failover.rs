@@ -16,7 +16,7 @@ use super::requests;
 use super::scenarios::common;
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceAnswer,
+    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceResult,
     VersionChoice, ACKS_ALL, NO_AUTO_CREATE,
 };
 
@@ -134,8 +134,8 @@ pub async fn load_until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>, has_start
 }
 
 async fn load(mut cluster: Cluster, bootstrap: Vec<SocketAddr>, partition: u32) {
-    for (counter, asked) in (0..).zip(bootstrap.iter().cycle()) {
-        if produce_one(&mut cluster, *asked, partition as i32, counter).await.is_err() {
+    for (counter, requested) in (0..).zip(bootstrap.iter().cycle()) {
+        if produce_one(&mut cluster, *requested, partition as i32, counter).await.is_err() {
             cluster.forget(TOPIC);
         }
         clock::sleep(LOAD_PAUSE).await;
@@ -180,7 +180,7 @@ async fn produce(
     // The first acknowledgement on a new topic must come in time too.
     let mut last_ack = clock::now();
     let mut lost_at = None;
-    let mut asked_at = last_ack;
+    let mut requested_at = last_ack;
     let mut was_refused = false;
     for counter in 0.. {
         if lost_at.is_none() && *stage.borrow() == Stage::Lost {
@@ -189,12 +189,12 @@ async fn produce(
 
         let sent = clock::now();
         // Unlike `Cluster::any`, this tries the next broker without a backoff after a refused connection.
-        let asked = bootstrap[counter as usize % bootstrap.len()];
+        let requested = bootstrap[counter as usize % bootstrap.len()];
         if cluster.leader_of(TOPIC, partition as i32).is_none() {
-            asked_at = sent;
+            requested_at = sent;
         }
 
-        let produced = produce_one(&mut cluster, asked, partition as i32, counter).await;
+        let produced = produce_one(&mut cluster, requested, partition as i32, counter).await;
         // A broker that is shutting down rejects records before the other brokers know its successor, and exits once they do.
         let is_overtaken = was_refused && clock::now() > sent + PROMPT_RESPONSE;
         was_refused = matches!(produced, Err(Failure::Refused));
@@ -213,7 +213,7 @@ async fn produce(
             }
             Err(Failure::NobodyThere) if is_overtaken => cluster.forget(TOPIC),
             // After the first failure, the producer asks for the leader at once.
-            Err(Failure::NobodyThere) if asked_at >= last_ack && sent < asked_at + REFRESH_PAUSE => {}
+            Err(Failure::NobodyThere) if requested_at >= last_ack && sent < requested_at + REFRESH_PAUSE => {}
             Err(Failure::TimedOut) => {}
             Err(_) => cluster.forget(TOPIC),
         }
@@ -222,18 +222,18 @@ async fn produce(
 }
 
 /// Sends one record to the partition's leader, with `acks=all`. If the leader is unknown, fetches metadata from the broker at
-/// `asked`.
+/// `requested`.
 async fn produce_one(
     cluster: &mut Cluster,
-    asked: SocketAddr,
+    requested: SocketAddr,
     partition: i32,
     counter: u64,
 ) -> Result<(), Failure> {
     if cluster.leader_of(TOPIC, partition).is_none() {
-        let connection = cluster.connect(asked).await?;
+        let connection = cluster.connect(requested).await?;
         cluster.refresh_from(&connection, TOPIC, NO_AUTO_CREATE).await?;
         let leader = cluster.leader_of(TOPIC, partition);
-        tracing::debug!(target: "norn_sim::failover", partition, %asked, ?leader, "learned the leader");
+        tracing::debug!(target: "norn_sim::failover", partition, "asked" = %requested, ?leader, "learned the leader");
     }
 
     let leader = cluster.leader_of(TOPIC, partition).ok_or(CallError::Lost)?;
@@ -243,11 +243,11 @@ async fn produce_one(
     let version = cluster.version::<ProduceRequest>(&connection, 7)?;
     let request =
         produce_request(version, ACKS_ALL, REQUEST_TIMEOUT_MS as i32, (TOPIC, id), vec![(partition, bytes)]);
-    let answer = connection.send_at(version, &request).await?.answer(cluster.deadline()).await;
-    let (response, _) = answer.inspect_err(|_| connection.close())?;
-    match ProduceAnswer::all(&response).first() {
-        Some(answer) if answer.error == 0 => Ok(()),
-        Some(answer) if answer.error == REQUEST_TIMED_OUT => Err(Failure::TimedOut),
+    let reply = connection.send_at(version, &request).await?.response(cluster.deadline()).await;
+    let (response, _) = reply.inspect_err(|_| connection.close())?;
+    match ProduceResult::all(&response).first() {
+        Some(reply) if reply.error == 0 => Ok(()),
+        Some(reply) if reply.error == REQUEST_TIMED_OUT => Err(Failure::TimedOut),
         _ => Err(Failure::Refused),
     }
 }

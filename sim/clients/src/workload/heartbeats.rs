@@ -136,7 +136,7 @@ impl ConsumerMember {
         self.subscribed = None;
         self.now.revoking_since.get_or_insert(sent);
         let answered = match connection.send_at(version, &request).await {
-            Ok(pending) => pending.answer(actor.cluster.deadline()).await,
+            Ok(pending) => pending.response(actor.cluster.deadline()).await,
             Err(error) => Err(error),
         };
         let (response, span) = answered.inspect_err(|_| {

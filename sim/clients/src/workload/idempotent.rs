@@ -14,7 +14,7 @@ use super::{Actor, Role};
 use crate::check::{Content, Event, OpGuard, Span, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Compression, Connection, Pending,
-    ProduceAnswer, Sequenced, ANY_VERSION,
+    ProduceResult, Sequenced, ANY_VERSION,
 };
 
 /// Kafka's limit on in-flight requests that preserves the order.
@@ -223,12 +223,12 @@ impl Producer<'_> {
             }
             let Some((pending, batches)) = in_flight.pop_front() else { break };
             let deadline = self.actor.cluster.deadline();
-            match pending.answer(deadline).await {
+            match pending.response(deadline).await {
                 Ok((response, span)) => {
-                    let answers = self.actor.cluster.take_answers(topic, &response);
+                    let responses = self.actor.cluster.take_responses(topic, &response);
                     for batch in batches {
                         if let Err((batch, why)) =
-                            self.record_response(batch, &answers, connection.broker(), span, &failed)
+                            self.record_response(batch, &responses, connection.broker(), span, &failed)
                         {
                             failed.push(batch);
                             end = end.max(why);
@@ -286,27 +286,27 @@ impl Producer<'_> {
     fn record_response(
         &self,
         batch: Batch,
-        answers: &[ProduceAnswer],
+        responses: &[ProduceResult],
         broker: usize,
         span: Span,
         failed: &[Batch],
     ) -> Result<(), (Batch, SessionEnd)> {
         let tp = &self.partitions[batch.partition].tp;
-        let Some(answer) = answers.iter().find(|answer| answer.partition == tp.partition) else {
+        let Some(response) = responses.iter().find(|response| response.partition == tp.partition) else {
             self.actor.unexpected(format!("a produce to {tp} was answered without that partition"));
             return Err((batch, SessionEnd::Retry));
         };
         // After a failed batch, the sequences of later ones cannot be valid.
         let is_next = !failed.iter().any(|other| other.partition == batch.partition);
-        match answer.error {
+        match response.error {
             0 | DUPLICATE_SEQUENCE => {
                 let tp = tp.clone();
                 let first = batch.first;
                 let count = batch.count;
-                let base = (answer.error == 0 && answer.base_offset >= 0).then_some(answer.base_offset);
+                let base = (response.error == 0 && response.base_offset >= 0).then_some(response.base_offset);
                 // For a duplicate, Kafka returns the batch's timestamp even if the topic uses CreateTime.
                 let is_meant = !batch.is_retry || self.actor.plan.has_append_time(&tp.topic);
-                let append_time = (is_meant && answer.append_time >= 0).then_some(answer.append_time);
+                let append_time = (is_meant && response.append_time >= 0).then_some(response.append_time);
                 self.actor.record(Event::Acked { tp, first, count, base, append_time, span });
                 Ok(())
             }

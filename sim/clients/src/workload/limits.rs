@@ -10,7 +10,7 @@ use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common::{assigned, config};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, Connection, Defect, ProduceAnswer,
+    encode_batch, produce_request, topic_name, BatchSpec, CallError, Connection, Defect, ProduceResult,
     ACKS_ALL,
 };
 
@@ -30,19 +30,19 @@ pub async fn produce(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallE
     let (response, span) = actor.cluster.call(&connection, 7, request).await?;
     let tp = tp.clone();
     let count = 1;
-    match ProduceAnswer::all(&response)[..] {
-        [ProduceAnswer { error: 0, base_offset, append_time, .. }] if expected.contains(&0) => {
+    match ProduceResult::all(&response)[..] {
+        [ProduceResult { error: 0, base_offset, append_time, .. }] if expected.contains(&0) => {
             let base = Some(base_offset);
             let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
         }
-        [ProduceAnswer { error, .. }] if expected.contains(&error) => {
+        [ProduceResult { error, .. }] if expected.contains(&error) => {
             actor.record(Event::Rejected { tp, first, count, error, at: span.done });
         }
         // The batch may still be written.
-        [ProduceAnswer { error, .. }] if passes(error) => return Err(CallError::TimedOut),
-        ref answers => actor.unexpected(format!(
-            "{what} for {tp} was answered with {answers:?}, not with one of {expected:?}"
+        [ProduceResult { error, .. }] if passes(error) => return Err(CallError::TimedOut),
+        ref responses => actor.unexpected(format!(
+            "{what} for {tp} was answered with {responses:?}, not with one of {expected:?}"
         )),
     }
     Ok(())

@@ -102,7 +102,7 @@ async fn stay(
     loop {
         let generation = Generation::new(actor, &connection, membership, partitions);
         match generation.run(actor, goal).await.unwrap_or(GenerationEnd::RejoinLater) {
-            GenerationEnd::RejoinLater if actor.manners.keeps_generations && actor.works() => {}
+            GenerationEnd::RejoinLater if actor.misbehaviour.keeps_generations && actor.works() => {}
             end => return end,
         }
         actor.cluster.pause().await;
@@ -150,11 +150,11 @@ impl<'a> Generation<'a> {
             }
             if has_read_all || clock::now() >= next_heartbeat {
                 next_heartbeat = clock::now() + heartbeat_interval;
-                let answer = self.membership.heartbeat(actor, self.connection).await?;
-                if goal.is_some() && answer == 0 {
+                let response = self.membership.heartbeat(actor, self.connection).await?;
+                if goal.is_some() && response == 0 {
                     self.try_to_delete(actor).await?;
                 }
-                match answer {
+                match response {
                     0 => {}
                     REBALANCE_IN_PROGRESS => {
                         let end = self.commit(actor, false).await?;

@@ -159,7 +159,7 @@ impl Membership {
 
             // The response waits for the other members, and in version 0 for as long as a session.
             let longest_wait = Duration::from_millis(2 * self.session_ms.max(REBALANCE_MS) as u64);
-            let (response, _) = pending.answer(actor.cluster.deadline() + longest_wait).await?;
+            let (response, _) = pending.response(actor.cluster.deadline() + longest_wait).await?;
             match response.error_code {
                 0 => {
                     self.member = response.member_id.to_string();
@@ -242,7 +242,7 @@ impl Membership {
         let version = actor.cluster.version::<SyncGroupRequest>(connection, floor)?;
         let pending = connection.send_at(version, &request(version)).await?;
         let longest_wait = Duration::from_millis(2 * self.session_ms.max(REBALANCE_MS) as u64);
-        let (response, span) = pending.answer(actor.cluster.deadline() + longest_wait).await?;
+        let (response, span) = pending.response(actor.cluster.deadline() + longest_wait).await?;
         if response.error_code != 0 {
             return Err(JoinError::Error(response.error_code));
         }

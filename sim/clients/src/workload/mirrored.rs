@@ -35,7 +35,7 @@ use super::txn::Identity;
 use crate::check::{Acl, Content, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, in_transaction, topic_name, BatchSpec, Cluster, Compression, Connection,
-    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceAnswer, Sequenced, NO_AUTO_CREATE,
+    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceResult, Sequenced, NO_AUTO_CREATE,
 };
 
 /// The name prefix of mirrored topics, their groups and their ACLs. No other client uses such a name.
@@ -125,12 +125,12 @@ impl TopicClient {
         let mut request = producer.identity.produce(BY_ID, &self.partition(partition), topic_id, &batch);
         request.transactional_id.take_if(|id| id.is_empty());
         let response = self.call(&connection, BY_ID, request).await;
-        let answer = response.and_then(|response| ProduceAnswer::all(&response).pop());
-        let answer = answer.filter(|answer| answer.error == 0);
-        if answer.is_none() {
+        let reply = response.and_then(|response| ProduceResult::all(&response).pop());
+        let reply = reply.filter(|reply| reply.error == 0);
+        if reply.is_none() {
             producer.begin_epoch(-1, -1);
         }
-        self.or_forget(answer.map(|answer| (answer.base_offset, spec.first)))
+        self.or_forget(reply.map(|reply| (reply.base_offset, spec.first)))
     }
 
     async fn init(&mut self, producer: &mut Producer, any: Arc<Connection>) -> Option<()> {
@@ -198,8 +198,8 @@ impl TopicClient {
         let request =
             OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
         let response = self.call(&connection, 4, request).await?;
-        let answer = response.topics.first()?.partitions.first().filter(|answer| answer.error_code == 0);
-        self.or_forget(answer.map(|answer| answer.end_offset))
+        let reply = response.topics.first()?.partitions.first().filter(|reply| reply.error_code == 0);
+        self.or_forget(reply.map(|reply| reply.end_offset))
     }
 
     /// Deletes all but the last `kept` offsets.
@@ -278,10 +278,10 @@ impl TopicClient {
 
     /// The start offsets of a share group in those partitions that have a state.
     pub async fn share_starts(&mut self, group: &str) -> Option<BTreeMap<i32, i64>> {
-        let asked = DescribeShareGroupOffsetsRequestGroup::default()
+        let requested = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(text(group).into())
             .with_topics(None);
-        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![requested]);
         let connection = self.coordinator(OF_GROUP, group).await?;
         let response = self.call(&connection, 0, request).await?;
         let described =
@@ -336,7 +336,7 @@ impl TopicClient {
         request: R,
     ) -> Option<R::Response> {
         let answered =
-            connection.send_at(version, &request).await.ok()?.answer(self.cluster.deadline()).await;
+            connection.send_at(version, &request).await.ok()?.response(self.cluster.deadline()).await;
         self.or_forget(answered.ok().map(|(response, _)| response))
     }
 

@@ -190,8 +190,8 @@ impl Turn<'_> {
             return None;
         }
 
-        let answer = pending.answer(self.cluster.deadline());
-        let (response, _) = clock::timeout_at(clock::now() + wait, answer).await.ok()?.ok()?;
+        let reply = pending.response(self.cluster.deadline());
+        let (response, _) = clock::timeout_at(clock::now() + wait, reply).await.ok()?.ok()?;
         Some(response)
     }
 

@@ -18,11 +18,11 @@ mod inspection;
 mod keyed;
 mod limits;
 pub mod liveness;
-mod manners;
 mod member;
 mod membership;
 pub mod mirrored;
 mod misbehaving_members;
+mod misbehaviour;
 pub mod names;
 pub mod node_down;
 mod own_group;
@@ -55,7 +55,7 @@ use std::sync::Arc;
 
 use actor::Actor;
 pub use keyed::COMPACTED_TOPIC;
-pub use manners::Manners;
+pub use misbehaviour::ClientMisbehaviour;
 use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
 use norn_env::task;
@@ -87,22 +87,22 @@ impl Workload {
     }
 
     /// Runs the client's process with this number, from 0. Returns when it has finished its work after [`Phase::Heal`].
-    pub async fn run_client(self, manners: Manners, me: ClientPlan, process: u32) {
+    pub async fn run_client(self, misbehaviour: ClientMisbehaviour, me: ClientPlan, process: u32) {
         let stream = format!("client/{}/{process}", me.number);
         let mut cluster = self.cluster(me.number as u32, &me.style, &stream);
-        let manners = manners.for_role(&me.role);
-        if let Some(habits) = manners.habits(&self.plan, &me.role) {
+        let misbehaviour = misbehaviour.for_role(&me.role);
+        if let Some(habits) = misbehaviour.habits(&self.plan, &me.role) {
             cluster.take_habits(habits, Stream::traced(self.plan.seed, &format!("{stream}/manners")));
         }
 
-        let _fickle =
-            (manners.has_fickle_members && misbehaving_members::run_beside(&self.plan, &me)).then(|| {
+        let _fickle = (misbehaviour.has_fickle_members && misbehaving_members::run_beside(&self.plan, &me))
+            .then(|| {
                 let rng = Stream::traced(self.plan.seed, &format!("{stream}/fickle"));
-                task::spawn("fickle members", misbehaving_members::run(self.clone(), rng, manners.until))
+                task::spawn("fickle members", misbehaving_members::run(self.clone(), rng, misbehaviour.until))
             });
 
         let mut actor = Actor::new(cluster, self.plan, me, process, self.phase);
-        actor.manners = manners;
+        actor.misbehaviour = misbehaviour;
         work(&mut actor).await;
     }
 

@@ -76,8 +76,8 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
         let request =
             |version| Fetcher::without_sessions(version).request(&wanted, limits).with_rack_id(rack.into());
         let Ok((response, _)) = cluster.call(&connection, 11, request).await else { continue };
-        let mut answers = response.responses.iter().flat_map(|topic| &topic.partitions);
-        if answers.any(|answer| answer.preferred_read_replica.0 == absent) {
+        let mut responses = response.responses.iter().flat_map(|topic| &topic.partitions);
+        if responses.any(|reply| reply.preferred_read_replica.0 == absent) {
             return Err(format!("consumers in rack {rack} are sent to node {absent}"));
         }
     }
@@ -86,11 +86,11 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
 
 /// Waits until all replicas of the topic are in sync.
 pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
-    let asked = bootstrap[0];
+    let requested = bootstrap[0];
     let replicas = bootstrap.len();
     let mut cluster = client(seed, "node-back", &bootstrap);
     loop {
-        let metadata = call(&mut cluster, asked, common::metadata(TOPIC)).await;
+        let metadata = call(&mut cluster, requested, common::metadata(TOPIC)).await;
         let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
         let in_sync = partitions.filter(|partition| partition.isr_nodes.len() == replicas).count();
         if in_sync == PARTITIONS[1] as usize {

@@ -14,7 +14,7 @@ use super::{Actor, Role};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
     encode_batch, encode_keyed, encode_messages, produce_request, BatchSpec, Connection, Pending,
-    ProduceAnswer,
+    ProduceResult,
 };
 
 const TIMEOUT_MS: i32 = 3_000;
@@ -76,7 +76,7 @@ async fn session(
         version = version.min(12);
     }
 
-    let mut lanes: BTreeMap<i32, (u32, u64)> = BTreeMap::new();
+    let mut streams: BTreeMap<i32, (u32, u64)> = BTreeMap::new();
     let mut in_flight: VecDeque<(Pending<'_, ProduceRequest>, Sent)> = VecDeque::new();
     let mut well = true;
     for round in 0..40 {
@@ -86,9 +86,9 @@ async fn session(
 
         let rng = actor.cluster.rng().clone();
         let tp = &partitions[rng.below(partitions.len() as u64) as usize];
-        let (stream, counter) = *lanes.entry(tp.partition).or_insert_with(|| (actor.new_stream(), 0));
+        let (stream, counter) = *streams.entry(tp.partition).or_insert_with(|| (actor.new_stream(), 0));
         let count = rng.range(1..records_max + 1) as u32;
-        lanes.insert(tp.partition, (stream, counter + u64::from(count)));
+        streams.insert(tp.partition, (stream, counter + u64::from(count)));
         let first = Content { client: actor.cluster.client(), stream, counter };
         let bytes = draw_records(actor, tp, first, count, padding_max);
         let at = actor.history().now();
@@ -141,30 +141,30 @@ fn draw_records(actor: &Actor, tp: &TopicPartition, first: Content, count: u32, 
 /// Handles one response. Returns whether the request succeeded.
 async fn record_response(actor: &mut Actor, oldest: Option<(Pending<'_, ProduceRequest>, Sent)>) -> bool {
     let Some((pending, Sent { tp, first, count })) = oldest else { return true };
-    let Ok((response, span)) = pending.answer(actor.cluster.deadline()).await else { return false };
+    let Ok((response, span)) = pending.response(actor.cluster.deadline()).await else { return false };
     let may_be_lost =
         matches!(actor.me.role, Role::Plain { acks: 1, .. }) && actor.plan.replication_factor > 1;
-    match ProduceAnswer::all(&response)[..] {
+    match ProduceResult::all(&response)[..] {
         // For the checkers the outcome stays unknown. Whether a fault explains a loss depends on how the leader changed, which only the
         // simulator's invariant `leader-acked` sees.
-        [ProduceAnswer { error: 0, .. }] if may_be_lost => {
+        [ProduceResult { error: 0, .. }] if may_be_lost => {
             actor.cluster.worked();
             true
         }
-        [ProduceAnswer { error: 0, base_offset, append_time, .. }] => {
+        [ProduceResult { error: 0, base_offset, append_time, .. }] => {
             actor.cluster.worked();
             let base = Some(base_offset);
             let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             true
         }
-        [ProduceAnswer { error: error @ NOT_ENOUGH_REPLICAS, .. }] => {
+        [ProduceResult { error: error @ NOT_ENOUGH_REPLICAS, .. }] => {
             actor.record(Event::Rejected { tp, first, count, error, at: span.done });
             false
         }
-        [ProduceAnswer { error, .. }] if passes(error) => false,
-        ref answers => {
-            actor.unexpected(format!("a produce to {tp} was answered with {answers:?}"));
+        [ProduceResult { error, .. }] if passes(error) => false,
+        ref responses => {
+            actor.unexpected(format!("a produce to {tp} was answered with {responses:?}"));
             false
         }
     }

@@ -110,7 +110,7 @@ async fn wait_for_news(actor: &mut Actor) {
     }
     let limits =
         FetchLimits { max_wait_ms: 500, min_bytes: 1, max_bytes: 1 << 20, partition_max_bytes: 1 << 20 };
-    // The first answer of each leader has all partitions, and opens a session.
+    // The first response of each leader has all partitions, and opens a session.
     for _ in 0..2 * actor.plan.replication_factor {
         let _ = reading.poll(actor, limits).await;
     }
@@ -156,7 +156,7 @@ async fn groups(actor: &mut Actor) {
                     groups.entry(group.clone()).or_default().insert(tp.clone());
                 }
                 // The group of a short-lived topic has the topic's name, and loses its offsets when the topic is deleted.
-                Event::DeleteTopicAsked { topic, .. } => drop(groups.remove(topic)),
+                Event::DeleteTopicRequested { topic, .. } => drop(groups.remove(topic)),
                 _ => {}
             }
         }

@@ -14,7 +14,7 @@ use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
 use super::position::PartitionPosition;
 use super::racks::ReadReplicas;
 use super::{requests, Actor};
-use crate::check::{AskedTime, Event, Reader, Span, TopicPartition};
+use crate::check::{Event, Reader, RequestedTime, Span, TopicPartition};
 use crate::client::{
     decode_batches, decode_messages, topic_name, CallError, Connection, Decoded, FetchFrom, FetchLimits,
     Fetched, Fetcher, NO_AUTO_CREATE,
@@ -98,7 +98,7 @@ impl Reading {
         for (connection, fetcher) in std::mem::take(&mut self.fetchers).into_values() {
             let Some(request) = fetcher.close(CLOSING_WAIT_MS) else { continue };
             let pending = connection.send_at(fetcher.version(), &request).await?;
-            pending.answer(actor.cluster.deadline()).await?;
+            pending.response(actor.cluster.deadline()).await?;
         }
         Ok(())
     }
@@ -113,8 +113,8 @@ impl Reading {
             };
             let topic_id = if partition.tp.id.is_nil() { topic.id } else { partition.tp.id };
             let leader_epoch = actor.cluster.leader_epoch(&key.0, key.1);
-            let asked = self.replicas.preferred.get(key).copied().unwrap_or(leader);
-            let of_broker: &mut BTreeMap<_, _> = leaders.entry(asked).or_default();
+            let requested = self.replicas.preferred.get(key).copied().unwrap_or(leader);
+            let of_broker: &mut BTreeMap<_, _> = leaders.entry(requested).or_default();
             of_broker.insert(key.clone(), FetchFrom { topic_id, offset: partition.position, leader_epoch });
         }
 
@@ -146,7 +146,7 @@ impl Reading {
         }
 
         let deadline = actor.cluster.deadline() + Duration::from_millis(limits.max_wait_ms.max(0) as u64);
-        let (response, span) = pending.answer(deadline).await?;
+        let (response, span) = pending.response(deadline).await?;
         note_early(actor, &response, span, limits);
         self.note_empty(actor, &response, span, &want);
         let mut polled = Polled::default();
@@ -182,15 +182,16 @@ impl Reading {
     }
 
     /// Records an event if a fetch returned neither records nor errors.
-    fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, asked: &Wanted) {
+    fn note_empty(&self, actor: &Actor, response: &FetchResponse, span: Span, requested: &Wanted) {
         let mut parts = response.responses.iter().flat_map(|topic| &topic.partitions);
         let is_empty = parts.all(|part| {
             let has_no_records = part.records.as_ref().is_none_or(Bytes::is_empty);
             part.error_code == 0 && part.preferred_read_replica.0 < 0 && has_no_records
         });
         if response.error_code == 0 && is_empty {
-            let asked = asked.iter().filter(|(key, _)| actor.can_reach_end(&key.0));
-            let positions = asked.map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
+            let requested = requested.iter().filter(|(key, _)| actor.can_reach_end(&key.0));
+            let positions =
+                requested.map(|(key, from)| (self.partitions[key].tp.clone(), from.offset)).collect();
             actor.record(Event::ReadNothing { client: actor.cluster.client(), positions, span });
         }
     }
@@ -201,12 +202,12 @@ impl Reading {
         connection: &Connection,
         part: Fetched,
         span: Span,
-        asked: &Wanted,
+        requested: &Wanted,
         polled: &mut Polled,
     ) -> Result<(), CallError> {
         let key = (part.topic.clone(), part.partition);
         let partition = match self.partitions.get_mut(&key) {
-            Some(partition) if asked.contains_key(&key) => partition,
+            Some(partition) if requested.contains_key(&key) => partition,
             _ => {
                 actor.unexpected(format!("a fetch returned {}-{}, which was not requested", key.0, key.1));
                 return Ok(());
@@ -244,7 +245,7 @@ impl Reading {
                 }
             }
             OFFSET_OUT_OF_RANGE => {
-                let without_epoch_at = (asked[&key].leader_epoch < 0).then(|| connection.broker());
+                let without_epoch_at = (requested[&key].leader_epoch < 0).then(|| connection.broker());
                 actor.record(Event::OutOfRange { reader, tp: tp.clone(), position, without_epoch_at, span });
                 let end = if self.all || actor.cluster.rng().chance(0.8) { EARLIEST } else { LATEST };
                 if let Some(offset) = list_offset(actor, connection, &tp, end).await? {
@@ -324,12 +325,12 @@ pub async fn list_offset(
         return Ok(None);
     };
     let found = (offset >= 0).then_some((offset, time));
-    let asked = match timestamp {
-        MAX_TIMESTAMP => Some(AskedTime::Largest),
-        time => (time >= 0).then_some(AskedTime::Since(time)),
+    let requested = match timestamp {
+        MAX_TIMESTAMP => Some(RequestedTime::Largest),
+        time => (time >= 0).then_some(RequestedTime::Since(time)),
     };
-    match (timestamp, asked) {
-        (_, Some(asked)) => actor.record(Event::TimeFound { tp: tp.clone(), asked, found, span }),
+    match (timestamp, requested) {
+        (_, Some(requested)) => actor.record(Event::TimeFound { tp: tp.clone(), requested, found, span }),
         (LATEST, _) => actor.saw_bounds(tp, None, offset, span),
         _ => actor.record(Event::Start { tp: tp.clone(), start: offset, deleted: false, span }),
     }
@@ -350,13 +351,13 @@ async fn ask_offset(
     // Version 0 returns no timestamps.
     let floor = if timestamp == MAX_TIMESTAMP { 7 } else { i16::from(timestamp >= 0) };
     let (response, span) = actor.cluster.call(connection, floor, |_| request).await?;
-    let answers: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
-    let [answer] = answers[..] else {
-        actor.unexpected(format!("ListOffsets of {tp} returned results for {} partitions", answers.len()));
+    let responses: Vec<_> = response.topics.iter().flat_map(|topic| &topic.partitions).collect();
+    let [reply] = responses[..] else {
+        actor.unexpected(format!("ListOffsets of {tp} returned results for {} partitions", responses.len()));
         return Ok(None);
     };
-    match answer.error_code {
-        0 => return Ok(Some((answer.offset, answer.timestamp, span))),
+    match reply.error_code {
+        0 => return Ok(Some((reply.offset, reply.timestamp, span))),
         error if passes(error) => {}
         CORRUPT_MESSAGE => actor.record(Event::TimeCorrupt { tp: tp.clone(), span }),
         error => {
@@ -383,11 +384,11 @@ pub async fn epoch_end(
     let request =
         OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![of_topic]);
     let (response, span) = actor.cluster.call(connection, 2, |_| request).await?;
-    for answer in response.topics.iter().flat_map(|topic| &topic.partitions) {
-        match answer.error_code {
+    for reply in response.topics.iter().flat_map(|topic| &topic.partitions) {
+        match reply.error_code {
             0 => {
-                let found = (answer.end_offset >= 0).then_some((answer.leader_epoch, answer.end_offset));
-                actor.record(Event::EpochEnd { tp: tp.clone(), current, asked: epoch, found, span });
+                let found = (reply.end_offset >= 0).then_some((reply.leader_epoch, reply.end_offset));
+                actor.record(Event::EpochEnd { tp: tp.clone(), current, requested: epoch, found, span });
             }
             error if passes(error) => {}
             error => {

@@ -17,7 +17,7 @@ use super::scenarios::common;
 use super::{limits, own_group, Actor};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceAnswer, ACKS_ALL,
+    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceResult, ACKS_ALL,
     ANY_VERSION,
 };
 
@@ -190,20 +190,20 @@ async fn produce(
     count: u32,
 ) -> Option<i16> {
     let pending = send(actor, connection, tp, first, count).await.ok()?;
-    let (response, span) = pending.answer(actor.cluster.deadline()).await.ok()?;
-    match ProduceAnswer::all(&response)[..] {
-        [ProduceAnswer { error: 0, base_offset, append_time, .. }] => {
+    let (response, span) = pending.response(actor.cluster.deadline()).await.ok()?;
+    match ProduceResult::all(&response)[..] {
+        [ProduceResult { error: 0, base_offset, append_time, .. }] => {
             let tp = tp.clone();
             let base = Some(base_offset);
             let append_time = (append_time >= 0).then_some(append_time);
             actor.record(Event::Acked { tp, first, count, base, append_time, span });
             Some(0)
         }
-        [ProduceAnswer { error: error @ MESSAGE_TOO_LARGE, .. }] => {
+        [ProduceResult { error: error @ MESSAGE_TOO_LARGE, .. }] => {
             actor.record(Event::Rejected { tp: tp.clone(), first, count, error, at: span.done });
             Some(error)
         }
-        [ProduceAnswer { error, .. }] => Some(error),
+        [ProduceResult { error, .. }] => Some(error),
         _ => None,
     }
 }
@@ -265,7 +265,7 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let total = actor.cluster.rng().range(2..5) as i32;
     let connection = actor.cluster.any().await;
     let request = requests::grow(&tp.topic, total);
-    actor.record(Event::PartitionsAsked { topic: tp.topic.clone(), id: tp.id, count: total });
+    actor.record(Event::PartitionsRequested { topic: tp.topic.clone(), id: tp.id, count: total });
     let Ok((response, span)) = actor.cluster.call(&connection, ANY_VERSION, |_| request).await else {
         return false;
     };
@@ -293,7 +293,7 @@ async fn grow(actor: &mut Actor, tp: &TopicPartition) -> bool {
 /// Deletes the topic. Returns whether the deletion is certain.
 async fn delete(actor: &mut Actor, tp: &TopicPartition) -> bool {
     let connection = actor.cluster.any().await;
-    actor.record(Event::DeleteTopicAsked { topic: tp.topic.clone(), id: tp.id });
+    actor.record(Event::DeleteTopicRequested { topic: tp.topic.clone(), id: tp.id });
     let request = |version: i16| {
         let mut request = requests::delete(version, &[&*tp.topic]);
         // The versions that have this list take the id instead of the name.

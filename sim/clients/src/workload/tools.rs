@@ -127,15 +127,15 @@ impl Tools {
     pub async fn command(&mut self, name: &str, node: Option<i32>) -> Option<i16> {
         let command =
             node.map_or_else(|| json!({ "command": name }), |node| json!({ "command": name, "node": node }));
-        let answer = self.ask(&command).await?;
-        let code = answer["error_code"].as_i64()?;
+        let response = self.ask(&command).await?;
+        let code = response["error_code"].as_i64()?;
         certain(i16::try_from(code).ok()?)
     }
 
     /// Returns the cluster's own explanation of why node removals and reassignments are blocked.
     pub async fn waits(&mut self) -> String {
-        let answer = self.ask(&json!({ "command": "list" })).await;
-        answer.map_or_else(|| "no broker answers".to_owned(), |answer| answer["waits"].to_string())
+        let response = self.ask(&json!({ "command": "list" })).await;
+        response.map_or_else(|| "no broker answers".to_owned(), |response| response["waits"].to_string())
     }
 
     /// Creates a topic with one partition on these brokers. Returns whether it exists.
@@ -168,7 +168,7 @@ impl Tools {
         let acks = 1;
         let request = produce_request(version, acks, TIMEOUT_MS, (topic, Uuid::nil()), batches);
         let Ok(pending) = connection.send_at(version, &request).await else { return };
-        let _ = pending.answer(self.cluster.deadline()).await;
+        let _ = pending.response(self.cluster.deadline()).await;
     }
 
     pub async fn elect_uncleanly(&mut self, topic: &str, partitions: &[i32]) {
@@ -222,7 +222,7 @@ impl Tools {
             FetchLimits { max_wait_ms: 100, min_bytes: 1, max_bytes: 1 << 16, partition_max_bytes: 1 << 16 };
         let request = fetcher.request(&[((tp.topic.to_string(), tp.partition), from)].into(), limits);
         let pending = connection.send_at(FETCH_BY_NAME, &request).await.ok()?;
-        let (response, _) = pending.answer(self.cluster.deadline()).await.ok()?;
+        let (response, _) = pending.response(self.cluster.deadline()).await.ok()?;
         let mut parts = fetcher.take(response).ok()?;
         let part = parts.pop().filter(|part| part.error == 0)?;
         Some((part.log_start..part.high_watermark, part.records))
@@ -232,11 +232,11 @@ impl Tools {
         self.call_at(leader, requests::delete_records(tp, before)).await;
     }
 
-    /// Sends any command of the private API, and returns its answer.
+    /// Sends any command of the private API, and returns its response.
     pub async fn ask(&mut self, command: &Value) -> Option<Value> {
-        let answer = call_private(self.choose()?, command, self.cluster.deadline()).await;
-        tracing::debug!(target: "norn_sim::operator", "{command}: {answer:?}");
-        answer.ok()
+        let response = call_private(self.choose()?, command, self.cluster.deadline()).await;
+        tracing::debug!(target: "norn_sim::operator", "{command}: {response:?}");
+        response.ok()
     }
 
     async fn call<R: Request + 'static>(&mut self, request: R) -> Option<R::Response> {

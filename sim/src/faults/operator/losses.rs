@@ -18,7 +18,7 @@ use crate::faults::{Fault, Unclean};
 use crate::world::{members, BrokerHost, Presence};
 
 /// Tells the invariants that the quorum is bootstrapped again, with this node as its only voter.
-pub struct Refounded(pub u64);
+pub struct Rebootstrapped(pub u64);
 
 impl Operator {
     pub(super) async fn unclean_election(&mut self, change: &Fault) {
@@ -112,7 +112,7 @@ impl Operator {
         recover(survivor, Some(vec![])).await;
         let report = recover(survivor, None).await;
         self.newest.forget_members();
-        probes::observe(&Refounded(survivor.node().0 as u64));
+        probes::observe(&Rebootstrapped(survivor.node().0 as u64));
         for lost in hosts.iter().filter(|host| host.key != survivor.key) {
             if is_wiped {
                 replace(lost, survivor)

@@ -34,7 +34,7 @@ use norn_env::clock::{self, Instant};
 use norn_env::sim::world;
 use norn_env::task::Tasks;
 
-pub use self::losses::Refounded;
+pub use self::losses::Rebootstrapped;
 pub use self::operator_errors::OperatorError;
 pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;

@@ -120,7 +120,7 @@ impl Operator {
         let is_dead =
             is_dead && self.has_faults() && (!voters.contains(&node) || voters.len() >= TOLERANT_QUORUM);
         self.begin(&removal(is_dead));
-        self.update_founders(host);
+        self.update_initial_voters(host);
         host.set_presence(if is_dead { Presence::Lost } else { Presence::Leaving });
 
         let is_needed = is_dead && !metadata_logs::others_vote(&self.injector.brokers, host.index).await;
@@ -153,7 +153,7 @@ impl Operator {
 
     /// An initial voter that loses its metadata log needs the address of a live member in its settings. Its voter list is enough
     /// while it contains one.
-    fn update_founders(&self, leaving: &BrokerHost) {
+    fn update_initial_voters(&self, leaving: &BrokerHost) {
         let hosts = &self.injector.brokers;
         let staying = || hosts.iter().filter(|host| host.is_member() && host.key != leaving.key);
         let servers = hosts.iter().rev().find_map(|host| host.spec.config.get_key_value(BOOTSTRAP_SERVERS));
@@ -162,8 +162,8 @@ impl Operator {
             return;
         }
 
-        for founder in staying().filter(|host| !host.spec.is_newcomer()) {
-            founder.change_settings(&[(name.clone(), servers.clone())].into());
+        for initial_voter in staying().filter(|host| !host.spec.is_newcomer()) {
+            initial_voter.change_settings(&[(name.clone(), servers.clone())].into());
         }
     }
 

@@ -56,7 +56,7 @@ impl Operator {
         }
         self.injector.note(change);
 
-        let answer = match blunder {
+        let response = match blunder {
             OperatorError::Unregister => self.tools().unregister(node.0).await,
             OperatorError::Remove => self.tools().command("remove", Some(node.0)).await,
             OperatorError::Demote => self.demote_carelessly(host).await,
@@ -66,7 +66,7 @@ impl Operator {
             }
             OperatorError::Downgrade => self.tools().raise_level(1).await,
         };
-        if answer == Some(0) {
+        if response == Some(0) {
             self.log(|log| {
                 log.findings.push(Finding::new(
                     "unsafe-refused",
@@ -87,7 +87,7 @@ impl Operator {
         self.log(|log| log.needs_all_voters = true);
         self.begin(&change);
 
-        let answer = self.tools().remove_voter(host.node().0, members.get(own)?.directory).await;
+        let response = self.tools().remove_voter(host.node().0, members.get(own)?.directory).await;
         let is_down =
             |other: &BrokerHost| !other.is_running() && other.restarts().last() < Some(&known_since);
         let lacks_majority = hosts
@@ -95,7 +95,7 @@ impl Operator {
             .any(|other| other.key != host.key && voters.contains(&other.node()) && is_down(other));
         self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
         if lacks_majority {
-            answer
+            response
         } else {
             None
         }

@@ -63,20 +63,22 @@ impl Operator {
         let Some(end) = self.tools.end_of(leader, &tp).await else { return };
         let before = (end - kept).max(0);
         self.begin(change);
-        self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
+        self.history.record(Event::DeleteRecordsRequested { tp: tp.clone(), before });
         self.tools.delete_records(leader, &tp, before).await;
     }
 
     /// Repeats the deletions of records that are not uploaded, as the manual requires after a recovery. One replica alone may
     /// have applied such a deletion, and a recovered cluster cannot tell that from a loss.
     pub(super) async fn repeat_trims(&mut self) {
-        let asked = |event: &Event| match event {
+        let requested = |event: &Event| match event {
             // A deletion up to the high watermark would now delete later records too.
-            Event::DeleteRecordsAsked { tp, before } if *before < i64::MAX => Some((tp.clone(), *before)),
+            Event::DeleteRecordsRequested { tp, before } if *before < i64::MAX => Some((tp.clone(), *before)),
             _ => None,
         };
         let mut trims = BTreeMap::new();
-        for (tp, before) in self.history.with(|events| events.iter().filter_map(asked).collect::<Vec<_>>()) {
+        for (tp, before) in
+            self.history.with(|events| events.iter().filter_map(requested).collect::<Vec<_>>())
+        {
             let highest = trims.entry(tp).or_insert(before);
             *highest = before.max(*highest);
         }
@@ -104,7 +106,7 @@ impl Operator {
                 let leader = self.injector.brokers[leader.0 as usize - 1].address();
                 if let Some(end) = self.tools.end_of(leader, tp).await {
                     before = before.min(end);
-                    self.history.record(Event::DeleteRecordsAsked { tp: tp.clone(), before });
+                    self.history.record(Event::DeleteRecordsRequested { tp: tp.clone(), before });
                     self.tools.delete_records(leader, tp, before).await;
                 }
             }
@@ -120,7 +122,7 @@ impl Operator {
         let Some((id, _)) = found() else { return };
         let Some(plan) = self.plan_of(topic) else { return };
         self.begin(change);
-        self.history.record(Event::DeleteTopicAsked { topic: topic.as_str().into(), id: Uuid::nil() });
+        self.history.record(Event::DeleteTopicRequested { topic: topic.as_str().into(), id: Uuid::nil() });
         while found().is_some_and(|(current, _)| current == id) {
             self.tools().delete(id.0).await;
             pause().await;

@@ -36,10 +36,10 @@ impl FaultInjector {
         match *fault {
             Fault::TlsRotation { is_new_authority } => self.rotate(fault, keys, is_new_authority).await,
             Fault::TlsExpiry { broker, for_ms } => self.expire(fault, keys, broker, for_ms).await,
-            Fault::TlsFileDamage { broker, harm, choice, for_ms } => {
+            Fault::TlsFileCorruption { broker, harm, choice, for_ms } => {
                 let Some(_claim) = keys.claim() else { return };
                 self.note(fault);
-                keys.damage(broker, harm, choice);
+                keys.corrupt(broker, harm, choice);
                 self.renew_after(keys, broker, for_ms).await;
             }
             Fault::TlsStall { broker, at_peer_port, count, for_ms } => {
@@ -51,11 +51,11 @@ impl FaultInjector {
                 }
                 while stalls.join_next().await.is_some() {}
             }
-            Fault::TlsStranger { broker, at_peer_port, stranger } => {
+            Fault::TlsUnknownPeer { broker, at_peer_port, unknown_peer } => {
                 self.note(fault);
                 let visitor = visitor(broker, at_peer_port);
                 let admitted =
-                    clock::timeout_at(self.end, visitor.try_as(stranger, BrokerClock::MayJump)).await;
+                    clock::timeout_at(self.end, visitor.try_as(unknown_peer, BrokerClock::MayJump)).await;
                 if let Ok(Some(finding)) = admitted {
                     self.fault_log.lock().findings.push(finding);
                 }

@@ -31,7 +31,7 @@ use self::logs::LogCheck;
 use self::metadata::MetadataCheck;
 use self::order::OrderCheck;
 use self::raft::RaftCheck;
-use super::DAMAGES;
+use super::CORRUPTIONS;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::{BrokerHost, Scope};
@@ -90,23 +90,23 @@ impl StoredCheck {
             breaches.extend(check.raft.promise(host, promise));
             breaches.extend(check.search(host, fault_log));
         } else if let Some(read) = value.downcast_ref::<Located>() {
-            let is_damaged = || {
+            let is_corrupt = || {
                 let fault_log = fault_log.lock();
-                fault_log.any(&DAMAGES) || !fault_log.corrupted.is_empty()
+                fault_log.any(&CORRUPTIONS) || !fault_log.corrupted.is_empty()
             };
-            breaches.extend(logs::check_read(read, || is_damaged() || host.met_failing_disk()));
+            breaches.extend(logs::check_read(read, || is_corrupt() || host.met_failing_disk()));
         } else if value.is::<DiskStep>()
             || value.is::<UnusedJournalFiles>()
             || value.is::<PartitionLog>()
             || value.is::<Observation>()
         {
             let check = self.hosts.entry(host.key).or_default();
-            let is_damaged = |topic: &str, index| {
+            let is_corrupt = |topic: &str, index| {
                 let fault_log = fault_log.lock();
                 fault_log.has_flipped(topic, index)
-                    || fault_log.damaged_logs.contains(&(topic.to_owned(), index))
+                    || fault_log.corrupt_logs.contains(&(topic.to_owned(), index))
             };
-            breaches = check.observe(host.key, value, is_damaged).unwrap_or_default();
+            breaches = check.observe(host.key, value, is_corrupt).unwrap_or_default();
             if let Some(step) = value.downcast_ref() {
                 breaches.extend(check.raft.step(host, step));
                 breaches.extend(check.search(host, fault_log));
@@ -128,25 +128,25 @@ impl StoredCheck {
     }
 
     /// Notes a recovery from a lost majority, after which an index may stand for two states.
-    pub fn note_refounding(&mut self) {
+    pub fn note_rebootstrap(&mut self) {
         self.metadata.has_two_histories = true;
     }
 }
 
 impl HostCheck {
-    /// Checks a step of a disk or a log. `is_damaged` tells whether a fault has changed the records of a partition.
+    /// Checks a step of a disk or a log. `is_corrupt` tells whether a fault has changed the records of a partition.
     fn observe(
         &mut self,
         host: u64,
         value: &dyn Any,
-        is_damaged: impl Fn(&str, i32) -> bool,
+        is_corrupt: impl Fn(&str, i32) -> bool,
     ) -> Option<Vec<Breach>> {
         if let Some(step) = value.downcast_ref::<DiskStep>() {
             return self.inspect(host, &step.root, |check, disk| check.order.step(disk, step));
         }
         if let Some(log) = value.downcast_ref::<PartitionLog>() {
             let (root, dir) = log.directory();
-            let is_intact = !is_damaged(&log.id().topic, log.id().partition);
+            let is_intact = !is_corrupt(&log.id().topic, log.id().partition);
             return self.inspect(host, root.to_str()?, |check, disk| {
                 let mut breaches = check.order.log_rests(disk, dir);
                 if is_intact {
@@ -183,7 +183,7 @@ impl HostCheck {
                     let id = check.logs.opened.get(&(*topic, PartitionIndex(*index)))?;
                     Some((root.clone(), id.clone()))
                 })?;
-                if is_damaged(&id.topic, id.partition) {
+                if is_corrupt(&id.topic, id.partition) {
                     return None;
                 }
                 self.inspect(host, &root, |check, disk| {

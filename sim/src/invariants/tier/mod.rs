@@ -160,7 +160,7 @@ impl TierCheck {
             self.requests.owners.stored(name, content, world().elapsed());
         }
         // A repeated upload repairs a corrupt object.
-        let may_differ = faults.tiers.before_damage(name).is_some();
+        let may_differ = faults.tiers.before_corruption(name).is_some();
         ensure(*kind != ChangeKind::Overwritten || may_differ, COMPLETE, || {
             format!("{name} was overwritten with different content")
         })?;
@@ -212,9 +212,9 @@ impl PartitionTier {
                     .declared_losses
                     .iter()
                     .any(|loss| *loss.topic == *topic.name && loss.partition == prefix.partition);
-            let is_damaged = faults.damaged_logs.contains(&(topic.name.to_string(), prefix.partition));
+            let is_corrupt = faults.corrupt_logs.contains(&(topic.name.to_string(), prefix.partition));
             is_alone
-                && (is_damaged
+                && (is_corrupt
                     || faults.corrupted_at(&topic.name, prefix.partition, offset.0).next().is_some())
         };
         let expected = Expected {
@@ -283,13 +283,13 @@ impl PartitionTier {
         let first = former.max(tier.start);
         // Local retention never passes the tier's end.
         let began_untiered = self.was_untiered && start > tier.end;
-        if faults.tiers.damaged_count() == 0 || start <= first || began_untiered {
+        if faults.tiers.corrupt_count() == 0 || start <= first || began_untiered {
             return Ok(());
         }
         for entry in manifest.objects_from(first).iter().take_while(|entry| entry.first < start) {
             let name = manifest.name_of(entry);
             let is_intact =
-                faults.tiers.before_damage(&name).is_none_or(|put| store().get(&name) == Some(put));
+                faults.tiers.before_corruption(&name).is_none_or(|put| store().get(&name) == Some(put));
             ensure(is_intact, COMPLETE, || {
                 format!(
                     "the local log of {} starts at {start}, but {name}, which has earlier records, is \
@@ -398,11 +398,11 @@ fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool)
         || !faults.losses.is_empty()
         || faults.blackout.get().is_some()
         || faults.corrupted.iter().any(|flip| selects(&flip.topic, flip.partition))
-        || faults.damaged_logs.iter().any(|(topic, index)| selects(topic, *index))
+        || faults.corrupt_logs.iter().any(|(topic, index)| selects(topic, *index))
 }
 
 /// Returns whether faults may have corrupted the files with the log's producer state.
 fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
     faults.has_flipped(&log.topic, log.partition)
-        || faults.damaged_logs.contains(&(log.topic.to_string(), log.partition))
+        || faults.corrupt_logs.contains(&(log.topic.to_string(), log.partition))
 }

@@ -21,7 +21,7 @@ pub(super) struct Expected<'a> {
     pub may_be_lost: &'a dyn Fn(Offset) -> bool,
     /// Whether a marker may be lost, so that objects may disagree about a transaction.
     pub may_disagree: bool,
-    /// An object that a fault has damaged counts with the bytes that were put.
+    /// An object that a fault has corrupted counts with the bytes that were put.
     pub tiers: &'a TierLog,
 }
 
@@ -51,7 +51,7 @@ impl Verified {
                 Entry::Occupied(known) => known.into_mut(),
                 Entry::Vacant(new) => new.insert(read(&manifest, entry, expected, &mut self.outcomes)?),
             };
-            if !store.contains(object) && expected.tiers.before_damage(object).is_none() {
+            if !store.contains(object) && expected.tiers.before_corruption(object).is_none() {
                 return Err(format!(
                     "{object} was deleted, but {name} still needs it for the offsets {}..{}",
                     entry.first, entry.next
@@ -103,7 +103,7 @@ fn read(
     outcomes: &mut Outcomes,
 ) -> Result<(String, Vec<BatchHeader>), String> {
     let name = manifest.name_of(entry);
-    let bytes = expected.tiers.before_damage(&name).or_else(|| store().get(&name));
+    let bytes = expected.tiers.before_corruption(&name).or_else(|| store().get(&name));
     let bytes = bytes.ok_or_else(|| format!("a manifest refers to {name}, which is not in the store"))?;
     let footer = verify_object(&bytes, entry).map_err(|error| format!("{name}: {error}"))?;
     let mut lost = footer.lost(entry).into_iter().flat_map(|lost| lost.start.0..lost.end.0).map(Offset);

@@ -44,8 +44,8 @@ impl RequestCheck {
         if let Some(content) = &request.content {
             return self.check_put(name, content, faults);
         }
-        // A damaged object has nothing that a restore could bring back.
-        if faults.tiers.before_damage(name).is_some() {
+        // A corrupted object has nothing that a restore could bring back.
+        if faults.tiers.before_corruption(name).is_some() {
             return Ok(());
         }
         match self.delays.objection(name, times::fastest_clock_ms()) {

@@ -121,8 +121,8 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
     };
     let replay = |run: &Run| runner::job_of(&job, run).again_with_binary(Verdict::Correctness);
     let until = args.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes * 60));
-    let ledger = args.json.clone().unwrap_or_else(|| dir.join("runs.json"));
-    let mut processes = Processes::open(job.clone(), jobs(args.jobs), until, &ledger)?;
+    let history = args.json.clone().unwrap_or_else(|| dir.join("runs.json"));
+    let mut processes = Processes::open(job.clone(), jobs(args.jobs), until, &history)?;
     let by_id: BTreeMap<_, _> = bugs.iter().map(|bug| (bug.id.as_str(), bug)).collect();
     let search = Search::through(&seeds, &|a, b| by_id[a].overlaps(by_id[b]), &mut processes);
     processes.status?;

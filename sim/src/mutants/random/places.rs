@@ -34,7 +34,8 @@ const REPORTING_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", 
 /// Pieces of statements and signatures that register metrics or check invariants.
 const WATCHING_CODE: [&str; 4] = ["registry.register", "metrics.register", "&mut Registry", "invariants::"];
 /// The beginnings of statements and signatures that serve only the simulator's checks.
-const HOOKS: [&str; 4] = ["rescue::inspect(", "duty.due_", "pending.show(", "fn compare(&self, loaded:"];
+const HOOKS: [&str; 4] =
+    ["stall::inspect(", "watched_task.due_", "pending.show(", "fn compare(&self, loaded:"];
 /// The macros in conditions whose value depends on the build.
 const BUILD_SWITCHES: [&str; 3] = ["cfg!", "buggify!", "fail_point!"];
 
@@ -357,7 +358,7 @@ pub(super) mod tests {
             "impl A { #[cfg(test)] fn f() { g(); } const B: bool = 1 < 2; }",
             "fn f() { #[cfg(test)] g(); }",
             "const fn f() -> bool { a < b }",
-            "fn f() { rescue::inspect(|| a < b); self.duty.due_at(a); }",
+            "fn f() { stall::inspect(|| a < b); self.watched_task.due_at(a); }",
             "impl A { pub fn compare(&self, loaded: &A) { g(); } }",
             "fn f() { const A: bool = 1 < 2; let a = [const { 1 < 2 }; (1 < 2) as usize]; }",
             "fn f() { if a < b { tracing::warn!(\"x\"); } else { sometimes!(\"y\"); } assert!(a < b); }",

@@ -35,12 +35,12 @@ pub struct Processes {
     until: Option<Instant>,
     build: String,
     path: PathBuf,
-    ledger: Mutex<Ledger>,
+    history: Mutex<RunHistory>,
     /// The error that has stopped the search, if any.
     pub status: Result<()>,
 }
 
-struct Ledger {
+struct RunHistory {
     file: File,
     outcomes: BTreeMap<Run, Outcome>,
     progress: Progress,
@@ -61,13 +61,14 @@ impl Processes {
         let lines = bytes.split(|byte| *byte == b'\n');
         let entries = lines.filter_map(|line| serde_json::from_slice::<Entry>(line).ok());
         let outcomes = entries.filter(|entry| entry.build == build).map(|entry| (entry.run, entry.outcome));
-        let ledger = Mutex::new(Ledger { file, outcomes: outcomes.collect(), progress: Progress::new() });
-        Ok(Self { job, jobs, until, build, path: path.to_owned(), ledger, status: Ok(()) })
+        let history =
+            Mutex::new(RunHistory { file, outcomes: outcomes.collect(), progress: Progress::new() });
+        Ok(Self { job, jobs, until, build, path: path.to_owned(), history, status: Ok(()) })
     }
 
     fn execute(&self, run: &Run) -> Result<()> {
         let is_late = self.until.is_some_and(|until| Instant::now() >= until);
-        if is_late || self.ledger.lock().outcomes.contains_key(run) {
+        if is_late || self.history.lock().outcomes.contains_key(run) {
             return Ok(());
         }
 
@@ -85,7 +86,7 @@ impl Processes {
 
         let entry = Entry { build: self.build.clone(), run: run.clone(), outcome, cpu_s: report.cpu_s };
         let line = serde_json::to_string(&entry)? + "\n";
-        let Ledger { file, outcomes, progress } = &mut *self.ledger.lock();
+        let RunHistory { file, outcomes, progress } = &mut *self.history.lock();
         file.write_all(line.as_bytes()).map_err(in_file(&self.path))?;
         outcomes.insert(entry.run, entry.outcome);
         progress
@@ -101,9 +102,9 @@ impl Runner for Processes {
         self.status =
             pool::workers(self.jobs, || std::iter::from_fn(next).try_for_each(|run| self.execute(run)));
 
-        let mut ledger = self.ledger.lock();
-        ledger.progress.clear();
-        runs.iter().map(|run| ledger.outcomes.get(run).cloned()).collect()
+        let mut history = self.history.lock();
+        history.progress.clear();
+        runs.iter().map(|run| history.outcomes.get(run).cloned()).collect()
     }
 }
 

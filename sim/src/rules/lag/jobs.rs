@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use norn_clients::check::OUTAGE;
 
-use super::ledger::{Work, SLACK};
+use super::history::{Work, SLACK};
 use crate::faults::fail_points::{LATE_COMMIT, LATE_SWAP, OF_MIRRORS};
 use crate::faults::injector::FaultLog;
 use crate::faults::Fault;

@@ -1,11 +1,11 @@
 //! `keeps-up`: background work runs when it is due. While no fault affects a job's dependencies, its due work waits no longer
 //! than a bound.
 //!
-//! A frozen job cannot report itself. The `survey` therefore uses due times that the jobs announced in advance
-//! ([`norn_env::duty`]), and derives other due work from the state of `replication`, `storage` and `tiers`. The `ledger` measures
+//! A frozen job cannot report itself. The `scan` therefore uses due times that the jobs announced in advance
+//! ([`norn_env::watched_task`]), and derives other due work from the state of `replication`, `storage` and `tiers`. The `history` measures
 //! each wait, and `jobs` defines the bounds.
 //!
-//! The survey runs once per second. Due work may wait for 2.5 s, plus twice the allowance, plus the job's own
+//! The scan runs once per second. Due work may wait for 2.5 s, plus twice the allowance, plus the job's own
 //! interval. An outage restarts that time.
 //!
 //! # Not covered
@@ -18,11 +18,11 @@
 //! - Retention and cleaning by broker defaults, cleaning with a minimum lag, and throttled replicas outside
 //!   the ISR.
 
+mod history;
 mod jobs;
-mod ledger;
 mod replication;
+mod scan;
 mod storage;
-mod survey;
 mod tiers;
 
 use std::collections::BTreeSet;
@@ -34,9 +34,9 @@ use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
+use self::history::{Stall, StallHistory};
 use self::jobs::Policy;
-use self::ledger::{Ledger, Stall};
-use self::survey::Surveyor;
+use self::scan::Scanner;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
@@ -55,24 +55,19 @@ pub fn watch(
     if tape.clients.idle_partitions > 0 {
         return;
     }
-    let surveyor = Surveyor::new(hosts.clone());
-    tasks.spawn("watcher of background work", run(surveyor, tape.clone(), hosts.clone(), fault_log.clone()));
+    let scanner = Scanner::new(hosts.clone());
+    tasks.spawn("watcher of background work", run(scanner, tape.clone(), hosts.clone(), fault_log.clone()));
 }
 
-async fn run(
-    mut surveyor: Surveyor,
-    tape: Tape,
-    hosts: Arc<Vec<BrokerHost>>,
-    fault_log: Arc<Mutex<FaultLog>>,
-) {
-    let mut ledger = Ledger::default();
+async fn run(mut scanner: Scanner, tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+    let mut history = StallHistory::default();
     let mut reported = BTreeSet::new();
     loop {
         clock::sleep(LOOK_INTERVAL).await;
         let mut log = fault_log.lock();
-        ledger.record(surveyor.look(&log), world().elapsed());
+        history.record(scanner.look(&log), world().elapsed());
 
-        for stall in ledger.take_stalls(log.disruptions.known_until()) {
+        for stall in history.take_stalls(log.disruptions.known_until()) {
             let work = stall.lag.work;
             if reported.contains(work.job) {
                 continue;

@@ -4,8 +4,8 @@ use norn_core::metadata::MoveWait;
 use norn_core::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE};
 use norn_env::sim::world;
 
-use super::ledger::Lag;
-use super::survey::{Replica, Survey};
+use super::history::Lag;
+use super::scan::{ClusterScan, Replica};
 use super::tiers::Tiers;
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::Fault;
@@ -20,37 +20,42 @@ const SLOW_FOR_TIMEOUTS: u32 = 2;
 
 /// Adds the due work of one partition. The leader is among the `replicas`.
 pub fn look(
-    survey: &Survey<'_>,
+    scan: &ClusterScan<'_>,
     tiers: &Tiers,
     leader: &Replica<'_>,
     replicas: &[Replica<'_>],
     lags: &mut Vec<Lag>,
 ) {
     for follower in replicas.iter().filter(|replica| replica.host.index != leader.host.index) {
-        look_at_follower(survey, leader, follower, lags);
+        look_at_follower(scan, leader, follower, lags);
     }
 
     let Replica { partition, progress, .. } = *leader;
-    let min_isr = || survey.image.min_insync_replicas_of(leader.topic.id);
+    let min_isr = || scan.image.min_insync_replicas_of(leader.topic.id);
     let is_writable = || partition.isr.len() == partition.replicas.len() && partition.isr.len() >= min_isr();
     if progress.high_watermark < progress.log.end && is_writable() {
         lags.extend(leader.work("commits").must_reach(progress.high_watermark.0, progress.log.end.0));
     }
     if leader.topic.mirrored().is_some() && is_writable() {
-        lags.extend(mirror_lag(survey, tiers, leader));
+        lags.extend(mirror_lag(scan, tiers, leader));
     }
 
     let state = i64::from(partition.partition_epoch.0);
     if partition.reassignment.is_some() {
-        if matches!(survey.image.move_wait(partition, min_isr()), Some(MoveWait::Handover)) {
+        if matches!(scan.image.move_wait(partition, min_isr()), Some(MoveWait::Handover)) {
             lags.push(leader.work("completion of moves").must_leave(state));
         }
-    } else if is_election_due(survey, leader) {
+    } else if is_election_due(scan, leader) {
         lags.push(leader.work("preferred elections").must_leave(state));
     }
 }
 
-fn look_at_follower(survey: &Survey<'_>, leader: &Replica<'_>, follower: &Replica<'_>, lags: &mut Vec<Lag>) {
+fn look_at_follower(
+    scan: &ClusterScan<'_>,
+    leader: &Replica<'_>,
+    follower: &Replica<'_>,
+    lags: &mut Vec<Lag>,
+) {
     let partition = leader.partition;
     let own = follower.progress;
     let wanted = leader.progress;
@@ -64,13 +69,13 @@ fn look_at_follower(survey: &Survey<'_>, leader: &Replica<'_>, follower: &Replic
         lags.extend(follower.work("follower log starts").must_reach(own.log.start.0, wanted.log.start.0));
     } else {
         let has_rate =
-            |name: &&str| survey.setting(leader.host, name).or(survey.setting(follower.host, name)).is_some();
+            |name: &&str| scan.setting(leader.host, name).or(scan.setting(follower.host, name)).is_some();
         let is_throttled = [LEADER_RATE, FOLLOWER_RATE, MOVE_RATE].iter().any(has_rate);
-        if is_throttled || !survey.image.is_eligible(partition, node) {
+        if is_throttled || !scan.image.is_eligible(partition, node) {
             return;
         }
         let is_close = own.log.end.0 + CLOSE_RECORDS >= wanted.high_watermark.0;
-        if is_close && !may_count_as_slow(follower.host, survey.log) {
+        if is_close && !may_count_as_slow(follower.host, scan.log) {
             lags.push(follower.work("return to the ISR").must_leave(i64::from(partition.partition_epoch.0)));
         }
     }
@@ -102,22 +107,22 @@ fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
     periods.filter(|period| period.meets(from, now)).any(is_cause)
 }
 
-fn is_election_due(survey: &Survey<'_>, leader: &Replica<'_>) -> bool {
+fn is_election_due(scan: &ClusterScan<'_>, leader: &Replica<'_>) -> bool {
     let partition = leader.partition;
     let preferred = partition.replicas[0];
-    let mut controllers = survey.hosts.iter().filter(|host| host.is_controller());
+    let mut controllers = scan.hosts.iter().filter(|host| host.is_controller());
     preferred != leader.host.node()
         && partition.isr.contains(&preferred)
-        && survey.image.is_eligible(partition, preferred)
-        && !survey.image.is_worse_leader(leader.topic.id, preferred, leader.host.node())
+        && scan.image.is_eligible(partition, preferred)
+        && !scan.image.is_worse_leader(leader.topic.id, preferred, leader.host.node())
         && controllers.any(|host| host.setting("auto.leader.rebalance.enable").as_deref() != Some("false"))
 }
 
 /// Returns how far the mirrored partition lags behind its source.
-fn mirror_lag(survey: &Survey<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<Lag> {
+fn mirror_lag(scan: &ClusterScan<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<Lag> {
     let origin = copy.topic.mirrored().filter(|origin| origin.is_copying())?;
     let index = copy.id.1;
-    let source = survey.log.source.as_ref()?.lock();
+    let source = scan.log.source.as_ref()?.lock();
     let image = source.newest.image();
     let original = image.topic(origin.source_id)?;
     // A mirror waits at corrupt records, and while it suspects that its source has diverged.
@@ -134,7 +139,7 @@ fn mirror_lag(survey: &Survey<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<
 
     let node = original.partition(index)?.leader?;
     let key = *source.host_keys.get(node.0 as usize - 1)?;
-    let theirs = survey.replicas.get(&(key, (original.id, index)))?;
+    let theirs = scan.replicas.get(&(key, (original.id, index)))?;
     let ours = copy.progress;
     // A busy source is ahead in most samples, which must not hide a log start offset that stays behind.
     let start = theirs.log.start.min(ours.high_watermark);

@@ -8,8 +8,8 @@ use norn_env::sim::DiskCtl;
 use norn_log::LogView;
 use norn_protocol::types::{Offset, PartitionId};
 
-use super::ledger::{Lag, Work};
-use super::survey::Replica;
+use super::history::{Lag, Work};
+use super::scan::Replica;
 
 /// Retention limits on the age and size of a log. The brokers' own retention code is under test, so this file has a separate
 /// implementation.
@@ -148,17 +148,17 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::rules::lag::ledger::Ledger;
+    use crate::rules::lag::history::StallHistory;
 
     #[test]
     fn an_append_to_an_expired_segment_begins_a_new_wait() {
         let longest_wait = |ends: [i64; 8]| {
-            let mut ledger = Ledger::default();
+            let mut history = StallHistory::default();
             for (second, end) in (0..).zip(ends) {
                 let lag = due_deletion(Work::default(), Offset::ZERO, Offset(end));
-                ledger.record(lag.into_iter().collect(), Duration::from_secs(second));
+                history.record(lag.into_iter().collect(), Duration::from_secs(second));
             }
-            let stalls = ledger.take_stalls(Duration::MAX);
+            let stalls = history.take_stalls(Duration::MAX);
             stalls.iter().map(|stall| stall.until - stall.since).max()
         };
         assert_eq!(longest_wait([1, 1, 1, 1, 1, 1, 1, 1]), Some(Duration::from_secs(7)));

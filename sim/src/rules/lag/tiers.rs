@@ -8,9 +8,9 @@ use norn_core::tier::{Delay, Manifest};
 use norn_env::sim::world;
 use norn_protocol::types::PartitionId;
 
-use super::ledger::{Lag, SLACK};
+use super::history::{Lag, SLACK};
+use super::scan::{ClusterScan, Replica};
 use super::storage::{due_deletion, Limits};
-use super::survey::{Replica, Survey};
 use crate::world::tier::times::Times;
 use crate::world::tier::{manifest, prefix, store};
 use crate::world::BrokerHost;
@@ -41,8 +41,8 @@ impl Tiers {
         Self { times: Times::new(host), owner: None, owns_from: Duration::ZERO, deletions: BTreeMap::new() }
     }
 
-    pub fn begin_look(&mut self, survey: &Survey<'_>) {
-        let image = &survey.image;
+    pub fn begin_look(&mut self, scan: &ClusterScan<'_>) {
+        let image = &scan.image;
         let Some(store) = image.tier_store() else { return };
         let now = world().elapsed();
         let former = self.owner.replace(image.tier_owner());
@@ -73,12 +73,12 @@ impl Tiers {
         !may_be_waiting
     }
 
-    pub fn look(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, lags: &mut Vec<Lag>) {
+    pub fn look(&mut self, scan: &ClusterScan<'_>, leader: &Replica<'_>, lags: &mut Vec<Lag>) {
         let Replica { topic, progress, .. } = *leader;
         if !topic.is_tiered() || !self.may_change_store(leader.host) {
             return;
         }
-        if survey.image.store_reach(leader.host.node()) != StoreReach::Found {
+        if scan.image.store_reach(leader.host.node()) != StoreReach::Found {
             lags.push(leader.work("store reports").must_leave(0));
         }
         let Some(tier) = topic.tier(leader.id.1).filter(|tier| !tier.is_outdated) else { return };
@@ -95,7 +95,7 @@ impl Tiers {
         }
 
         let deletions = self.deletions.entry((leader.id, tier.generation, leader.host.key)).or_default();
-        if deletions.is_any_due(survey, leader, &tier, self.times.delete_delay) {
+        if deletions.is_any_due(scan, leader, &tier, self.times.delete_delay) {
             lags.push(leader.work("store deletions").must_leave(deletions.serial));
         }
         if topic.configs.get("remote.log.copy.disable").is_some_and(|value| value == "true") {
@@ -106,7 +106,7 @@ impl Tiers {
         lags.extend(leader.work("uploads").must_approach(tier.end.max(start).0, progress.last_stable.0));
         let local = Limits::read(|name| {
             let own = topic.configs.get(&format!("local.{name}")).cloned();
-            own.or_else(|| survey.setting(leader.host, &format!("log.local.{name}")))
+            own.or_else(|| scan.setting(leader.host, &format!("log.local.{name}")))
         });
         if let Some(end) =
             local.and_then(|limits| limits.expired_end(leader, tier.end.min(progress.last_stable)))
@@ -118,11 +118,17 @@ impl Tiers {
 
 impl Deletions {
     /// Whether the store has an object whose delay is over, or a manifest that was replaced.
-    fn is_any_due(&mut self, survey: &Survey<'_>, leader: &Replica<'_>, tier: &Tier, wait: Duration) -> bool {
+    fn is_any_due(
+        &mut self,
+        scan: &ClusterScan<'_>,
+        leader: &Replica<'_>,
+        tier: &Tier,
+        wait: Duration,
+    ) -> bool {
         let (_, index) = leader.id;
         // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
-        if survey.log.partition_may_have_lost(&leader.topic.name, index.0, false)
-            || survey.log.any(&["clock-jump"])
+        if scan.log.partition_may_have_lost(&leader.topic.name, index.0, false)
+            || scan.log.any(&["clock-jump"])
         {
             return false;
         }
@@ -135,7 +141,7 @@ impl Deletions {
         let mut replaced = None;
         let known = self.committed.as_ref().map(|known| known.id);
         if known != Some(id) {
-            let prefix = prefix(&survey.image, leader.topic, leader.id.1);
+            let prefix = prefix(&scan.image, leader.topic, leader.id.1);
             replaced = known.map(|known| prefix.manifest(known));
             self.committed = manifest(&prefix.manifest(id)).ok();
         }

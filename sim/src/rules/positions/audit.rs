@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
-use norn_clients::client::Answer;
+use norn_clients::client::ObservedResponse;
 use norn_core::metadata::{mentions_secret, TOPIC_CONFIGS};
 use norn_node::observation::AuditedChange;
 
@@ -46,13 +46,13 @@ impl AuditLog {
     }
 
     /// Describes the audit lines of the response's connection since `sent`, if they differ from the changes that it confirms.
-    pub fn refute(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
-        let (verb, confirmed) = confirmed_by(answer)?;
+    pub fn refute(&self, response: &ObservedResponse<'_>, sent: Duration) -> Option<String> {
+        let (verb, confirmed) = confirmed_by(response)?;
         let recent = self.0.iter().rev().take_while(|line| line.at >= sent);
-        let own = recent.filter(|line| line.client == answer.client && line.text.contains(verb));
+        let own = recent.filter(|line| line.client == response.client && line.text.contains(verb));
         let lines: Vec<&str> = own.map(|line| line.text.as_str()).collect();
-        let has_repeats = lines.len() > confirmed.len() && REPEATED.contains(&answer.key);
-        (!has_repeats && !agree(&confirmed, &lines, answer.pipelined))
+        let has_repeats = lines.len() > confirmed.len() && REPEATED.contains(&response.key);
+        (!has_repeats && !agree(&confirmed, &lines, response.pipelined))
             .then(|| format!("the confirmed changes {confirmed:?}, but its audit log has {lines:?}"))
     }
 }
@@ -68,26 +68,29 @@ fn agree(confirmed: &[Vec<String>], lines: &[&str], pipelined: usize) -> bool {
 }
 
 /// The words that all lines of the API have, and the changes of this answer.
-fn confirmed_by(answer: &Answer<'_>) -> Option<(&'static str, Confirmed)> {
-    Some(match ApiKey::try_from(answer.key).ok()? {
-        ApiKey::CreateTopics => ("create topic", read(answer, created_topics)?),
-        ApiKey::DeleteTopics => ("delete topic", deleted_topics(answer.response.downcast_ref()?)),
-        ApiKey::CreatePartitions => ("grow topic", read(answer, grown_topics)?),
-        ApiKey::AlterConfigs => ("replace the settings", read(answer, replaced_settings)?),
-        ApiKey::IncrementalAlterConfigs => ("alter the settings", read(answer, altered_settings)?),
-        ApiKey::DeleteRecords => ("delete the records", trimmed(answer.response.downcast_ref()?)),
-        ApiKey::ElectLeaders => ("leader of", elected(answer.response.downcast_ref()?)),
-        ApiKey::DeleteGroups => ("delete group", deleted_groups(answer.response.downcast_ref()?)),
-        ApiKey::CreateAcls => ("created the ACL", read(answer, created_acls)?),
-        ApiKey::DeleteAcls => ("deleted the ACL", deleted_acls(answer.response.downcast_ref()?)),
-        ApiKey::AlterClientQuotas => ("set the quotas", read(answer, altered_quotas)?),
-        ApiKey::AlterUserScramCredentials => ("credential of user", read(answer, altered_users)?),
+fn confirmed_by(response: &ObservedResponse<'_>) -> Option<(&'static str, Confirmed)> {
+    Some(match ApiKey::try_from(response.key).ok()? {
+        ApiKey::CreateTopics => ("create topic", read(response, created_topics)?),
+        ApiKey::DeleteTopics => ("delete topic", deleted_topics(response.response.downcast_ref()?)),
+        ApiKey::CreatePartitions => ("grow topic", read(response, grown_topics)?),
+        ApiKey::AlterConfigs => ("replace the settings", read(response, replaced_settings)?),
+        ApiKey::IncrementalAlterConfigs => ("alter the settings", read(response, altered_settings)?),
+        ApiKey::DeleteRecords => ("delete the records", trimmed(response.response.downcast_ref()?)),
+        ApiKey::ElectLeaders => ("leader of", elected(response.response.downcast_ref()?)),
+        ApiKey::DeleteGroups => ("delete group", deleted_groups(response.response.downcast_ref()?)),
+        ApiKey::CreateAcls => ("created the ACL", read(response, created_acls)?),
+        ApiKey::DeleteAcls => ("deleted the ACL", deleted_acls(response.response.downcast_ref()?)),
+        ApiKey::AlterClientQuotas => ("set the quotas", read(response, altered_quotas)?),
+        ApiKey::AlterUserScramCredentials => ("credential of user", read(response, altered_users)?),
         _ => return None,
     })
 }
 
-fn read<R: Request, T: 'static>(answer: &Answer<'_>, changes: fn(&R, &T) -> Confirmed) -> Option<Confirmed> {
-    Some(changes(&answer.request()?, answer.response.downcast_ref()?))
+fn read<R: Request, T: 'static>(
+    response: &ObservedResponse<'_>,
+    changes: fn(&R, &T) -> Confirmed,
+) -> Option<Confirmed> {
+    Some(changes(&response.request()?, response.response.downcast_ref()?))
 }
 
 fn setting(name: &str, value: Option<&StrBytes>) -> String {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_protocol::messages::{ApiKey, FetchResponse, ProduceResponse};
-use norn_clients::client::Answer;
+use norn_clients::client::ObservedResponse;
 use norn_env::sim::world;
 
 use crate::report::Finding;
@@ -46,12 +46,12 @@ impl Counts {
         Self { received: hosts.iter().map(|_| Received::default()).collect(), due: Some(due) }
     }
 
-    /// Counts an answer of the host with this index, and makes the comparison if it is due.
+    /// Counts a response of the host with this index, and makes the comparison if it is due.
     pub fn note(
         &mut self,
         hosts: &[BrokerHost],
         index: usize,
-        answer: &Answer<'_>,
+        response: &ObservedResponse<'_>,
         sent: Duration,
     ) -> Option<Finding> {
         if sent >= self.due? {
@@ -66,7 +66,7 @@ impl Counts {
             *received = Received { incarnation, began, ..Received::default() };
         }
         if sent > received.began {
-            received.add(answer);
+            received.add(response);
         }
         None
     }
@@ -82,9 +82,9 @@ impl Counts {
 }
 
 impl Received {
-    fn add(&mut self, answer: &Answer<'_>) {
-        *self.responses.entry(answer.key).or_default() += 1;
-        if let Some(response) = answer.response.downcast_ref::<ProduceResponse>() {
+    fn add(&mut self, reply: &ObservedResponse<'_>) {
+        *self.responses.entry(reply.key).or_default() += 1;
+        if let Some(response) = reply.response.downcast_ref::<ProduceResponse>() {
             let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
             if partitions.any(|partition| partition.error_code != 0) {
                 self.failed_produces += 1;
@@ -92,7 +92,7 @@ impl Received {
                 self.accepted_produces += 1;
             }
             self.throttled += u64::from(response.throttle_time_ms > 0);
-        } else if let Some(response) = answer.response.downcast_ref::<FetchResponse>() {
+        } else if let Some(response) = reply.response.downcast_ref::<FetchResponse>() {
             for partition in response.responses.iter().flat_map(|topic| &topic.partitions) {
                 self.fetched_bytes += partition.records.as_ref().map_or(0, |records| records.len() as u64);
                 self.failed_partitions += u64::from(partition.error_code != 0);

@@ -6,7 +6,7 @@ use kafka_protocol::messages::{
     FetchResponse, ListOffsetsRequest, ListOffsetsResponse, MetadataResponse, OffsetForLeaderEpochRequest,
     OffsetForLeaderEpochResponse, ProduceResponse,
 };
-use norn_clients::client::Answer;
+use norn_clients::client::ObservedResponse;
 use norn_protocol::batch::{verify_crc, BatchIter};
 use norn_protocol::ErrorCode;
 
@@ -22,9 +22,9 @@ const OF_METADATA: LateErrors = &[(ErrorCode::ListenerNotFound, 6)];
 const BATCHES_SINCE: i16 = 4;
 
 /// Describes the first error in the response.
-pub fn refute(answer: &Answer<'_>) -> Option<String> {
-    let version = answer.version;
-    let any = answer.response;
+pub fn refute(reply: &ObservedResponse<'_>) -> Option<String> {
+    let version = reply.version;
+    let any = reply.response;
     if let Some(response) = any.downcast_ref::<ProduceResponse>() {
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
         partitions.find_map(|partition| refute_error(OF_PRODUCE, version, partition.error_code))
@@ -37,10 +37,10 @@ pub fn refute(answer: &Answer<'_>) -> Option<String> {
     } else if let Some(response) = any.downcast_ref::<ListOffsetsResponse>() {
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         let error = partitions.find_map(|found| refute_error(OF_LIST_OFFSETS, version, found.error_code));
-        error.or_else(|| refute_offsets(&answer.request()?, response))
+        error.or_else(|| refute_offsets(&reply.request()?, response))
     } else {
         let response = any.downcast_ref()?;
-        refute_epoch_ends(&answer.request()?, response)
+        refute_epoch_ends(&reply.request()?, response)
     }
 }
 
@@ -73,34 +73,35 @@ fn has_empty_among_others(records: &[u8]) -> bool {
 }
 
 fn refute_offsets(request: &ListOffsetsRequest, response: &ListOffsetsResponse) -> Option<String> {
-    let mut asked = vec![];
+    let mut requested = vec![];
     for topic in &request.topics {
-        asked.extend(topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition_index)));
+        requested.extend(topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition_index)));
     }
     let mut answered = vec![];
     for topic in &response.topics {
         answered.extend(topic.partitions.iter().map(|one| (topic.name.as_str(), one.partition_index)));
     }
-    refute_items(&asked, &answered)
+    refute_items(&requested, &answered)
 }
 
 fn refute_epoch_ends(
     request: &OffsetForLeaderEpochRequest,
     response: &OffsetForLeaderEpochResponse,
 ) -> Option<String> {
-    let mut asked = vec![];
+    let mut requested = vec![];
     for topic in &request.topics {
-        asked.extend(topic.partitions.iter().map(|one| (topic.topic.as_str(), one.partition)));
+        requested.extend(topic.partitions.iter().map(|one| (topic.topic.as_str(), one.partition)));
     }
     let mut answered = vec![];
     for topic in &response.topics {
         answered.extend(topic.partitions.iter().map(|one| (topic.topic.as_str(), one.partition)));
     }
-    refute_items(&asked, &answered)
+    refute_items(&requested, &answered)
 }
 
-fn refute_items(asked: &[(&str, i32)], answered: &[(&str, i32)]) -> Option<String> {
-    (asked != answered).then(|| format!("the partitions {answered:?}, but the request named {asked:?}"))
+fn refute_items(requested: &[(&str, i32)], answered: &[(&str, i32)]) -> Option<String> {
+    (requested != answered)
+        .then(|| format!("the partitions {answered:?}, but the request named {requested:?}"))
 }
 
 #[cfg(test)]
@@ -127,9 +128,9 @@ mod tests {
     }
 
     #[test]
-    fn each_partition_of_a_request_has_one_answer() {
-        let asked = ListOffsetsTopic::default().with_partitions(vec![Default::default()]);
-        let request = ListOffsetsRequest::default().with_topics(vec![asked]);
+    fn each_partition_of_a_request_has_one_response() {
+        let requested = ListOffsetsTopic::default().with_partitions(vec![Default::default()]);
+        let request = ListOffsetsRequest::default().with_topics(vec![requested]);
         for count in 0..3 {
             let topic = ListOffsetsTopicResponse::default().with_partitions(vec![Default::default(); count]);
             let response = ListOffsetsResponse::default().with_topics(vec![topic]);

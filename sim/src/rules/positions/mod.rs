@@ -22,7 +22,7 @@ mod recent;
 mod replica;
 mod responses;
 mod routes;
-mod surveyor;
+mod scanner;
 
 use std::any::Any;
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
-use norn_clients::client::{Answer, AnswerObserver};
+use norn_clients::client::{ObservedResponse, ResponseObserver};
 use norn_core::metadata::{Image, Partition};
 use norn_env::clock;
 use norn_env::sim::{node, provided, world};
@@ -100,9 +100,9 @@ pub fn watch(
 
     let until = Duration::from_millis(tape.world.phases.chaos().end);
     if !tape.clients.clients.is_empty() {
-        let work = surveyor::run(tape.seed, hosts.clone(), fault_log.lock().newest.clone(), until);
+        let work = scanner::run(tape.seed, hosts.clone(), fault_log.lock().newest.clone(), until);
         tasks.spawn("host of the surveyor", async move {
-            on_host(surveyor::NAME, host_numbers::SURVEYOR, work).await;
+            on_host(scanner::NAME, host_numbers::SCANNER, work).await;
         });
     }
 
@@ -110,11 +110,11 @@ pub fn watch(
     let fault_log = fault_log.clone();
     let counts = Mutex::new(Counts::new(hosts, until));
     let hosts = hosts.clone();
-    provided::provide(AnswerObserver::new(move |answer| {
-        let Some(host) = ips.iter().position(|ip| *ip == answer.broker) else { return };
-        let sent = world().elapsed().saturating_sub(clock::now() - answer.sent);
-        let wrong = published.lock().check_answer(host, answer, sent);
-        let uncounted = counts.lock().note(&hosts, host, answer, sent);
+    provided::provide(ResponseObserver::new(move |response| {
+        let Some(host) = ips.iter().position(|ip| *ip == response.broker) else { return };
+        let sent = world().elapsed().saturating_sub(clock::now() - response.sent);
+        let wrong = published.lock().check_response(host, response, sent);
+        let uncounted = counts.lock().note(&hosts, host, response, sent);
         for finding in wrong.into_iter().chain(uncounted) {
             fault_log.lock().findings.push(finding);
         }
@@ -159,12 +159,17 @@ impl Published {
         self.report("positions", what.to_owned(), detail)
     }
 
-    fn check_answer(&mut self, host: usize, answer: &Answer<'_>, sent: Duration) -> Option<Finding> {
+    fn check_response(
+        &mut self,
+        host: usize,
+        response: &ObservedResponse<'_>,
+        sent: Duration,
+    ) -> Option<Finding> {
         let node = &self.nodes[host];
-        let mut wrong = forms::refute(answer)
-            .or_else(|| node.refute_features(answer, sent))
-            .or_else(|| node.refute_routes(answer, sent));
-        responses::read(answer, &mut |topic, index, statement| {
+        let mut wrong = forms::refute(response)
+            .or_else(|| node.refute_features(response, sent))
+            .or_else(|| node.refute_routes(response, sent));
+        responses::read(response, &mut |topic, index, statement| {
             let subject = Subject { host, topic, index: PartitionIndex(index), sent };
             let actual = match statement {
                 Statement::Position(position) => self.refute_position(subject, position),
@@ -177,12 +182,12 @@ impl Published {
 
         let (check, wrong) = match wrong {
             Some(wrong) => ("positions", wrong),
-            None => ("audited", node.audit.refute(answer, sent)?),
+            None => ("audited", node.audit.refute(response, sent)?),
         };
         let now = world().elapsed();
-        let api = format!("{:?}", ApiKey::try_from(answer.key).ok()?);
+        let api = format!("{:?}", ApiKey::try_from(response.key).ok()?);
         let broker = norn_clients::broker_name(host);
-        let version = answer.version;
+        let version = response.version;
         let detail =
             format!("{broker} answered {api} v{version} between {sent:.3?} and {now:.3?} with {wrong}");
         self.report(check, api, detail)
@@ -259,13 +264,13 @@ impl Published {
 
 impl Node {
     /// Describes the features in a response to ApiVersions, if none of the node's images has them.
-    fn refute_features(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
-        let response = answer.response.downcast_ref::<ApiVersionsResponse>()?;
-        if response.error_code != 0 || answer.version < features::SINCE {
+    fn refute_features(&self, reply: &ObservedResponse<'_>, sent: Duration) -> Option<String> {
+        let response = reply.response.downcast_ref::<ApiVersionsResponse>()?;
+        if response.error_code != 0 || reply.version < features::SINCE {
             return None;
         }
         let levels: Vec<_> = self.images.since(sent)?.map(|image| image.feature_level()).collect();
-        if levels.iter().any(|level| features::are_those_of(*level, response, answer.version)) {
+        if levels.iter().any(|level| features::are_those_of(*level, response, reply.version)) {
             return None;
         }
         let ApiVersionsResponse { finalized_features, supported_features, .. } = response;
@@ -276,8 +281,8 @@ impl Node {
     }
 
     /// Describes the first route in a response that none of the node's images has.
-    fn refute_routes(&self, answer: &Answer<'_>, sent: Duration) -> Option<String> {
-        for route in routes::read(answer) {
+    fn refute_routes(&self, response: &ObservedResponse<'_>, sent: Duration) -> Option<String> {
+        for route in routes::read(response) {
             if !self.images.since(sent)?.any(|image| route.is_in(image)) {
                 return Some(format!("{route:?}, which contradicts its metadata"));
             }

@@ -22,7 +22,7 @@ pub enum Position {
         last_stable: Option<i64>,
         log_start: Option<i64>,
     },
-    /// The answer of ListOffsets to one of the special timestamps.
+    /// The response of ListOffsets to one of the special timestamps.
     Bound {
         timestamp: i64,
         reads_committed: bool,
@@ -30,13 +30,13 @@ pub enum Position {
         epoch: Option<i32>,
     },
     EpochEnd {
-        asked: i32,
+        requested: i32,
         epoch: i32,
         end: i64,
     },
-    /// The answer of DeleteRecords. The request has the offset -1 for the high watermark.
+    /// The response of DeleteRecords. The request has the offset -1 for the high watermark.
     Deleted {
-        asked: i64,
+        requested: i64,
         low_watermark: i64,
     },
     /// The first offset of a transaction without a marker.
@@ -141,11 +141,11 @@ impl Replica {
                 let has_epoch = epoch.zip(own_epoch).is_none_or(|(stated, own)| stated == own);
                 self.leads_in.is_some() && offset == own_offset && has_epoch
             }
-            Position::EpochEnd { asked, epoch, end } => {
-                self.leads_in.is_some() && self.has_epoch_end(asked, epoch, end)
+            Position::EpochEnd { requested, epoch, end } => {
+                self.leads_in.is_some() && self.has_epoch_end(requested, epoch, end)
             }
-            Position::Deleted { asked, low_watermark } => {
-                (asked..=self.log_start.max(self.first_kept())).contains(&low_watermark)
+            Position::Deleted { requested, low_watermark } => {
+                (requested..=self.log_start.max(self.first_kept())).contains(&low_watermark)
             }
             Position::OpenTransaction(first) => {
                 let holds_back = self.last_stable <= first.max(self.local_start).max(self.log_start);
@@ -228,24 +228,24 @@ impl Replica {
     }
 
     /// Follows Kafka's `LeaderEpochFileCache.endOffsetFor`.
-    fn has_epoch_end(&self, asked: i32, epoch: i32, end: i64) -> bool {
-        if self.leads_in == Some(asked) {
-            return epoch == asked && end == self.log_end;
+    fn has_epoch_end(&self, requested: i32, epoch: i32, end: i64) -> bool {
+        if self.leads_in == Some(requested) {
+            return epoch == requested && end == self.log_end;
         }
         if self.log_start < self.local_start {
             // The manifest has the older epochs.
-            return epoch <= asked && end <= self.end();
+            return epoch <= requested && end <= self.end();
         }
 
         let entries = self.epochs.entries();
-        let floor = entries.iter().map(|entry| entry.epoch.0).rfind(|known| *known <= asked);
-        match entries.iter().find(|entry| entry.epoch.0 > asked) {
-            Some(next) if asked >= 0 => {
-                epoch == floor.unwrap_or(asked)
+        let floor = entries.iter().map(|entry| entry.epoch.0).rfind(|known| *known <= requested);
+        match entries.iter().find(|entry| entry.epoch.0 > requested) {
+            Some(next) if requested >= 0 => {
+                epoch == floor.unwrap_or(requested)
                     && end == next.start.0
                     && (self.local_start..=self.log_end).contains(&end)
             }
-            None if floor == Some(asked) => epoch == asked && end == self.log_end,
+            None if floor == Some(requested) => epoch == requested && end == self.log_end,
             _ => epoch == -1 && end == -1,
         }
     }
@@ -296,7 +296,7 @@ mod tests {
             (bound(EARLIEST_LOCAL, 20, 2), bound(EARLIEST_LOCAL, 20, 5)),
             (bound(LATEST_TIERED, 29, 2), bound(LATEST_TIERED, 30, 2)),
             (bound(EARLIEST_PENDING_UPLOAD, 30, 2), bound(EARLIEST_PENDING_UPLOAD, -1, -1)),
-            (Deleted { asked: 5, low_watermark: 10 }, Deleted { asked: 15, low_watermark: 10 }),
+            (Deleted { requested: 5, low_watermark: 10 }, Deleted { requested: 15, low_watermark: 10 }),
             (OpenTransaction(40), OpenTransaction(39)),
             (Lag { start: 0, lag: 40 }, Lag { start: 0, lag: 50 }),
         ] {
@@ -308,11 +308,12 @@ mod tests {
     #[test]
     fn an_epoch_ends_where_the_next_begins_and_only_a_leader_says_so() {
         let follower = Replica { leads_in: None, ..local() };
-        for (asked, epoch, end) in [(-1, -1, -1), (1, 1, 20), (2, 2, 45), (3, 2, 45), (5, 5, 60), (6, -1, -1)]
+        for (requested, epoch, end) in
+            [(-1, -1, -1), (1, 1, 20), (2, 2, 45), (3, 2, 45), (5, 5, 60), (6, -1, -1)]
         {
-            assert!(local().has(EpochEnd { asked, epoch, end }), "{asked}");
-            assert!(!local().has(EpochEnd { asked, epoch, end: 50 }), "{asked}");
-            assert!(!follower.has(EpochEnd { asked, epoch, end }), "{asked}");
+            assert!(local().has(EpochEnd { requested, epoch, end }), "{requested}");
+            assert!(!local().has(EpochEnd { requested, epoch, end: 50 }), "{requested}");
+            assert!(!follower.has(EpochEnd { requested, epoch, end }), "{requested}");
         }
     }
 

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, ProduceResponse, ShareAcknowledgeResponse,
     ShareFetchResponse,
 };
-use norn_clients::client::Answer;
+use norn_clients::client::ObservedResponse;
 use norn_core::metadata::{Image, Topic};
 use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
@@ -78,24 +78,24 @@ impl<'a> TopicKey<'a> {
 }
 
 /// Passes each statement of the response to `check`.
-pub fn read(answer: &Answer<'_>, check: StatementCheck<'_>) {
-    let mut reader = Reader { version: answer.version, check };
-    let any = answer.response;
+pub fn read(reply: &ObservedResponse<'_>, check: StatementCheck<'_>) {
+    let mut reader = Reader { version: reply.version, check };
+    let any = reply.response;
     if let Some(response) = any.downcast_ref() {
         reader.produce(response);
     } else if let Some(response) = any.downcast_ref() {
         reader.fetch(response);
-        reader.fetch_admissions(answer, response);
+        reader.fetch_admissions(reply, response);
     } else if let Some(response) = any.downcast_ref() {
         reader.metadata(response);
     } else if let Some(response) = any.downcast_ref() {
         reader.topic_partitions(response);
     } else if let Some(response) = any.downcast_ref() {
-        reader.list_offsets(answer.request().unwrap_or_default(), response);
+        reader.list_offsets(reply.request().unwrap_or_default(), response);
     } else if let Some(response) = any.downcast_ref() {
-        reader.epoch_ends(answer.request().unwrap_or_default(), response);
+        reader.epoch_ends(reply.request().unwrap_or_default(), response);
     } else if let Some(response) = any.downcast_ref() {
-        reader.delete_records(answer.request().unwrap_or_default(), response);
+        reader.delete_records(reply.request().unwrap_or_default(), response);
     } else if let Some(response) = any.downcast_ref() {
         reader.producers(response);
     } else if let Some(response) = any.downcast_ref() {
@@ -114,12 +114,12 @@ impl Reader<'_> {
         (self.check)(topic, index, Statement::Position(position));
     }
 
-    fn admission(&mut self, topic: TopicKey<'_>, index: i32, code: i16, asked: Admission) {
+    fn admission(&mut self, topic: TopicKey<'_>, index: i32, code: i16, requested: Admission) {
         use ErrorCode::{FencedLeaderEpoch, OffsetOutOfRange, UnknownLeaderEpoch};
         let error = ErrorCode::try_from_code(code);
         // Other errors need no replica.
         if matches!(error, None | Some(FencedLeaderEpoch | UnknownLeaderEpoch | OffsetOutOfRange)) {
-            self.position(topic, index, Position::Read(Admission { error, ..asked }));
+            self.position(topic, index, Position::Read(Admission { error, ..requested }));
         }
     }
 
@@ -176,11 +176,11 @@ impl Reader<'_> {
     }
 
     /// Checks the partitions that the request names. Only the fetch session has the positions of the others.
-    fn fetch_admissions(&mut self, answer: &Answer<'_>, response: &FetchResponse) {
+    fn fetch_admissions(&mut self, reply: &ObservedResponse<'_>, response: &FetchResponse) {
         if response.responses.is_empty() {
             return;
         }
-        let Some(request) = answer.request::<FetchRequest>() else { return };
+        let Some(request) = reply.request::<FetchRequest>() else { return };
         let takes_follower = self.version >= FOLLOWERS_SINCE || request.replica_id.0 == DEBUGGING_REPLICA;
         for topic in &response.responses {
             let key = TopicKey::new(topic.topic.as_str(), topic.topic_id);
@@ -190,14 +190,15 @@ impl Reader<'_> {
                     .topics
                     .iter()
                     .filter(|one| TopicKey::new(one.topic.as_str(), one.topic_id) == key);
-                let asked = named.flat_map(|one| &one.partitions).rfind(|asked| asked.partition == index);
-                let Some(asked) = asked else { continue };
+                let requested =
+                    named.flat_map(|one| &one.partitions).rfind(|requested| requested.partition == index);
+                let Some(requested) = requested else { continue };
 
                 // Only a leader redirects, and it reads nothing then.
                 let is_redirect = partition.error_code == 0 && partition.preferred_read_replica.0 >= 0;
-                let mut read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+                let mut read = Admission { epoch: requested.current_leader_epoch, ..Admission::default() };
                 if !is_redirect {
-                    read.offset = Some(asked.fetch_offset);
+                    read.offset = Some(requested.fetch_offset);
                     read.takes_follower = takes_follower;
                 }
                 self.admission(key, index, partition.error_code, read);
@@ -242,18 +243,18 @@ impl Reader<'_> {
     fn list_offsets(&mut self, request: ListOffsetsRequest, response: &ListOffsetsResponse) {
         let reads_committed = request.isolation_level == READ_COMMITTED;
         let readable = if reads_committed { Position::BelowLastStable } else { Position::BelowHighWatermark };
-        for (asked, topic) in request.topics.iter().zip(&response.topics) {
+        for (requested, topic) in request.topics.iter().zip(&response.topics) {
             let key = TopicKey::Name(topic.name.as_str());
-            let pairs = asked.partitions.iter().zip(&topic.partitions);
-            for (asked, partition) in pairs {
+            let pairs = requested.partitions.iter().zip(&topic.partitions);
+            for (requested, partition) in pairs {
                 let index = partition.partition_index;
-                let read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+                let read = Admission { epoch: requested.current_leader_epoch, ..Admission::default() };
                 self.admission(key, index, partition.error_code, read);
                 if partition.error_code != 0 {
                     continue;
                 }
 
-                let timestamp = asked.timestamp;
+                let timestamp = requested.timestamp;
                 let offset = partition.offset;
                 if timestamp < 0 && timestamp != MAX_TIMESTAMP {
                     let epoch = (self.version >= OFFSET_EPOCH_SINCE).then_some(partition.leader_epoch);
@@ -267,18 +268,18 @@ impl Reader<'_> {
     }
 
     fn epoch_ends(&mut self, request: OffsetForLeaderEpochRequest, response: &OffsetForLeaderEpochResponse) {
-        for (asked, topic) in request.topics.iter().zip(&response.topics) {
-            let pairs = asked.partitions.iter().zip(&topic.partitions);
+        for (requested, topic) in request.topics.iter().zip(&response.topics) {
+            let pairs = requested.partitions.iter().zip(&topic.partitions);
             let key = TopicKey::Name(topic.topic.as_str());
-            for (asked, found) in pairs {
-                let read = Admission { epoch: asked.current_leader_epoch, ..Admission::default() };
+            for (requested, found) in pairs {
+                let read = Admission { epoch: requested.current_leader_epoch, ..Admission::default() };
                 self.admission(key, found.partition, found.error_code, read);
                 if found.error_code != 0 {
                     continue;
                 }
 
                 let end = Position::EpochEnd {
-                    asked: asked.leader_epoch,
+                    requested: requested.leader_epoch,
                     epoch: found.leader_epoch,
                     end: found.end_offset,
                 };
@@ -288,14 +289,14 @@ impl Reader<'_> {
     }
 
     fn delete_records(&mut self, request: DeleteRecordsRequest, response: &DeleteRecordsResponse) {
-        for (asked, topic) in request.topics.iter().zip(&response.topics) {
+        for (requested, topic) in request.topics.iter().zip(&response.topics) {
             let key = TopicKey::Name(topic.name.as_str());
-            let pairs = asked.partitions.iter().zip(&topic.partitions);
-            for (asked, partition) in pairs.filter(|(_, partition)| partition.error_code == 0) {
+            let pairs = requested.partitions.iter().zip(&topic.partitions);
+            for (requested, partition) in pairs.filter(|(_, partition)| partition.error_code == 0) {
                 let index = partition.partition_index;
                 let low_watermark = partition.low_watermark;
                 self.position(key, index, Position::FromStart(low_watermark));
-                self.position(key, index, Position::Deleted { asked: asked.offset, low_watermark });
+                self.position(key, index, Position::Deleted { requested: requested.offset, low_watermark });
             }
         }
     }

@@ -4,7 +4,7 @@
 
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchResponse, MetadataResponse, ProduceResponse};
-use norn_clients::client::Answer;
+use norn_clients::client::ObservedResponse;
 use norn_core::metadata::{Broker, Image};
 use norn_protocol::types::PartitionIndex;
 use norn_protocol::ErrorCode;
@@ -56,13 +56,13 @@ macro_rules! addresses {
     };
 }
 
-pub fn read<'a>(answer: &Answer<'a>) -> Vec<Route<'a>> {
-    let any = answer.response;
-    if let (Some(response), PRODUCE_SINCE..) = (any.downcast_ref(), answer.version) {
+pub fn read<'a>(reply: &ObservedResponse<'a>) -> Vec<Route<'a>> {
+    let any = reply.response;
+    if let (Some(response), PRODUCE_SINCE..) = (any.downcast_ref(), reply.version) {
         for_produce(response)
-    } else if let (Some(response), FETCH_SINCE..) = (any.downcast_ref(), answer.version) {
+    } else if let (Some(response), FETCH_SINCE..) = (any.downcast_ref(), reply.version) {
         for_fetch(response)
-    } else if let (Some(response), 1..) = (any.downcast_ref::<MetadataResponse>(), answer.version) {
+    } else if let (Some(response), 1..) = (any.downcast_ref::<MetadataResponse>(), reply.version) {
         // Version 0 knows neither racks nor internal topics.
         let brokers = Route::Brokers(addresses!(response.brokers));
         response.topics.iter().filter_map(for_topic).chain([brokers]).collect()

@@ -29,20 +29,20 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "directory-missing" | "log-directory-missing" => &[BAD_DISK, WipedNodes],
         "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
 
-        "journal-corrupt" => &[DamagedFile(FileKind::Journal)],
-        Exit::JOURNAL_LOST => &[Passing(&["partial-copy"]), DamagedFile(FileKind::Journal)],
-        "partition-metadata-corrupt" => &[DamagedFile(FileKind::PartitionMetadata), DamagedReplica],
-        "log-start-corrupt" => &[DamagedReplica],
-        "segment-missing" => &[LostSegment, DamagedReplica],
-        "segment-corrupt" => &[CorruptRecords, DamagedLog, LostTruncation, FailedSync],
-        "log-incomplete" | "log-reset" => &[CorruptRecords, DamagedLog],
+        "journal-corrupt" => &[CorruptFile(FileKind::Journal)],
+        Exit::JOURNAL_LOST => &[Passing(&["partial-copy"]), CorruptFile(FileKind::Journal)],
+        "partition-metadata-corrupt" => &[CorruptFile(FileKind::PartitionMetadata), CorruptReplica],
+        "log-start-corrupt" => &[CorruptReplica],
+        "segment-missing" => &[LostSegment, CorruptReplica],
+        "segment-corrupt" => &[CorruptRecords, CorruptLog, LostTruncation, FailedSync],
+        "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptLog],
         // A failed sync may drop bytes that a reader still expects.
-        "read-corrupt" => &[CorruptRecords, DamagedLeader, Passing(&["disk-error"])],
+        "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&["disk-error"])],
         "repair-impossible" | "group-state-lost" | "share-state-lost" | "transaction-state-unreadable" => {
-            &[CorruptRecords, DamagedLeader]
+            &[CorruptRecords, CorruptLeader]
         }
         "tier-offsets-lost" | "tier-markers-lost" | "tier-object-lost" | "tier-object-partly-lost" => {
-            &[CorruptRecords, DamagedLeader]
+            &[CorruptRecords, CorruptLeader]
         }
 
         "committed-records-truncated" => &[DeclaredLoss],
@@ -50,7 +50,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
             &[CorruptRecords, DeclaredLoss, LostCoordinatorState, LostAsyncMarker]
         }
 
-        "metadata-log-lost" => &[DamagedMetadata],
+        "metadata-log-lost" => &[CorruptMetadata],
         Exit::SNAPSHOT_CORRUPT => &[FlippedFollowerSnapshot],
         Exit::WAL_FULL => &[TakenReserve],
         "certificate-expired" | Exit::KEYS_UNUSABLE => &[Passing(&["tls-expiry", "tls-file-damage"])],
@@ -65,10 +65,10 @@ pub(super) enum Cause {
     Passing(&'static [&'static str]),
     /// Nodes are returning from a lost majority with empty disks, and the metadata still count on their replicas.
     WipedNodes,
-    /// A file of this kind was damaged on the node.
-    DamagedFile(FileKind),
-    /// The node's metadata log was damaged.
-    DamagedMetadata,
+    /// A file of this kind was corrupted on the node.
+    CorruptFile(FileKind),
+    /// The node's metadata log was corrupted.
+    CorruptMetadata,
     /// A bit flipped in this snapshot of the node. Unlike a leader, a follower has no state to write it again from.
     FlippedFollowerSnapshot,
     /// The node released its reserve during one `disk-full` fault, and another one took that space.
@@ -78,12 +78,12 @@ pub(super) enum Cause {
     /// The node's replica of the partition lost a segment.
     LostSegment,
     /// The fault `log-damage` affected a replica of the partition.
-    DamagedLog,
+    CorruptLog,
     /// The fault `log-damage` affected this node's replica of the partition. Other replicas copy records, but not files.
-    DamagedReplica,
-    /// An unclean election may have chosen a damaged replica before its repair.
-    DamagedLeader,
-    /// The replica truncated its log, then its journal was damaged, and then it lost power. That looks like lost records.
+    CorruptReplica,
+    /// An unclean election may have chosen a corrupted replica before its repair.
+    CorruptLeader,
+    /// The replica truncated its log, then its journal was corrupted, and then it lost power. That looks like lost records.
     LostTruncation,
     /// A failed fsync dropped unsynced records. If the process ends before it has recorded that, its next startup cannot tell
     /// those records from lost ones.
@@ -117,9 +117,9 @@ impl Cause {
                 matches!(period.fault, Fault::LostMajority { is_wiped: true, .. })
                     && period.span.contains(&error.at)
             }),
-            Self::DamagedFile(kind) => own.any(|period| damages(period, kind)),
-            Self::DamagedMetadata => {
-                log.damaged_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
+            Self::CorruptFile(kind) => own.any(|period| corruptions(period, kind)),
+            Self::CorruptMetadata => {
+                log.corrupt_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
             }
             Self::FlippedFollowerSnapshot => log.flipped_in_followers.iter().any(|(follower, name)| {
                 broker == Some(*follower) && error.file.as_ref().is_some_and(|file| file.ends_with(name))
@@ -130,19 +130,20 @@ impl Cause {
             Self::CorruptRecords => flips.next().is_some(),
             // No bit flips in the first byte of a segment.
             Self::LostSegment => flips.any(|flip| flip.position == 0 && is_here(flip.broker)),
-            Self::DamagedLog => {
-                begun.any(|period| matches!(period.fault, Fault::LogDamage { .. }))
-                    && log.damaged_logs.iter().any(|(topic, partition)| error.concerns(topic, *partition))
+            Self::CorruptLog => {
+                begun.any(|period| matches!(period.fault, Fault::LogCorruption { .. }))
+                    && log.corrupt_logs.iter().any(|(topic, partition)| error.concerns(topic, *partition))
             }
-            Self::DamagedReplica => {
-                begun.any(|period| matches!(period.fault, Fault::LogDamage { broker, .. } if is_here(broker)))
-                    && Self::DamagedLog.explains(error, log)
+            Self::CorruptReplica => {
+                begun.any(
+                    |period| matches!(period.fault, Fault::LogCorruption { broker, .. } if is_here(broker)),
+                ) && Self::CorruptLog.explains(error, log)
             }
-            Self::DamagedLeader => {
-                Self::DamagedLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)
+            Self::CorruptLeader => {
+                Self::CorruptLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)
             }
             Self::LostTruncation => own.any(|period| {
-                damages(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
+                corruptions(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
             }),
             Self::FailedSync => own.any(|period| {
                 matches!(period.fault, Fault::DiskError { op: DiskVerb::Sync | DiskVerb::SegmentSync, .. })
@@ -163,8 +164,8 @@ impl Cause {
     }
 }
 
-fn damages(period: &FaultPeriod, kind: FileKind) -> bool {
-    matches!(period.fault, Fault::FileDamage { file, .. } if file == kind)
+fn corruptions(period: &FaultPeriod, kind: FileKind) -> bool {
+    matches!(period.fault, Fault::FileCorruption { file, .. } if file == kind)
 }
 
 /// Whether this fault filled a disk whose reserve was missing because of another `disk-full` fault.
@@ -182,13 +183,13 @@ fn takes_released_reserve(period: &FaultPeriod, log: &FaultLog) -> bool {
     lacked_reserve && was_full
 }
 
-/// Whether the replica truncated its log before its journal was `damaged`, and lost unsynced bytes afterwards.
-fn is_truncation_lost(error: &Logged, damaged: Duration, log: &FaultLog) -> bool {
+/// Whether the replica truncated its log before its journal was `corrupt`, and lost unsynced bytes afterwards.
+fn is_truncation_lost(error: &Logged, corrupt: Duration, log: &FaultLog) -> bool {
     log.truncations.iter().any(|((broker, node, topic, partition), truncated)| {
         let mut losses = log.losses.iter().filter(|(loser, _)| loser == broker);
         *node == error.node
             && error.concerns(topic, *partition)
-            && *truncated <= damaged
-            && losses.any(|(_, loss)| (damaged..=error.at).contains(loss.start()))
+            && *truncated <= corrupt
+            && losses.any(|(_, loss)| (corrupt..=error.at).contains(loss.start()))
     })
 }

@@ -81,8 +81,13 @@ fn each_foreign_or_unknown_code_is_reported_once() {
 #[test]
 fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
     let explained = |partition, truncated_s, lost_s| {
-        let fault =
-            Fault::FileDamage { broker: 0, file: FileKind::Journal, is_lost: true, choice: 0, down_ms: 0 };
+        let fault = Fault::FileCorruption {
+            broker: 0,
+            file: FileKind::Journal,
+            is_lost: true,
+            choice: 0,
+            down_ms: 0,
+        };
         let fault_log = FaultLog {
             truncations: [((0, 1, "t0".to_owned(), partition), secs(truncated_s))].into(),
             losses: vec![(0, secs(lost_s)..=secs(lost_s))],
@@ -95,9 +100,9 @@ fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
 }
 
 #[test]
-fn damaged_metadata_explains_errors_of_that_node_only() {
+fn corrupt_metadata_explains_errors_of_that_node_only() {
     let explained = |node, at_s| {
-        let fault_log = FaultLog { damaged_metadata: vec![(node, secs(10))], ..FaultLog::default() };
+        let fault_log = FaultLog { corrupt_metadata: vec![(node, secs(10))], ..FaultLog::default() };
         is_explained(&error("metadata-log-lost", at_s), &fault_log)
     };
     assert_eq!([explained(1, 11), explained(1, 9), explained(2, 11)], [true, false, false]);

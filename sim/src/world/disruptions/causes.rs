@@ -9,10 +9,10 @@ use norn_clients::check::OUTAGE;
 use norn_core::metadata::{Image, Topic};
 use norn_env::sim::{probes, NetCtl};
 
-use super::courses::Sample;
+use super::delay_histories::Sample;
 use super::window::Window;
 use super::State;
-use crate::faults::effect::{self, Effect, Felt, Part, DELAYED_STEPS};
+use crate::faults::effect::{self, Effect, Part, Severity, DELAYED_STEPS};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::{stability, BrokerHost, Presence};
@@ -37,17 +37,17 @@ const MOMENT: Duration = Duration::from_nanos(1);
 #[derive(Default)]
 struct Counter {
     count: u64,
-    felt_until: Duration,
+    disrupts_until: Duration,
 }
 
 impl Counter {
     /// Whether an event has happened in the interval, or lasts into it.
-    fn is_felt(&mut self, count: u64, lasts: Duration, before: Duration, now: Duration) -> bool {
+    fn is_disruptive(&mut self, count: u64, lasts: Duration, before: Duration, now: Duration) -> bool {
         if self.count < count {
-            self.felt_until = now + lasts;
+            self.disrupts_until = now + lasts;
         }
         self.count = count;
-        before < self.felt_until
+        before < self.disrupts_until
     }
 }
 
@@ -69,7 +69,7 @@ pub(super) struct Permits {
     /// The hosts that such a cause has affected.
     pub affected: BTreeSet<usize>,
     /// Whether the cluster is still recovering from anything that clients may notice.
-    pub is_felt: bool,
+    pub is_disruptive: bool,
 }
 
 /// Tracks the causes of disruptions in one cluster.
@@ -100,7 +100,7 @@ pub(super) struct Causes {
 impl Causes {
     pub fn new(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, state: &mut State) -> Self {
         let parts = hosts.iter().map(|host| Part::Node(host.index)).collect();
-        let effect = Effect { parts, echo: Duration::ZERO, ..Effect::rough(Felt::AtFirst) };
+        let effect = Effect { parts, echo: Duration::ZERO, ..Effect::rough(Severity::AtFirst) };
         let start = Window::new("the start".to_owned(), effect, Duration::ZERO);
         state.windows.push(Window { ends: Duration::ZERO, ..start });
         Self {
@@ -145,7 +145,7 @@ impl Causes {
         let delays = sample.0.iter().filter(|(part, delay)| holds_up_brokers(part) && **delay != OUTAGE);
         if let Some(longest) = delays.map(|(_, delay)| *delay).max() {
             if self.may_time_out(self.tape.world.latency_max() + longest / DELAYED_STEPS) {
-                self.note(state, "a delay as long as a timeout", Effect::rough(Felt::Not));
+                self.note(state, "a delay as long as a timeout", Effect::rough(Severity::Unnoticed));
             }
         }
         sample
@@ -177,7 +177,7 @@ impl Causes {
                 self.last_end = self.last_end.max(window.ends);
             }
             let is_recovering = before < window.recovered_at(&log.aftermath);
-            permits.is_felt |= is_recovering && window.effect.felt != Felt::Not;
+            permits.is_disruptive |= is_recovering && window.effect.severity != Severity::Unnoticed;
             permits.changes |= window.effect.is_rough;
             if is_recovering && window.effect.is_rough {
                 permits.recovery = true;
@@ -227,7 +227,7 @@ impl Causes {
         // Without faults, the start of the heal phase changes nothing.
         if self.healed < log.healed && !log.periods.is_empty() {
             self.healed = log.healed;
-            self.note(state, "the end of the faults", Effect::outage(vec![], Felt::Delays));
+            self.note(state, "the end of the faults", Effect::outage(vec![], Severity::Delays));
         }
     }
 
@@ -243,14 +243,15 @@ impl Causes {
             }
 
             if is_new {
-                let effect = Effect { parts: vec![Part::Node(host.index)], ..Effect::rough(Felt::Errors) };
+                let effect =
+                    Effect { parts: vec![Part::Node(host.index)], ..Effect::rough(Severity::Errors) };
                 self.note(state, &format!("a start of {}", host.name()), effect);
             } else if !host.is_running() || host.is_stopping() {
-                self.note(state, NODE_DOWN, Effect::rough(Felt::Errors));
+                self.note(state, NODE_DOWN, Effect::rough(Severity::Errors));
             } else if host.met_failing_disk() {
-                self.note(state, "a process runs on after a disk error", Effect::rough(Felt::Errors));
+                self.note(state, "a process runs on after a disk error", Effect::rough(Severity::Errors));
             } else if presence == Presence::Leaving {
-                self.note(state, "a node leaves", Effect::rough(Felt::Not));
+                self.note(state, "a node leaves", Effect::rough(Severity::Unnoticed));
             }
         }
     }
@@ -259,10 +260,10 @@ impl Causes {
         let Self { before, now, .. } = *self;
         if self.tape.world.net.reset_probability > 0.0 {
             let resets = NetCtl::current().stats().random_resets;
-            if self.resets.is_felt(resets, Duration::ZERO, before, now) {
+            if self.resets.is_disruptive(resets, Duration::ZERO, before, now) {
                 let parts =
                     self.hosts.iter().map(|host| Part::Node(host.index)).chain([Part::Source]).collect();
-                self.note(state, "a random reset", Effect { parts, ..Effect::rough(Felt::Errors) });
+                self.note(state, "a random reset", Effect { parts, ..Effect::rough(Severity::Errors) });
             }
         }
         if !self.tape.world.buggify {
@@ -272,13 +273,13 @@ impl Causes {
         self.opens_slowly = false;
         for (counter, (name, ms, part)) in self.sleeps.iter_mut().zip(SLEEPS) {
             let sleep = Duration::from_millis(ms);
-            if counter.is_felt(probes::hits(name), sleep, before, now) {
+            if counter.is_disruptive(probes::hits(name), sleep, before, now) {
                 sample.add(part, sleep * DELAYED_STEPS);
                 self.opens_slowly |= name == SLOW_OPEN;
             }
         }
-        if self.resignations.is_felt(probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, before, now) {
-            self.note(state, COORDINATOR_GIVES_UP, Effect::outage(vec![], Felt::Errors));
+        if self.resignations.is_disruptive(probes::hits(COORDINATOR_GIVES_UP), Duration::ZERO, before, now) {
+            self.note(state, COORDINATOR_GIVES_UP, Effect::outage(vec![], Severity::Errors));
             for topic in image.topics().filter(|topic| topic.is_internal()) {
                 add_topic(sample, topic);
             }
@@ -300,7 +301,7 @@ impl Causes {
                 continue;
             }
             if let Some((point, lasts)) = &effect.fail_point {
-                if !open.hits.is_felt(probes::hits(point), *lasts, before, now) {
+                if !open.hits.is_disruptive(probes::hits(point), *lasts, before, now) {
                     continue;
                 }
             }

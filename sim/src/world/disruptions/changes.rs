@@ -218,7 +218,7 @@ impl Changes {
 
         // A leader that cannot reach the store transfers leadership, and a mirror follows the epochs of its source.
         let has_lost_store = |leader| {
-            let was_affected = state.courses.0.contains_key(&Part::Store(host_index(leader)));
+            let was_affected = state.delay_histories.0.contains_key(&Part::Store(host_index(leader)));
             was_affected && !(before.reaches_store(leader) && self.image.reaches_store(leader))
         };
         let is_handed_over = topic.is_tiered() && former.leader.is_some_and(has_lost_store);

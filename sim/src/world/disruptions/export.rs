@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_clients::check::{Causes, CheckContext, Course, FaultSpan, Subject, Troubles};
+use norn_clients::check::{Causes, CheckContext, Degradations, DelayHistory, FaultSpan, Subject};
 
 use super::window::Window;
 use super::{DisruptionLog, State};
-use crate::faults::effect::{self, Felt, Part};
+use crate::faults::effect::{self, Part, Severity};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::{stability, BrokerHost};
@@ -28,10 +28,12 @@ impl DisruptionLog {
             client: window.effect.client,
             span: since(window.from)..=since(end),
         };
-        let felt = |least: Felt| state.windows.iter().filter(move |window| window.effect.felt >= least);
+        let relevant =
+            |least: Severity| state.windows.iter().filter(move |window| window.effect.severity >= least);
 
         let opening = effect::idle_logs_open_within(tape);
-        let delays = felt(Felt::Delays).map(|window| until(window, window.ends.saturating_add(opening)));
+        let delays =
+            relevant(Severity::Delays).map(|window| until(window, window.ends.saturating_add(opening)));
         // The markers of a transaction wait with their partition.
         let waits = log.store_waits.spans.iter();
         let waits =
@@ -39,10 +41,11 @@ impl DisruptionLog {
 
         let may_stall = stability::may_stall(hosts, tape.world.latency_max());
         let idle_max = |host: &BrokerHost| host.smallest_setting("connections.max.idle.ms", 600_000);
-        let recoveries = felt(Felt::AtFirst).map(|window| until(window, window.recovered_at(&log.aftermath)));
+        let recoveries =
+            relevant(Severity::AtFirst).map(|window| until(window, window.recovered_at(&log.aftermath)));
         let causes = Causes {
             spans: merged(recoveries.collect()),
-            first_fault: felt(Felt::Errors).map(|window| since(window.from)).min(),
+            first_fault: relevant(Severity::Errors).map(|window| since(window.from)).min(),
             lasting_since: may_stall.then_some(Duration::ZERO),
             idle_max: Duration::from_millis(hosts.iter().map(idle_max).min().unwrap_or_default()),
         };
@@ -53,23 +56,23 @@ impl DisruptionLog {
         CheckContext {
             fault_spans: merged(delays.chain(waits).collect()),
             causes: Some(causes),
-            troubles: Some(Troubles { courses: courses(&state), offsets_partitions }),
+            degradations: Some(Degradations { delay_histories: delay_histories(&state), offsets_partitions }),
             ..CheckContext::default()
         }
     }
 }
 
-fn courses(state: &State) -> Vec<(Subject, Course)> {
-    let mut courses: BTreeMap<Subject, Course> = BTreeMap::new();
+fn delay_histories(state: &State) -> Vec<(Subject, DelayHistory)> {
+    let mut delay_histories: BTreeMap<Subject, DelayHistory> = BTreeMap::new();
     for (subject, leaders) in &state.leaders {
-        courses.insert(subject.clone(), Course { delays: vec![], leaders: leaders.clone() });
+        delay_histories.insert(subject.clone(), DelayHistory { delays: vec![], leaders: leaders.clone() });
     }
-    for (part, delays) in &state.courses.0 {
+    for (part, delays) in &state.delay_histories.0 {
         for subject in subjects(state, *part) {
-            courses.entry(subject).or_default().delays.extend_from_slice(delays);
+            delay_histories.entry(subject).or_default().delays.extend_from_slice(delays);
         }
     }
-    courses.into_iter().collect()
+    delay_histories.into_iter().collect()
 }
 
 /// The names under which requests depend on a part.

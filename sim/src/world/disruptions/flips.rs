@@ -29,7 +29,7 @@ struct Repair {
 impl Repair {
     /// Returns whether the flip disrupts its partition now. `is_held_up` says whether another fault may make the valid copies
     /// unavailable.
-    fn is_felt(
+    fn is_disruptive(
         &mut self,
         served_at: Option<Duration>,
         is_held_up: bool,
@@ -92,7 +92,7 @@ impl Flips {
                 flip.served_at = Some(now);
             }
             let until = flip.repair.until;
-            if flip.repair.is_felt(flip.served_at, is_held_up, REPAIRED_WITHIN + 2 * latency, now) {
+            if flip.repair.is_disruptive(flip.served_at, is_held_up, REPAIRED_WITHIN + 2 * latency, now) {
                 repaired.extend(flip.partition);
             }
             if until != flip.repair.until {
@@ -113,33 +113,33 @@ mod tests {
     use super::*;
 
     /// The last of a hundred seconds in which a flip is felt, whose repair may take five.
-    fn felt_until(is_served: fn(u64) -> bool, is_held_up: fn(u64) -> bool) -> Option<u64> {
+    fn disrupts_until(is_served: fn(u64) -> bool, is_held_up: fn(u64) -> bool) -> Option<u64> {
         let secs = Duration::from_secs;
         let mut repair = Repair::default();
         (1..100)
             .filter(|at| {
-                repair.is_felt(is_served(*at).then_some(secs(*at)), is_held_up(*at), secs(5), secs(*at))
+                repair.is_disruptive(is_served(*at).then_some(secs(*at)), is_held_up(*at), secs(5), secs(*at))
             })
             .max()
     }
 
     #[test]
     fn a_flip_explains_nothing_until_it_is_read() {
-        assert_eq!(felt_until(|_| false, |_| true), None);
-        assert_eq!(felt_until(|at| at == 10, |_| false), Some(15));
+        assert_eq!(disrupts_until(|_| false, |_| true), None);
+        assert_eq!(disrupts_until(|at| at == 10, |_| false), Some(15));
     }
 
     #[test]
     fn a_read_during_a_repair_counts_from_its_own_time() {
         let secs = Duration::from_secs;
         let mut repair = Repair { until: secs(15), count: 1 };
-        assert!(repair.is_felt(Some(secs(12)), false, secs(5), secs(16)));
-        assert!(!repair.is_felt(None, false, secs(5), secs(18)));
+        assert!(repair.is_disruptive(Some(secs(12)), false, secs(5), secs(16)));
+        assert!(!repair.is_disruptive(None, false, secs(5), secs(18)));
     }
 
     #[test]
     fn another_fault_prolongs_a_repair_but_endless_reads_do_not() {
-        assert_eq!(felt_until(|at| at == 10, |at| at <= 40), Some(45));
-        assert_eq!(felt_until(|_| true, |_| false), Some(18));
+        assert_eq!(disrupts_until(|at| at == 10, |at| at <= 40), Some(45));
+        assert_eq!(disrupts_until(|_| true, |_| false), Some(18));
     }
 }

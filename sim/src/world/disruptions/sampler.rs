@@ -18,10 +18,10 @@ use norn_protocol::types::{NodeId, PartitionId};
 
 use super::causes::{Causes, Permits};
 use super::changes::{host_index, Change, Changes};
-use super::courses::Sample;
+use super::delay_histories::Sample;
 use super::flips::Flips;
 use super::State;
-use crate::faults::effect::{Effect, Felt, Part, DELAYED_STEPS, REDIALS_WITHIN};
+use crate::faults::effect::{Effect, Part, Severity, DELAYED_STEPS, REDIALS_WITHIN};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
@@ -138,7 +138,7 @@ impl Sampler {
         self.add_nodes(&mut sample, &permits);
 
         // The changes may have opened grace periods.
-        log.aftermath.is_recovering = self.causes.permits(state, log).is_felt;
+        log.aftermath.is_recovering = self.causes.permits(state, log).is_disruptive;
         self.watcher.look(log, self.causes.last_end);
         self.add_aftermath(&mut sample, log, before, now);
         state.is_quiet = self.hosts.iter().all(|host| sample.delay(Part::Node(host.index)) != OUTAGE);
@@ -147,7 +147,7 @@ impl Sampler {
         if self.chaos_ms.contains(&(before.as_millis() as u64)) {
             self.measure(&sample, state);
         }
-        state.courses.note(&sample, before, now);
+        state.delay_histories.note(&sample, before, now);
         self.check(state, log, is_in_window, now);
     }
 
@@ -184,24 +184,26 @@ impl Sampler {
         permits: &Permits,
         repaired: &BTreeSet<PartitionId>,
     ) {
-        let upset = Effect::outage(vec![], Felt::Errors);
+        let upset = Effect::outage(vec![], Severity::Errors);
         match change {
             Change::Created(id) => {
                 sample.add(Part::Partition(id), OUTAGE);
                 let name = &state.names[&id.0];
                 if name.starts_with("__") || self.planned_topics.contains(name) {
-                    self.causes.note(state, "a new topic", Effect::outage(vec![], Felt::AtFirst));
+                    self.causes.note(state, "a new topic", Effect::outage(vec![], Severity::AtFirst));
                 }
             }
             Change::Deleted(id) => sample.add(Part::Partition(id), OUTAGE),
-            Change::IdleCreated => self.causes.note(state, "new idle topics", Effect::rough(Felt::Delays)),
+            Change::IdleCreated => {
+                self.causes.note(state, "new idle topics", Effect::rough(Severity::Delays))
+            }
             Change::FirstElection => sample.add(Part::Metadata, OUTAGE),
             Change::Planned(id) | Change::TakenOver(id) => {
                 sample.add(Part::Partition(id), OUTAGE);
                 self.causes.note(state, "a planned change", upset);
             }
             Change::Minor if permits.changes => {
-                self.causes.note(state, "a recovery", Effect::outage(vec![], Felt::AtFirst))
+                self.causes.note(state, "a recovery", Effect::outage(vec![], Severity::AtFirst))
             }
             Change::Minor => {}
             Change::Forced { part, kind, detail } => {
@@ -249,7 +251,7 @@ impl Sampler {
             }
         }
         if meets_corruption {
-            self.causes.note(state, "corrupt records", Effect::outage(vec![], Felt::Errors));
+            self.causes.note(state, "corrupt records", Effect::outage(vec![], Severity::Errors));
         }
     }
 

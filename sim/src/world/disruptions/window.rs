@@ -34,9 +34,9 @@ impl Window {
 
     /// When the cause no longer explains a change in the cluster.
     pub fn closes_at(&self, aftermath: &Aftermath) -> Duration {
-        let felt_until = self.recovered_at(aftermath).max(self.ends.saturating_add(self.effect.outlasts));
+        let disrupts_until = self.recovered_at(aftermath).max(self.ends.saturating_add(self.effect.outlasts));
         let echo = if self.effect.is_rough { self.effect.echo } else { Duration::ZERO };
-        felt_until.saturating_add(echo).min(self.deadline())
+        disrupts_until.saturating_add(echo).min(self.deadline())
     }
 }
 
@@ -53,12 +53,12 @@ impl fmt::Display for Window {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::effect::Felt;
+    use crate::faults::effect::Severity;
 
     #[test]
     fn a_recovery_closes_a_window_earlier_but_never_later() {
         let secs = Duration::from_secs;
-        let effect = Effect { echo: secs(3), ..Effect::rough(Felt::Delays) };
+        let effect = Effect { echo: secs(3), ..Effect::rough(Severity::Delays) };
         let window =
             Window { ends: secs(10), limit: secs(20), ..Window::new(String::new(), effect, secs(5)) };
         let closes = |at| window.closes_at(&Aftermath::with_recoveries(vec![secs(at)..=secs(at)])).as_secs();

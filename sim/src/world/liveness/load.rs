@@ -105,8 +105,8 @@ fn has_working_store(phase: &Phase<'_>) -> bool {
 }
 
 /// Whether a fault may have left the partition with records that no replica can repair.
-fn is_damaged(log: &FaultLog, topic: &str, index: PartitionIndex) -> bool {
-    log.has_flipped(topic, index.0) || log.damaged_logs.contains(&(topic.to_owned(), index.0))
+fn is_corrupt(log: &FaultLog, topic: &str, index: PartitionIndex) -> bool {
+    log.has_flipped(topic, index.0) || log.corrupt_logs.contains(&(topic.to_owned(), index.0))
 }
 
 /// The clients of up to two partitions that have been through the faults of the tape. The idle one has a faulty leader.
@@ -124,7 +124,7 @@ fn old_partitions(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
             continue;
         }
         for (index, state) in topic.partitions() {
-            if phase.victims.spares(image, topic, state) && !is_damaged(&phase.fault_log, &topic.name, index)
+            if phase.victims.spares(image, topic, state) && !is_corrupt(&phase.fault_log, &topic.name, index)
             {
                 writable.push(partition(&topic.name, index.0));
                 if state.leader.is_some_and(|leader| lost.contains(&leader)) {
@@ -156,7 +156,7 @@ fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
     ];
     let is_intact = |name: &&str| {
         let Some(topic) = image.topic_by_name(name) else { return true };
-        topic.partitions().all(|(index, _)| !is_damaged(&phase.fault_log, name, index))
+        topic.partitions().all(|(index, _)| !is_corrupt(&phase.fault_log, name, index))
     };
 
     let mut works = vec![];

@@ -6,7 +6,7 @@
 //! 1. `load` creates topics that roll, expire, are trimmed and are cleaned all the time. Each client completes a round.
 //! 2. `onset` begins the fault, at a time, a disk operation or a probe. The metadata of that moment say which clients are checked.
 //! 3. Each of these clients must complete a round by the `deadline`, and then another. Some tapes begin that round only at the deadline.
-//! 4. Some tapes then check that a faulty broker gives no stale answers. That finding belongs to `metadata-linearizable`.
+//! 4. Some tapes then check that a faulty broker gives no stale responses. That finding belongs to `metadata-linearizable`.
 //!    An isolated broker also gets a record with `acks=1`, for `isolated-leader`.
 //!
 //! The invariants stay on. The rules on delays do not, since the faulty nodes never recover.
@@ -18,7 +18,7 @@ mod victims;
 
 use std::time::Duration;
 
-use norn_clients::workload::liveness::{self, stale_answers, stale_leader, Client, Work};
+use norn_clients::workload::liveness::{self, stale_leader, stale_responses, Client, Work};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{world, Stream};
 use norn_env::task::{self, Tasks};
@@ -165,8 +165,8 @@ impl Phase<'_> {
                 self.describe(&stuck),
             );
             finding = Some(Finding::new(CHECK, detail));
-        } else if self.spec.checks_stale_answers {
-            finding = self.check_stale_answers().await;
+        } else if self.spec.checks_stale_responses {
+            finding = self.check_stale_responses().await;
             self.produce_to_isolated().await;
         }
         fault.end(self, injector);
@@ -174,15 +174,15 @@ impl Phase<'_> {
     }
 
     /// Creates a topic through a healthy broker, and checks what the first faulty broker answers about it.
-    async fn check_stale_answers(&self) -> Option<Finding> {
+    async fn check_stale_responses(&self) -> Option<Finding> {
         let recipient =
-            |host: &BrokerHost| stale_answers::Broker { index: host.index, address: host.address() };
+            |host: &BrokerHost| stale_responses::Broker { index: host.index, address: host.address() };
         let faulty = brokers(&self.victims.faulty).first().map(recipient)?;
         let healthy: Vec<_> = brokers(&self.victims.healthy).iter().map(recipient).collect();
         let rng = Stream::detached(self.tape.seed, "liveness/stale-answers");
         let began = world().elapsed();
 
-        let search = stale_answers::find(healthy, faulty, rng);
+        let search = stale_responses::find(healthy, faulty, rng);
         let violation = on_host("liveness-admin", host_numbers::LIVENESS_ADMIN, search).await.flatten()?;
         let detail = format!(
             "{}\nthe operations were sent while {}, and their times count from {:.3} s",

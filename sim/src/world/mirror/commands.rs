@@ -11,7 +11,7 @@ use norn_env::sim::Stream;
 use norn_protocol::ErrorCode;
 
 use super::scenarios::EXCLUDED_TOPIC;
-use super::{differences, status, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
+use super::{incompatibilities, status, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
 use crate::report::Finding;
 
 pub(super) struct Commands {
@@ -20,9 +20,9 @@ pub(super) struct Commands {
     rng: Stream,
     /// The incompatibilities that the next planned promotion accepts.
     accept: Vec<String>,
-    /// The last answer, for findings.
+    /// The last response, for findings.
     pub said: String,
-    /// Whether the last answer to a promotion has named something that it waits for.
+    /// Whether the last response to a promotion has named something that it waits for.
     pub is_waiting: bool,
 }
 
@@ -68,40 +68,40 @@ impl Commands {
         let topics: Vec<String> = topic.into_iter().map(str::to_owned).collect();
         let accept = if force { vec![] } else { self.accept.clone() };
         let command = Command::Promote { name: NAME.to_owned(), topics, force, dry_run: false, accept };
-        let Some(answer) = self.send(command).await else { return false };
-        self.is_waiting = !answer.waits.is_empty();
+        let Some(response) = self.send(command).await else { return false };
+        self.is_waiting = !response.waits.is_empty();
 
         // An incompatibility that the command names no longer exists.
-        if answer.error_code == ErrorCode::InvalidRequest.code() {
+        if response.error_code == ErrorCode::InvalidRequest.code() {
             self.accept.clear();
         }
-        if let Some(names) = self.name_obstacles(&answer) {
+        if let Some(names) = self.name_obstacles(&response) {
             if self.rng.chance(0.5) {
-                self.send(Command::Accept { name: NAME.to_owned(), differences: names }).await;
+                self.send(Command::Accept { name: NAME.to_owned(), incompatibilities: names }).await;
             } else {
                 self.accept = names;
             }
         }
-        answer.error_code == 0 && answer.waits.is_empty()
+        response.error_code == 0 && response.waits.is_empty()
     }
 
     /// Requests the deletion of the mirror once.
     pub async fn delete(&mut self) {
         let name = NAME.to_owned();
-        let Some(answer) = self.send(Command::Delete { name: name.clone(), force: false }).await else {
+        let Some(response) = self.send(Command::Delete { name: name.clone(), force: false }).await else {
             return;
         };
-        let Some(names) = self.name_obstacles(&answer) else { return };
-        self.send(Command::Accept { name, differences: names }).await;
+        let Some(names) = self.name_obstacles(&response) else { return };
+        self.send(Command::Accept { name, incompatibilities: names }).await;
     }
 
     /// If incompatibilities blocked a command, records that the operator accepts them, and returns their names.
-    fn name_obstacles(&self, answer: &MirrorResponse) -> Option<Vec<String>> {
-        let listed = &answer.mirrors.first()?.differences;
-        if answer.error_code != ErrorCode::PolicyViolation.code() || listed.is_empty() {
+    fn name_obstacles(&self, response: &MirrorResponse) -> Option<Vec<String>> {
+        let listed = &response.mirrors.first()?.incompatibilities;
+        if response.error_code != ErrorCode::PolicyViolation.code() || listed.is_empty() {
             return None;
         }
-        let names: Vec<String> = listed.iter().map(|listed| listed.difference.name.clone()).collect();
+        let names: Vec<String> = listed.iter().map(|listed| listed.incompatibility.name.clone()).collect();
         tracing::info!(target: "norn_sim::fault", "the operator accepts the incompatibilities {names:?}");
         self.shared.causes.lock().named.extend(names.clone());
         Some(names)
@@ -110,28 +110,28 @@ impl Commands {
     /// Sends a command, and checks the status and the incompatibilities in its response.
     async fn send(&mut self, command: Command) -> Option<MirrorResponse> {
         let before = self.shared.mirror.image();
-        let answer = self.ask(command.clone()).await?;
-        self.shared.note(status::check(&self.shared, &before, &command, &answer));
-        for listed in answer.mirrors.iter().flat_map(|mirror| &mirror.differences) {
-            self.shared.note(differences::check(&self.shared, listed));
+        let response = self.ask(command.clone()).await?;
+        self.shared.note(status::check(&self.shared, &before, &command, &response));
+        for listed in response.mirrors.iter().flat_map(|mirror| &mirror.incompatibilities) {
+            self.shared.note(incompatibilities::check(&self.shared, listed));
         }
-        Some(answer)
+        Some(response)
     }
 
     async fn ask(&mut self, command: Command) -> Option<MirrorResponse> {
         let json = serde_json::to_value(command).expect("a command is JSON");
         let answered = self.tools().ask(&json).await?;
-        let answer: MirrorResponse = serde_json::from_value(answered).ok()?;
+        let response: MirrorResponse = serde_json::from_value(answered).ok()?;
 
-        let mut lines = vec![&answer.error];
-        lines.extend(&answer.waits);
-        for mirror in &answer.mirrors {
+        let mut lines = vec![&response.error];
+        lines.extend(&response.waits);
+        for mirror in &response.mirrors {
             lines.extend(&mirror.errors);
             lines.extend(&mirror.warnings);
         }
         lines.retain(|line| !line.is_empty());
         self.said = format!("{lines:?}");
-        Some(answer)
+        Some(response)
     }
 }
 

@@ -21,8 +21,8 @@ use norn_protocol::types::PartitionIndex;
 use super::reader::{Contents, Reader, COMMITTED_HERE};
 use super::writer::CHANGING;
 use super::{
-    differences, Cluster, Pair, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, SHARE_GROUP,
-    STAYING_GROUP,
+    incompatibilities, Cluster, Pair, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE,
+    SHARE_GROUP, STAYING_GROUP,
 };
 
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
@@ -39,9 +39,9 @@ fn agree<T: PartialEq + Debug>(what: &str, ours: T, theirs: T) -> Result<(), Str
 /// From the log start to the high watermark, for each partition of the source.
 pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
     let Some(original) = pair.original() else { return vec![] };
-    let ledger = pair.shared.ledger.lock();
+    let history = pair.shared.history.lock();
     let offsets_of = |index| {
-        ledger
+        history
             .originals
             .get(&(original.id, PartitionIndex(index)))
             .map_or(0..0, |original| original.start()..original.high_watermark)
@@ -112,9 +112,9 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     if pair.spec.plan.is_compacted() || copy.is_tiered() {
         return None;
     }
-    let ledger = pair.shared.ledger.lock();
+    let history = pair.shared.history.lock();
     (0..).zip(contents).find_map(|(index, ours)| {
-        let original = ledger.original_of((copy.id, PartitionIndex(index)))?;
+        let original = history.original_of((copy.id, PartitionIndex(index)))?;
         let replaced = ours.records.values().find(|record| !original.continues(record))?;
         Some((index, replaced.offset))
     })
@@ -182,19 +182,19 @@ async fn epoch_ends(reader: &mut Reader, copy: &Topic) -> Result<Vec<EpochEnd>, 
     Ok(ends)
 }
 
-/// The epoch ends between the copied records and those of the clients, or at a later log start. `contents` were read after the answer.
+/// The epoch ends between the copied records and those of the clients, or at a later log start. `contents` were read after the response.
 fn compare_epoch_end(
     pair: &Pair,
     copy: &Topic,
-    answer: &EpochEnd,
+    response: &EpochEnd,
     contents: &[Contents],
 ) -> Result<(), String> {
-    let EpochEnd { partition, epoch, end } = *answer;
+    let EpochEnd { partition, epoch, end } = *response;
     let Contents { offsets, records } = &contents[partition as usize];
-    let ledger = pair.shared.ledger.lock();
+    let history = pair.shared.history.lock();
     // The first write of a client may have been truncated, if the next leader had copied more.
     let first_write =
-        ledger.copies.get(&(copy.id, PartitionIndex(partition))).and_then(|copied| copied.local_from);
+        history.copies.get(&(copy.id, PartitionIndex(partition))).and_then(|copied| copied.local_from);
     let last_copied = records.values().rfind(|record| record.content.client != MOVED_CLIENT);
     let first_local = records.values().find(|record| record.content.client == MOVED_CLIENT);
 
@@ -209,14 +209,14 @@ fn compare_epoch_end(
     Ok(())
 }
 
-/// Checks a topic after its promotion. `asked_at` has the source's high watermarks when the promotion began.
-pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) -> Result<(), String> {
+/// Checks a topic after its promotion. `requested_at` has the source's high watermarks when the promotion began.
+pub(super) async fn moved(pair: &Pair, reader: &mut Reader, requested_at: &[i64]) -> Result<(), String> {
     let copy = pair.copy().ok_or("the topic no longer exists")?;
     let mirror = &pair.shared.mirror;
     for index in 0..copy.partition_count() {
         reader.produce(index).await.ok_or(format!("partition {index} does not accept writes"))?;
     }
-    let answers = epoch_ends(reader, &copy).await?;
+    let responses = epoch_ends(reader, &copy).await?;
     let contents = reader.read_all(&copy).await?;
     let staying = reader.committed(STAYING_GROUP).await.ok_or(NO_COORDINATOR)?;
     let moved = reader.committed(MOVED_GROUP).await.ok_or(NO_COORDINATOR)?;
@@ -233,8 +233,8 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         pair.fail(PROMOTE, format!("the topic lost the setting {name}, which the source topic has"));
     }
     if has_records {
-        for answer in &answers {
-            compare_epoch_end(pair, &copy, answer, &contents)?;
+        for response in &responses {
+            compare_epoch_end(pair, &copy, response, &contents)?;
         }
         for (index, offset, content) in &reader.acked {
             let Contents { offsets, records } = &contents[*index as usize];
@@ -260,12 +260,12 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
     else {
         return Ok(());
     };
-    for name in differences::lasting(&pair.shared, pair.name()) {
-        pair.shared.note(differences::require_named(&pair.shared, &name));
+    for name in incompatibilities::lasting(&pair.shared, pair.name()) {
+        pair.shared.note(incompatibilities::require_named(&pair.shared, &name));
     }
 
     let ends: Vec<_> = ends.iter().map(|end| end.0).collect();
-    let is_left_behind = differences::is_named(&pair.shared, &format!("group:{SHARE_GROUP}"));
+    let is_left_behind = incompatibilities::is_named(&pair.shared, &format!("group:{SHARE_GROUP}"));
     if !is_left_behind && !may_have_lost_starts(mirror) {
         compare_starts(pair, reader, &ends).await?;
     }
@@ -275,9 +275,9 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, asked_at: &[i64]) ->
         }
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
-        let ledger = pair.shared.ledger.lock();
-        for (index, end) in (0..).zip(asked_at) {
-            let copied = ledger
+        let history = pair.shared.history.lock();
+        for (index, end) in (0..).zip(requested_at) {
+            let copied = history
                 .copies
                 .get(&(copy.id, PartitionIndex(index)))
                 .and_then(|copy| copy.local_from)

@@ -1,5 +1,5 @@
 //! A world's mirror. Its `source` is a second cluster with its own faults, in which each topic has a `writer`. An `operator`
-//! takes each topic through its promotion, while a `reader` uses the mirrored topic. The `ledger` compares what the leaders of
+//! takes each topic through its promotion, while a `reader` uses the mirrored topic. The `history` compares what the leaders of
 //! both clusters write. The `scenarios` add topics that must not be mirrored.
 //!
 //! These clients are no part of the world's history. The mirror is deleted and its source stopped before the final read.
@@ -31,9 +31,9 @@
 
 mod commands;
 mod dialect;
-mod differences;
 mod goals;
-mod ledger;
+mod history;
+mod incompatibilities;
 mod operator;
 mod original;
 mod reader;
@@ -57,8 +57,8 @@ use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use tokio::sync::watch;
 
-use self::differences::Causes;
-use self::ledger::Ledger;
+use self::history::MirrorHistory;
+use self::incompatibilities::Causes;
 pub use self::relay::start_relay;
 use self::results::Results;
 use self::source::Source;
@@ -75,7 +75,7 @@ const EQUAL: &str = "mirror-equal";
 const PROGRESS: &str = "mirror-progress";
 const OFFSETS: &str = "mirror-offsets";
 const PROMOTE: &str = "mirror-promote";
-const DIFFERENCES: &str = "mirror-differences";
+const INCOMPATIBILITIES: &str = "mirror-differences";
 const STATUS: &str = "mirror-status";
 
 /// The name of the mirror.
@@ -118,7 +118,7 @@ impl Cluster {
     fn is_corrupt(&self, topic: &str) -> bool {
         let log = self.fault_log.lock();
         log.corrupted.iter().any(|flip| flip.topic == topic)
-            || (log.damaged_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
+            || (log.corrupt_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
     }
 
     fn has_recreated(&self, topic: &str) -> bool {
@@ -141,7 +141,7 @@ struct Shared {
     source: Cluster,
     mirror: Cluster,
     phase: watch::Receiver<Phase>,
-    ledger: Mutex<Ledger>,
+    history: Mutex<MirrorHistory>,
     causes: Mutex<Causes>,
     results: Mutex<Results>,
     /// Whether the faults and the operator of the source have ended.
@@ -227,7 +227,7 @@ pub fn start(
             source: source.cluster.clone(),
             mirror: Cluster { hosts: hosts.clone(), fault_log: fault_log.clone() },
             phase: phase.clone(),
-            ledger: Mutex::default(),
+            history: Mutex::default(),
             causes: Mutex::default(),
             results: Mutex::default(),
             is_source_healed: AtomicBool::new(false),
@@ -250,7 +250,7 @@ fn observed(shared: Shared) -> Arc<Shared> {
     let of_mirror = shared.clone();
     super::observe(&shared.source.hosts, move |value| {
         if let Some(observation) = value.downcast_ref() {
-            of_source.ledger.lock().observe_source(node::current(), observation);
+            of_source.history.lock().observe_source(node::current(), observation);
             of_source.causes.lock().observe_source(observation);
         }
     });
@@ -260,7 +260,7 @@ fn observed(shared: Shared) -> Arc<Shared> {
             if *of_mirror.phase.borrow() == Phase::Done {
                 return;
             }
-            of_mirror.note(of_mirror.ledger.lock().observe_mirror(observation));
+            of_mirror.note(of_mirror.history.lock().observe_mirror(observation));
             of_mirror.causes.lock().observe_mirror(observation);
         }
     });

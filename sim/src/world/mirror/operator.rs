@@ -95,15 +95,20 @@ struct Operator {
     /// The halted copy that is to be copied again.
     deleted: Option<TopicId>,
     /// The source's high watermarks when the promotion was first asked for.
-    asked_at: Option<Vec<i64>>,
+    requested_at: Option<Vec<i64>>,
 }
 
 /// Takes a topic through its promotion, and checks it before and afterwards.
 async fn lead(pair: Pair) {
     let commands = Commands::new(&pair.shared, pair.name());
     let mut reader = Reader::new(pair.clone());
-    let mut operator =
-        Operator { pair: pair.clone(), commands, rng: pair.rng("operator"), deleted: None, asked_at: None };
+    let mut operator = Operator {
+        pair: pair.clone(),
+        commands,
+        rng: pair.rng("operator"),
+        deleted: None,
+        requested_at: None,
+    };
     let work = async {
         futures::join!(operator.work_during_faults(), reader.work_during_faults());
         operator.conclude(&mut reader).await
@@ -148,7 +153,7 @@ impl Operator {
             return false;
         };
         let is_due = self.pair.spec.is_copied_again
-            && self.asked_at.is_none()
+            && self.requested_at.is_none()
             && *self.deleted.get_or_insert(copy.id) == copy.id;
         if is_due {
             tracing::info!(target: "norn_sim::fault", "the halted copy of {} is deleted", copy.name);
@@ -173,10 +178,10 @@ impl Operator {
         if !force {
             pair.shared.results.lock().planned.insert(pair.name().to_owned());
         }
-        if self.asked_at.is_none() {
+        if self.requested_at.is_none() {
             let how = if force { "by force" } else { "as planned" };
             tracing::info!(target: "norn_sim::fault", "{} is promoted {how}", pair.name());
-            self.asked_at =
+            self.requested_at =
                 Some(goals::source_offsets(pair).into_iter().map(|offsets| offsets.end).collect());
         }
         self.commands.promote(Some(pair.name()), force).await;
@@ -219,8 +224,8 @@ impl Operator {
         // The offsets of a deleted copy have gone with it.
         reader.moved.retain(|_| self.deleted.is_none());
         let began = clock::now();
-        let asked_at = self.asked_at.clone().unwrap_or_default();
-        while let Err(lack) = goals::moved(&pair, reader, &asked_at).await {
+        let requested_at = self.requested_at.clone().unwrap_or_default();
+        while let Err(lack) = goals::moved(&pair, reader, &requested_at).await {
             if self.may_give_up(began) {
                 break;
             }

@@ -95,7 +95,7 @@ impl Reader {
             return Some("which no client committed".to_owned());
         };
         let key = (self.pair.name().to_owned(), partition);
-        let end = self.pair.shared.ledger.lock().high_watermarks.get(&key).copied().unwrap_or_default();
+        let end = self.pair.shared.history.lock().high_watermarks.get(&key).copied().unwrap_or_default();
         if commit.offset > end.min(at_source) || commit.leader_epoch >= 0 {
             return Some(format!(
                 "but the copied offset must have no leader epoch, and exceed neither the source's offset \
@@ -136,12 +136,12 @@ impl Reader {
             .lock()
             .mirrored_starts
             .insert((pair.name().to_owned(), partition), fetched.log_start);
-        let ledger = pair.shared.ledger.lock();
-        if let Err(detail) = ledger.check(id, position, &decoded) {
+        let history = pair.shared.history.lock();
+        if let Err(detail) = history.check(id, position, &decoded) {
             pair.fail(EQUAL, format!("a consumer of partition {partition} finds that {detail}"));
         }
         let start = fetched.log_start;
-        let deleted = ledger.original_of(id).map_or(0, |original| original.deleted_below);
+        let deleted = history.original_of(id).map_or(0, |original| original.deleted_below);
         if start > deleted && !may_start_later {
             pair.fail(
                 EQUAL,

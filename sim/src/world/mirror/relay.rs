@@ -90,13 +90,13 @@ impl Relays {
 
         let requests = forward(from_mirror, to_broker, |request| {
             let mut header = request.clone();
-            let asked = RequestInfo { key: header.get_i16(), version: header.get_i16() };
-            unanswered.lock().insert(header.get_i32(), asked);
+            let requested = RequestInfo { key: header.get_i16(), version: header.get_i16() };
+            unanswered.lock().insert(header.get_i32(), requested);
             request
         });
         let responses = forward(from_broker, to_mirror, |response| {
-            let asked = unanswered.lock().remove(&response.clone().get_i32());
-            asked.and_then(|asked| self.rewrite(&asked, response.clone())).unwrap_or(response)
+            let requested = unanswered.lock().remove(&response.clone().get_i32());
+            requested.and_then(|requested| self.rewrite(&requested, response.clone())).unwrap_or(response)
         });
         norn_env::select! {
             () = requests => {},
@@ -105,17 +105,17 @@ impl Relays {
     }
 
     /// Returns `None` for a response that passes unchanged.
-    fn rewrite(&self, asked: &RequestInfo, frame: Bytes) -> Option<Bytes> {
-        match ApiKey::try_from(asked.key).ok()? {
+    fn rewrite(&self, requested: &RequestInfo, frame: Bytes) -> Option<Bytes> {
+        match ApiKey::try_from(requested.key).ok()? {
             ApiKey::ApiVersions if self.dialect == Dialect::OldKafka => {
-                edited::<ApiVersionsResponse>(frame, asked.version, lower_versions)
+                edited::<ApiVersionsResponse>(frame, requested.version, lower_versions)
             }
-            ApiKey::Metadata => edited(frame, asked.version, |response: &mut MetadataResponse| {
+            ApiKey::Metadata => edited(frame, requested.version, |response: &mut MetadataResponse| {
                 for broker in &mut response.brokers {
                     broker.port += i32::from(PORT_SHIFT);
                 }
             }),
-            ApiKey::Fetch => edited(frame, asked.version, |response: &mut FetchResponse| {
+            ApiKey::Fetch => edited(frame, requested.version, |response: &mut FetchResponse| {
                 for data in response.responses.iter_mut().flat_map(|topic| &mut topic.partitions) {
                     let percent = if self.rng.chance(TRUNCATES) { self.rng.below(100) } else { 100 };
                     rewrite_records(data, percent as usize);

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{differences, Pair, Shared};
+use super::{incompatibilities, Pair, Shared};
 
 /// The first offset of the highest acknowledged batch, by topic and partition.
 type Acked = BTreeMap<(String, i32), i64>;
@@ -36,13 +36,13 @@ impl Results {
 
 /// Notes the results of a commit that is about to be sent, and returns its metadata.
 pub(super) fn begin_commit(shared: &Shared, group: &str, offset: i64) -> String {
-    let ledger = shared.ledger.lock();
+    let history = shared.history.lock();
     let mut results = shared.results.lock();
     let mut acked = results.acked.clone();
     // The mirror may reach only the coordinator and a deposed leader. If both have old metadata, nothing reveals a later leader.
     acked.retain(|(topic, partition), _| {
-        ledger.is_agreed(shared.source.hosts.len(), topic, *partition)
-            || ledger.coordinator_knows(group, topic, *partition)
+        history.is_agreed(shared.source.hosts.len(), topic, *partition)
+            || history.coordinator_knows(group, topic, *partition)
     });
 
     let number = results.of_commits.len();
@@ -60,16 +60,16 @@ pub(super) fn parse(metadata: &str) -> Option<(i64, usize)> {
 pub(super) fn missing(pair: &Pair, number: usize) -> Option<String> {
     let shared = &*pair.shared;
     // A rejected topic holds no offsets back.
-    let may_be_rejected = differences::has_lacked_brokers(shared);
-    let ledger = shared.ledger.lock();
+    let may_be_rejected = incompatibilities::has_lacked_brokers(shared);
+    let history = shared.history.lock();
     let results = shared.results.lock();
     let counts_others = !may_be_rejected && !results.planned.contains(pair.name());
 
     for (key, offset) in results.of_commits.get(number)? {
         let (topic, partition) = key;
-        let counts = (counts_others || topic == pair.name()) && !ledger.stopped.contains(topic);
+        let counts = (counts_others || topic == pair.name()) && !history.stopped.contains(topic);
         let is_kept = !shared.source.may_have_lost(topic) && !shared.source.has_recreated(topic);
-        let copied = ledger.high_watermarks.get(key).copied().unwrap_or_default();
+        let copied = history.high_watermarks.get(key).copied().unwrap_or_default();
         if counts && is_kept && copied <= *offset {
             return Some(format!(
                 "offset {offset} of {topic}-{partition}, which is mirrored only up to {copied}"

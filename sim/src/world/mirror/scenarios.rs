@@ -1,5 +1,5 @@
 //! Adds source topics that must not be mirrored: one whose name is already taken, one that is excluded, and one that is deleted
-//! after its promotion. The ledger checks that the last two are not mirrored.
+//! after its promotion. The history checks that the last two are not mirrored.
 //!
 //! `mirror-differences`: a name conflict appears in the health status, and blocks the planned promotion of all topics until the
 //! operator accepts it.
@@ -17,8 +17,8 @@ use norn_env::sim::Stream;
 
 use super::commands::{Attempts, Commands};
 use super::{
-    differences, Checked, Shared, DIFFERENCES, NAME, POLL_INTERVAL, PROGRESS, PROMOTE, SOURCE_CLIENT,
-    TRIED_FOR,
+    incompatibilities, Checked, Shared, INCOMPATIBILITIES, NAME, POLL_INTERVAL, PROGRESS, PROMOTE,
+    SOURCE_CLIENT, TRIED_FOR,
 };
 use crate::world::{addresses, BrokerHost};
 
@@ -88,7 +88,7 @@ fn retired_copy(shared: &Shared) -> Option<Arc<Topic>> {
 /// Completes a migration that leaves out the topic with the conflicting name. The other topics are already promoted.
 pub(super) async fn promote_all(shared: &Arc<Shared>) -> Checked {
     let name = format!("taken:{TAKEN_TOPIC}");
-    let mut attempts = Attempts::new(shared, DIFFERENCES);
+    let mut attempts = Attempts::new(shared, INCOMPATIBILITIES);
     while !source_lists_taken_name(shared) || !is_in_health(shared, &name) {
         attempts.pause(&format!("no broker's health status mentions {name}")).await?;
     }
@@ -104,9 +104,9 @@ pub(super) async fn promote_all(shared: &Arc<Shared>) -> Checked {
         }
         attempts.pause(&format!("the promotion of all topics is still blocked by {}", commands.said)).await?;
     }
-    differences::require_named(shared, &name)?;
+    incompatibilities::require_named(shared, &name)?;
 
-    let mut attempts = Attempts::new(shared, DIFFERENCES);
+    let mut attempts = Attempts::new(shared, INCOMPATIBILITIES);
     while shared.mirror.image().mirror_accepts(NAME, &name) && is_in_health(shared, &name) {
         attempts
             .pause(&format!("the health status still reports the accepted incompatibility {name}"))
@@ -118,7 +118,7 @@ pub(super) async fn promote_all(shared: &Arc<Shared>) -> Checked {
 /// Whether each later round finds the topic, whichever broker it asks.
 fn source_lists_taken_name(shared: &Shared) -> bool {
     shared.is_source_healed.load(Ordering::Relaxed)
-        && shared.ledger.lock().is_agreed(shared.source.hosts.len(), TAKEN_TOPIC, 0)
+        && shared.history.lock().is_agreed(shared.source.hosts.len(), TAKEN_TOPIC, 0)
 }
 
 fn is_in_health(shared: &Shared, name: &str) -> bool {

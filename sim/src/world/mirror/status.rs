@@ -1,6 +1,6 @@
 //! `mirror-status`: the response to a command matches the mirror's metadata, and its numbers are consistent with each other.
 //!
-//! Commands read the newest metadata. So whatever is equal before and after a command must be in its answer, whatever the faults.
+//! Commands read the newest metadata. So whatever is equal before and after a command must be in its response, whatever the faults.
 
 use norn_core::metadata::{Image, MirrorStage, Topic};
 use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState, TopicStatus};
@@ -8,18 +8,23 @@ use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState, 
 use super::{Checked, Shared, NAME, STATUS};
 use crate::report::Finding;
 
-/// Checks the answer to a command that was sent when `before` was the newest image.
-pub(super) fn check(shared: &Shared, before: &Image, command: &Command, answer: &MirrorResponse) -> Checked {
+/// Checks the response to a command that was sent when `before` was the newest image.
+pub(super) fn check(
+    shared: &Shared,
+    before: &Image,
+    command: &Command,
+    response: &MirrorResponse,
+) -> Checked {
     let after = shared.mirror.image();
     let named = match command {
         Command::Promote { topics, .. } => topics.as_slice(),
         _ => &[],
     };
     let is_promoted = matches!(command, Command::Promote { dry_run: false, .. })
-        && answer.error_code == 0
-        && answer.waits.is_empty();
+        && response.error_code == 0
+        && response.waits.is_empty();
 
-    for status in &answer.mirrors {
+    for status in &response.mirrors {
         let mut flaws = vec![flaw_of_listing(status, named, before, &after), flaw_of_warnings(status)];
         for topic in &status.topics {
             flaws.push(flaw_of_lag(topic));
@@ -94,8 +99,8 @@ fn flaw_of_lag(topic: &TopicStatus) -> Option<&'static str> {
 
 /// A script may check only the warnings, so one of them names the first incompatibility.
 fn flaw_of_warnings(status: &MirrorStatus) -> Option<&'static str> {
-    let open = status.differences.iter().find(|listed| !listed.accepted)?;
-    let is_named = status.warnings.iter().any(|warning| warning.contains(&open.difference.name));
+    let open = status.incompatibilities.iter().find(|listed| !listed.accepted)?;
+    let is_named = status.warnings.iter().any(|warning| warning.contains(&open.incompatibility.name));
     (!is_named).then_some("no warning mentions an incompatibility that has not been accepted")
 }
 

@@ -110,8 +110,8 @@ async fn admission(visitor: &Visitor) -> Option<Finding> {
         );
         return Some(Finding::new("liveness", detail));
     }
-    for stranger in UnknownPeer::ALL {
-        if let Some(finding) = visitor.try_as(stranger, BrokerClock::Steady).await {
+    for unknown_peer in UnknownPeer::ALL {
+        if let Some(finding) = visitor.try_as(unknown_peer, BrokerClock::Steady).await {
             return Some(finding);
         }
     }

@@ -175,7 +175,7 @@ impl Keys {
     }
 
     /// Damages a broker's files. `choice` selects the position of a truncation.
-    pub fn damage(&self, index: usize, harm: KeyHarm, choice: u64) {
+    pub fn corrupt(&self, index: usize, harm: KeyHarm, choice: u64) {
         let truncated = |text: &str| text[..(choice % text.trim_end().len() as u64) as usize].to_owned();
         let renewed = || self.for_broker(index, lasting());
         match harm {

@@ -32,7 +32,7 @@ const RPC_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\
 /// ApiVersions v0, which needs no login.
 const API_VERSIONS: &[u8] = b"\0\0\0\x0a\0\x12\0\0\0\0\0\x01\xff\xff";
 /// Both answers are longer than an alert of TLS, and than the verdict of a peer port.
-const ANSWER_BYTES_MIN: usize = 9;
+const RESPONSE_BYTES_MIN: usize = 9;
 /// The first bytes of a ClientHello of 512 bytes.
 const HELLO_BEGINS: &[u8] = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
 
@@ -96,10 +96,10 @@ impl Visitor {
     }
 
     /// Reports if the port accepts credentials that it must reject.
-    pub async fn try_as(&self, stranger: UnknownPeer, broker_clock: BrokerClock) -> Option<Finding> {
+    pub async fn try_as(&self, unknown_peer: UnknownPeer, broker_clock: BrokerClock) -> Option<Finding> {
         let broker_ms = clock::wall_ms() + ClockCtl::current().error_ms(self.host.key);
         let expired_ms = broker_ms - if broker_clock == BrokerClock::Steady { 2_000 } else { DAY_MS };
-        let credentials = match stranger {
+        let credentials = match unknown_peer {
             UnknownPeer::Plaintext | UnknownPeer::NoCertificate => None,
             UnknownPeer::Client => Some(self.keys.issue(NAME, lasting())),
             UnknownPeer::OtherAuthority => {
@@ -107,13 +107,13 @@ impl Visitor {
             }
             UnknownPeer::Expired => Some(self.keys.issue(&self.subject(), lasting().start..expired_ms)),
         };
-        let tls = (stranger != UnknownPeer::Plaintext).then(|| self.keys.client_tls(credentials));
-        let must_reject = self.at_peer_port || stranger.is_no_client(self.keys.tls.client_auth);
+        let tls = (unknown_peer != UnknownPeer::Plaintext).then(|| self.keys.client_tls(credentials));
+        let must_reject = self.at_peer_port || unknown_peer.is_no_client(self.keys.tls.client_auth);
         let is_wrong = self.is_admitted(tls).await && must_reject;
         is_wrong.then(|| {
             Finding::new(
                 "admission",
-                format!("{} accepted a connection that it must reject: {stranger:?}", self.port_name()),
+                format!("{} accepted a connection that it must reject: {unknown_peer:?}", self.port_name()),
             )
         })
     }
@@ -131,14 +131,14 @@ impl Visitor {
             let (mut reader, mut writer) = access.connect(deadline).await.ok()?.split();
             let request = Bytes::from_static(if at_peer_port { RPC_PREFACE } else { API_VERSIONS });
             writer.write_all(&mut VecDeque::from([request])).await.ok()?;
-            let mut answer = BytesMut::new();
-            while answer.len() < ANSWER_BYTES_MIN {
-                let read = reader.read_buf(&mut answer).await.ok()?;
+            let mut response = BytesMut::new();
+            while response.len() < RESPONSE_BYTES_MIN {
+                let read = reader.read_buf(&mut response).await.ok()?;
                 if read == 0 {
                     break;
                 }
             }
-            Some(answer.len() >= ANSWER_BYTES_MIN)
+            Some(response.len() >= RESPONSE_BYTES_MIN)
         };
         on_own_host(async move { matches!(clock::timeout_at(deadline, ask).await, Ok(Some(true))) }).await
             == Some(true)

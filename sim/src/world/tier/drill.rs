@@ -47,11 +47,11 @@ pub(super) fn lone_broker(tape: &Tape, index: usize) -> BrokerNode {
 
 pub(super) async fn check(tape: &Tape, log: &FaultLog) -> Option<Finding> {
     // The original would delete objects under the reader, or the store lacks offsets.
-    let damaged: Vec<_> = log.tiers.with(|observed| observed.damage.originals.keys().cloned().collect());
+    let corrupt: Vec<_> = log.tiers.with(|observed| observed.corruption.originals.keys().cloned().collect());
     let is_whole = |topic: &Topic| {
         !topic.configs.contains_key("retention.ms")
             && log.corrupted.iter().all(|flip| *flip.topic != *topic.name)
-            && damaged.iter().all(|name| !name.contains(&topic.id.to_string()))
+            && corrupt.iter().all(|name| !name.contains(&topic.id.to_string()))
     };
     let image = log.newest.image();
     let topics: Vec<_> =
@@ -90,12 +90,12 @@ struct Drill {
 
 impl Drill {
     async fn ask(&mut self, command: Value) -> Result<Value, String> {
-        let mut answer =
+        let mut response =
             self.tools.ask(&command).await.ok_or_else(|| format!("{command} got no response"))?;
-        if answer["error_code"] == 0 {
-            Ok(answer["result"].take())
+        if response["error_code"] == 0 {
+            Ok(response["result"].take())
         } else {
-            Err(format!("{command} gets {answer}"))
+            Err(format!("{command} gets {response}"))
         }
     }
 
@@ -132,9 +132,9 @@ impl Drill {
     }
 
     async fn require(&mut self, command: Value, expected: Value) -> Result<(), String> {
-        let answer = self.ask(command.clone()).await?;
-        if !agrees(&answer, &expected) {
-            return Err(format!("{command} returned {answer} instead of {expected}"));
+        let response = self.ask(command.clone()).await?;
+        if !agrees(&response, &expected) {
+            return Err(format!("{command} returned {response} instead of {expected}"));
         }
         Ok(())
     }
@@ -241,14 +241,14 @@ pub(super) fn add_batches(batches: &mut BTreeMap<i64, Bytes>, bytes: &Bytes) -> 
     next
 }
 
-/// Whether the answer has the expected value. Its objects may have further fields.
-fn agrees(answer: &Value, expected: &Value) -> bool {
-    match (answer, expected) {
-        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| agrees(&answer[name], value)),
+/// Whether the response has the expected value. Its objects may have further fields.
+fn agrees(response: &Value, expected: &Value) -> bool {
+    match (response, expected) {
+        (_, Value::Object(fields)) => fields.iter().all(|(name, value)| agrees(&response[name], value)),
         (Value::Array(items), Value::Array(wanted)) => {
             items.len() == wanted.len() && items.iter().zip(wanted).all(|(item, value)| agrees(item, value))
         }
-        _ => answer == expected,
+        _ => response == expected,
     }
 }
 
@@ -257,11 +257,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_may_have_further_fields_but_no_further_items() {
-        let answer = json!([{ "objects": 1, "problems": ["lost"] }]);
-        assert!(agrees(&answer, &json!([{ "objects": 1 }])));
+    fn a_response_may_have_further_fields_but_no_further_items() {
+        let response = json!([{ "objects": 1, "problems": ["lost"] }]);
+        assert!(agrees(&response, &json!([{ "objects": 1 }])));
         for expected in [json!([{ "objects": 2 }]), json!([{ "problems": [] }]), json!([{ "bytes": 0 }])] {
-            assert!(!agrees(&answer, &expected), "{expected}");
+            assert!(!agrees(&response, &expected), "{expected}");
         }
     }
 }

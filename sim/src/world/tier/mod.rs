@@ -1,6 +1,6 @@
 //! The object store of a world: what the checkers must know of it, and its final checks. `invariants/tier` has the others.
 //!
-//! `damage` and `clones` implement faults, and `waits` finds the delays other than reads that store faults explain. `tidy`,
+//! `corruption` and `clones` implement faults, and `waits` finds the delays other than reads that store faults explain. `tidy`,
 //! `upkeep`, `drill` and `scenarios` are the final checks.
 //!
 //! # Not covered
@@ -24,7 +24,7 @@
 //! - Objects with mirrored or compacted records are checked only through what consumers read.
 
 mod clones;
-mod damage;
+mod corruption;
 mod drill;
 mod leftovers;
 mod offsets;
@@ -60,7 +60,7 @@ use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use self::clones::Clones;
-use self::damage::Damage;
+use self::corruption::StoreCorruptions;
 use self::offsets::GroupOffsets;
 use super::replicas::{lasting, AGREED_WITHIN};
 use super::BrokerHost;
@@ -95,7 +95,7 @@ struct Observed {
     forgotten: BTreeSet<TopicId>,
     /// The replicas that lack the producers of their tiered records, by the keys of their nodes.
     without_producers: BTreeSet<(u64, PartitionId)>,
-    damage: Damage,
+    corruption: StoreCorruptions,
     clones: Clones,
     offsets: GroupOffsets,
     changed_objects: u64,
@@ -113,7 +113,7 @@ impl TierLog {
 
     /// Sets the corruption for the next suitable upload, with the number that selects its byte.
     pub fn set_pending_harm(&self, harm: Option<(ObjectHarm, u64)>) {
-        self.with(|observed| observed.damage.pending = harm);
+        self.with(|observed| observed.corruption.pending = harm);
     }
 
     /// The puts and deletions so far, without those that keep the store owned.
@@ -121,13 +121,13 @@ impl TierLog {
         self.with(|observed| observed.changed_objects)
     }
 
-    pub fn damaged_count(&self) -> usize {
-        self.with(|observed| observed.damage.originals.len())
+    pub fn corrupt_count(&self) -> usize {
+        self.with(|observed| observed.corruption.originals.len())
     }
 
-    /// The bytes that were put under this name, if a fault has damaged them.
-    pub fn before_damage(&self, name: &str) -> Option<Bytes> {
-        self.with(|observed| observed.damage.originals.get(name).cloned())
+    /// The bytes that were put under this name, if a fault has corrupted them.
+    pub fn before_corruption(&self, name: &str) -> Option<Bytes> {
+        self.with(|observed| observed.corruption.originals.get(name).cloned())
     }
 
     /// Lets the clone on this node write to the store, until it could rightly become the owner.
@@ -151,7 +151,7 @@ impl TierLog {
 
     fn observe_other(&self, value: &dyn Any) {
         if let Some(Change { name, .. }) = value.downcast_ref() {
-            self.with(|observed| observed.damage.inject(name, &observed.image));
+            self.with(|observed| observed.corruption.inject(name, &observed.image));
             self.with(|observed| observed.changed_objects += u64::from(!name.contains("/store-")));
         } else if let Some(RequestedChange { name, content: Some(_), .. }) = value.downcast_ref() {
             self.with(|observed| observed.clones.note_put(name));
@@ -202,7 +202,7 @@ pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, 
     let Some(spec) = &tape.world.store else { return };
     let latency = Duration::from_millis(spec.latency_ms);
     store().set_latency(latency / 10..latency);
-    log.with(|observed| observed.damage = Damage::new(tape));
+    log.with(|observed| observed.corruption = StoreCorruptions::new(tape));
     super::observe(&hosts.clone(), move |value| match value.downcast_ref() {
         // The core of an idle coordinator may follow, and the last query may have been to another kind.
         Some(Observation::Coordinator(..)) => log.with(|observed| observed.offsets.queried = None),
@@ -251,7 +251,7 @@ impl Observed {
             }
             for (index, tier) in topic.tiers() {
                 let tp = TopicPartition::new(&topic.name.to_string().into(), index.0);
-                history.record(Event::DeleteRecordsAsked { tp, before: tier.end.0 });
+                history.record(Event::DeleteRecordsRequested { tp, before: tier.end.0 });
             }
         }
         let is_new = |topic: &Topic| {

@@ -308,7 +308,7 @@ impl Site {
     /// Sends a command once. It may outlast the client's timeout, so the caller waits for its effect.
     async fn command(&mut self, command: Value) -> Result<(), String> {
         match self.tools.ask(&command).await {
-            Some(answer) if answer["error_code"] != 0 => Err(format!("{command} gets {answer}")),
+            Some(response) if response["error_code"] != 0 => Err(format!("{command} gets {response}")),
             _ => Ok(()),
         }
     }

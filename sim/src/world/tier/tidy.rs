@@ -29,7 +29,7 @@ const TIDY: &str = "tier-tidy";
 const DUE_WITHIN: Duration = Duration::from_millis(4 * DELETE_DELAY_MS_MAX);
 
 /// The cluster at one moment.
-struct Survey<'a> {
+struct ClusterScan<'a> {
     brokers: &'a [BrokerHost],
     log: &'a FaultLog,
     image: &'a Image,
@@ -55,12 +55,12 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
         let forgotten = log.tiers.with(|observed| observed.forgotten.clone());
         let leftovers =
             Leftovers { image, brokers: brokers.len(), waits_after_ms, has_long_delay, forgotten };
-        ready(Survey { brokers, log, image, disks, began_ms, leftovers }.check().err())
+        ready(ClusterScan { brokers, log, image, disks, began_ms, leftovers }.check().err())
     };
     lasting(clock::now() + limit, look).await
 }
 
-impl Survey<'_> {
+impl ClusterScan<'_> {
     fn check(&self) -> Result<(), Finding> {
         let changes_under_way = store().late_puts();
         let mut monitors = self.brokers.iter().filter_map(BrokerHost::monitor);

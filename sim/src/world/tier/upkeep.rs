@@ -46,13 +46,13 @@ fn look(brokers: &[BrokerHost], log: &FaultLog) -> Result<(), Finding> {
         return Ok(());
     }
     let may_not_load = log.corrupted.iter().any(|flip| *flip.topic == *OFFSETS_TOPIC)
-        || log.damaged_logs.iter().any(|(topic, _)| topic == OFFSETS_TOPIC);
+        || log.corrupt_logs.iter().any(|(topic, _)| topic == OFFSETS_TOPIC);
     if !may_not_load {
         let offsets = log.tiers.with(|observed| observed.offsets.clone());
         offsets.check(&image).map_err(|detail| Finding::new("tier-restore", detail))?;
     }
 
-    let must_merge = log.tiers.damaged_count() == 0;
+    let must_merge = log.tiers.corrupt_count() == 0;
     let mut all_metrics = String::new();
     for host in brokers {
         let Some(monitor) = host.monitor() else { return Ok(()) };
@@ -66,8 +66,8 @@ fn look(brokers: &[BrokerHost], log: &FaultLog) -> Result<(), Finding> {
     let names = store().names(&cluster_folder(image.cluster_id().unwrap_or_default()));
     let mut topics = names.iter().filter_map(|name| ObjectName::parse(name)).map(|name| name.prefix.topic_id);
     if topics.all(|id| id == UNKNOWN_TOPIC || image.topic(id).is_some_and(|topic| topic.uses_store())) {
-        let surveyed = [("norn_tier_unknown_topics", 1), ("norn_tier_forks", 0)];
-        check_gauges(&all_metrics, &surveyed).map_err(|detail| Finding::new(TIDY, detail))?;
+        let scanned = [("norn_tier_unknown_topics", 1), ("norn_tier_forks", 0)];
+        check_gauges(&all_metrics, &scanned).map_err(|detail| Finding::new(TIDY, detail))?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::{
     sync::Arc,
 };
 
-use norn_core::replica::fetch_answers_at_once;
+use norn_core::replica::fetch_responds_at_once;
 use norn_env::{
     clock::{self, Duration},
     disk::File,
@@ -165,7 +165,7 @@ impl Collector {
         };
         let request = subscription.request;
         let (read, available, is_redirect) =
-            self.answer(replicas, active, limits, slot, &subscription, space).await;
+            self.partition_response(replicas, active, limits, slot, &subscription, space).await;
         round.must_respond |= is_redirect;
 
         let read_bytes = record_bytes(&read);
@@ -178,7 +178,7 @@ impl Collector {
             let arose_while_waiting = self.has_waited && error_before != Some(error);
             round.has_new_error |= is_new;
             round.must_respond |=
-                is_new && (arose_while_waiting || (!self.has_waited && fetch_answers_at_once(error)));
+                is_new && (arose_while_waiting || (!self.has_waited && fetch_responds_at_once(error)));
         }
         {
             let mut locked = active.session.lock();
@@ -205,7 +205,7 @@ impl Collector {
     }
 
     /// Returns the result for one partition, its available bytes, and whether the result redirects the client to a follower.
-    async fn answer(
+    async fn partition_response(
         &mut self,
         replicas: &Replicas,
         active: &ActiveSession,

@@ -159,16 +159,18 @@ impl GapReader<'_> {
 
         let bytes = read_start(&range, range.len).await?;
         match without_empty(&bytes, offset, space) {
-            Found::Runs(runs) if runs.len() > 1 && (memory.is_some() || space.may_exceed_memory) => {
+            FilteredBatches::Runs(runs)
+                if runs.len() > 1 && (memory.is_some() || space.may_exceed_memory) =>
+            {
                 let copied = copy(&bytes, runs, memory, copies);
                 Ok(Read::Batches(Some((vec![Part::Bytes(copied)], offset))))
             }
-            Found::Runs(runs) => Ok(Read::Batches(runs.first().map(|run| {
+            FilteredBatches::Runs(runs) => Ok(Read::Batches(runs.first().map(|run| {
                 in_file(FileRange { pos: range.pos + run.start as u64, len: run.len() as u64, ..range })
             }))),
-            Found::Empty { last, next } => Ok(Read::Gap { last, next }),
-            Found::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
-            Found::Corrupt => {
+            FilteredBatches::Empty { last, next } => Ok(Read::Gap { last, next }),
+            FilteredBatches::Corrupt if log.is_truncated() => Err(ReadError::Truncated),
+            FilteredBatches::Corrupt => {
                 let file = range.file.path().to_owned();
                 let position = range.pos;
                 Err(ReadError::Corrupt { file, position, first: offset, next: offset.plus(1) })
@@ -236,7 +238,7 @@ fn copy(bytes: &[u8], runs: Vec<Range<usize>>, reserved: Option<Permit>, budget:
 
 /// The result of filtering stored batches for a consumer.
 #[derive(Debug, PartialEq)]
-enum Found {
+enum FilteredBatches {
     /// The positions of adjacent batches with records. There is none if the first such batch is too long.
     Runs(Vec<Range<usize>>),
     /// Only empty batches: the last one, and the offset after it.
@@ -248,7 +250,7 @@ enum Found {
 }
 
 /// Finds the runs of non-empty batches. The first of `batches` contains `offset`.
-fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
+fn without_empty(batches: &[u8], offset: Offset, space: Space) -> FilteredBatches {
     let mut runs = Vec::<Range<usize>>::new();
     let mut last_empty = None;
     let mut next = offset;
@@ -272,15 +274,15 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> Found {
                 None => runs.push(position..end),
             }
         } else {
-            return Found::Runs(runs);
+            return FilteredBatches::Runs(runs);
         }
         next = header.next_offset();
         position = end;
     }
     match last_empty {
-        _ if !runs.is_empty() => Found::Runs(runs),
-        Some(last) => Found::Empty { last: Bytes::copy_from_slice(last), next },
-        None => Found::Corrupt,
+        _ if !runs.is_empty() => FilteredBatches::Runs(runs),
+        Some(last) => FilteredBatches::Empty { last: Bytes::copy_from_slice(last), next },
+        None => FilteredBatches::Corrupt,
     }
 }
 
@@ -299,7 +301,7 @@ mod tests {
         Batch::split_all(bytes).unwrap()[0].patched(Offset(offset), LeaderEpoch(1), None).concat()
     }
 
-    fn found(batches: &[Vec<u8>], offset: i64, bytes: u64, at_least_one_batch: bool) -> Found {
+    fn found(batches: &[Vec<u8>], offset: i64, bytes: u64, at_least_one_batch: bool) -> FilteredBatches {
         let space = Space { bytes, at_least_one_batch, may_exceed_memory: false, located_bytes: 0 };
         without_empty(&batches.concat(), Offset(offset), space)
     }
@@ -309,7 +311,7 @@ mod tests {
         let stored =
             [empty(0, 5), empty(5, 7), record(7), empty(8, 20), record(20), record(21), empty(22, 30)];
         let runs = |bytes, at_least_one_batch| match found(&stored, 3, bytes, at_least_one_batch) {
-            Found::Runs(runs) => {
+            FilteredBatches::Runs(runs) => {
                 runs.into_iter().map(|run| stored.concat()[run].to_vec()).collect::<Vec<_>>()
             }
             other => panic!("{other:?}"),
@@ -319,7 +321,7 @@ mod tests {
         assert!(runs(1, false).is_empty());
         assert_eq!(
             found(&stored[..2], 3, 1, true),
-            Found::Empty { last: empty(5, 7).into(), next: Offset(7) }
+            FilteredBatches::Empty { last: empty(5, 7).into(), next: Offset(7) }
         );
     }
 
@@ -327,8 +329,8 @@ mod tests {
     fn no_corrupt_batch_is_skipped() {
         let mut flipped = empty(0, 5);
         flipped[26] ^= 8;
-        assert_eq!(found(&[flipped, record(5)], 0, 1000, true), Found::Corrupt);
-        let before_hole = Found::Empty { last: empty(0, 5).into(), next: Offset(5) };
+        assert_eq!(found(&[flipped, record(5)], 0, 1000, true), FilteredBatches::Corrupt);
+        let before_hole = FilteredBatches::Empty { last: empty(0, 5).into(), next: Offset(5) };
         assert_eq!(found(&[empty(0, 5), record(6)], 0, 1000, true), before_hole);
     }
 }

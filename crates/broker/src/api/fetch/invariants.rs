@@ -3,7 +3,7 @@
 use kafka_protocol::messages::FetchRequest;
 use norn_core::{
     acl::{Operation, Resource},
-    replica::fetch_answers_at_once,
+    replica::fetch_responds_at_once,
 };
 use norn_protocol::{fetch::Part, types::NodeId};
 
@@ -56,11 +56,16 @@ pub(super) fn check_request(subscriptions: &Subscriptions, request: &FetchReques
     for (slot, Subscription { key, request: kept, .. }) in subscriptions.slots() {
         let is_named = |name: &str, id| key.id.0 == id && key.name.as_deref().is_none_or(|own| own == name);
         let topics = request.topics.iter().filter(|topic| is_named(topic.topic.as_str(), topic.topic_id));
-        let asked = topics.flat_map(|topic| &topic.partitions).rfind(|asked| asked.partition == key.index);
-        if let Some(asked) = asked {
+        let requested =
+            topics.flat_map(|topic| &topic.partitions).rfind(|requested| requested.partition == key.index);
+        if let Some(requested) = requested {
             assert_eq!(
                 (kept.offset.0, kept.leader_epoch.0, kept.max_bytes),
-                (asked.fetch_offset, asked.current_leader_epoch, asked.partition_max_bytes.max(0) as u64),
+                (
+                    requested.fetch_offset,
+                    requested.current_leader_epoch,
+                    requested.partition_max_bytes.max(0) as u64
+                ),
                 "a session must store the client's latest fetch position"
             );
             assert!(
@@ -216,7 +221,7 @@ fn check_wait(collector: &Collector, subscriptions: &Subscriptions, limits: Limi
                 "a Fetch with a preferred read replica to report must not wait"
             ),
             Some(error) if read.error != subscription.reported.and_then(|reported| reported.error) => {
-                assert!(!fetch_answers_at_once(error), "a Fetch with a new {error:?} must not wait");
+                assert!(!fetch_responds_at_once(error), "a Fetch with a new {error:?} must not wait");
                 new_errors += 1;
             }
             Some(_) => {}

@@ -5,7 +5,7 @@
 
 use norn_env::{
     clock::Duration,
-    rescue::{Kind, Work},
+    stall::{Kind, Work},
 };
 use norn_partition::partition::{awaits_partition, View};
 

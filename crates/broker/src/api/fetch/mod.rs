@@ -28,7 +28,7 @@ use norn_core::metadata::Endpoint;
 use norn_env::{
     clock::{self, Duration, Instant},
     disk::File,
-    rescue, select,
+    select, stall,
     sync::Mutex,
     task::{self, Shutdown},
 };
@@ -329,7 +329,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
             () = active.client.memory_recalled(began) => break,
             is_woken = wakeup.wait(has_unresolved, rules_changed, deadline) => is_woken,
         };
-        rescue::inspect(|| {
+        stall::inspect(|| {
             if !wakeup.is_interrupted() {
                 lost_wakeups::report(&active.session.lock().subscriptions, &collector);
             }

@@ -140,8 +140,8 @@ async fn read_offsets(
         let query =
             coordinator.query(deadline, move |groups| groups.committed(after.as_ref(), most, &*image));
         let response = query.await?;
-        let answer = await_response(response, deadline).await?;
-        let (part, last) = answer?;
+        let reply = await_response(response, deadline).await?;
+        let (part, last) = reply?;
         offsets.extend(part);
         if last.is_none() {
             return Ok(true);

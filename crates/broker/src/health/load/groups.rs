@@ -66,8 +66,8 @@ async fn count(
             state.list_groups(&StateFilter::default(), after.as_ref(), GROUPS_AT_ONCE)
         };
         let response = coordinator.query(deadline, read).await?;
-        let answer = await_response(response, deadline).await?;
-        let (listed, last) = answer?;
+        let reply = await_response(response, deadline).await?;
+        let (listed, last) = reply?;
         for group in &listed {
             *counts.entry((group.kind.name(), group.state)).or_default() += 1;
         }

@@ -218,8 +218,8 @@ async fn reassignments(run: &mut Run) {
             ReassignableTopic::default().with_name(topic_name(name)).with_partitions(partitions)
         };
         let partitions = [(0, Some(&[1][..])), (1, Some(&[2])), (0, Some(&[])), (0, None), (99, Some(&[1]))];
-        let asked = partitions.map(|(index, replicas)| partition(index, replicas));
-        let topics = vec![topic(TOPIC, asked.into()), topic(MISSING, vec![partition(0, None)])];
+        let requested = partitions.map(|(index, replicas)| partition(index, replicas));
+        let topics = vec![topic(TOPIC, requested.into()), topic(MISSING, vec![partition(0, None)])];
         let request = AlterPartitionReassignmentsRequest::default().with_topics(topics);
         let response = run.ask(version, "some", request).await.unwrap();
         let results: Vec<i16> =

@@ -21,15 +21,15 @@ pub async fn all(run: &mut Run) {
             .with_subscribed_topic_names(Some(vec![topic_name(TOPIC), topic_name(MISSING)]))
             .with_topic_partitions(Some(vec![]));
         let member = loop {
-            let answer = run.ask(version, "join", request.clone()).await.unwrap();
-            if answer.error_code != ErrorCode::CoordinatorLoadInProgress.code() {
-                assert_eq!(answer.error_code, 0, "{answer:?}");
+            let response = run.ask(version, "join", request.clone()).await.unwrap();
+            if response.error_code != ErrorCode::CoordinatorLoadInProgress.code() {
+                assert_eq!(response.error_code, 0, "{response:?}");
                 request = member
                     .clone()
-                    .with_member_id(answer.member_id.unwrap())
-                    .with_member_epoch(answer.member_epoch);
+                    .with_member_id(response.member_id.unwrap())
+                    .with_member_epoch(response.member_epoch);
                 if let Some(assigned) =
-                    answer.assignment.iter().flat_map(|assignment| &assignment.topic_partitions).next()
+                    response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions).next()
                 {
                     assert_eq!((assigned.topic_id, &assigned.partitions[..]), (run.topic_id, &[0, 1][..]));
                     break request;

@@ -60,10 +60,10 @@ async fn join_and_leave(run: &mut Run) {
             .with_member_id(str_bytes("m"))
             .with_subscribed_topic_names(Some(vec![topic_name(TOPIC), topic_name(MISSING)]));
         loop {
-            let answer = run.ask(version, "join", request.clone()).await.unwrap();
-            assert_eq!(answer.error_code, 0, "{answer:?}");
-            request.member_epoch = answer.member_epoch;
-            if answer
+            let response = run.ask(version, "join", request.clone()).await.unwrap();
+            assert_eq!(response.error_code, 0, "{response:?}");
+            request.member_epoch = response.member_epoch;
+            if response
                 .assignment
                 .iter()
                 .flat_map(|assignment| &assignment.topic_partitions)

@@ -82,18 +82,18 @@ impl Validator {
     /// Validates a token. If its key is unknown, waits a few seconds at most for keys that were fetched after the call.
     pub async fn validate(&self, token: &str) -> Result<Token, TokenError> {
         let mut published = self.published.clone();
-        let asked_at = clock::now();
+        let requested_at = clock::now();
         loop {
             let Published { keys, fetched_at } = published.borrow_and_update().clone();
             let outcome = self.expected.validate_by(&self.audience_claim, token, &keys, clock::wall_ms());
             if !matches!(outcome, Err(TokenError::UnknownKey(_)))
-                || fetched_at.is_some_and(|at| at >= asked_at)
+                || fetched_at.is_some_and(|at| at >= requested_at)
             {
                 return outcome;
             }
             self.demand.notify_one();
             let fetched = task::wait(|| "the keys of the OAuth provider".into(), published.changed());
-            let deadline = asked_at + DEMAND_TIMEOUT;
+            let deadline = requested_at + DEMAND_TIMEOUT;
             let is_published = matches!(clock::timeout_at(deadline, fetched).await, Ok(Ok(())));
             if !is_published {
                 return outcome;

@@ -7,7 +7,7 @@ use norn_core::{
 use norn_env::clock::Instant;
 use norn_protocol::{fetch::Part, types::Offset};
 
-use super::{Acquire, Actor, Found, Offer, State, View};
+use super::{Acquire, Actor, LocatedBatches, Offer, State, View};
 
 /// With more offsets in flight, the state is not compared with the former one.
 const IN_FLIGHT_MAX: usize = 64;
@@ -103,7 +103,7 @@ impl Actor {
     }
 
     /// Checks the offer for a read, before it is sent.
-    pub(super) fn check_offer(&self, request: &Acquire, found: &Found, offer: &Offer) {
+    pub(super) fn check_offer(&self, request: &Acquire, found: &LocatedBatches, offer: &Offer) {
         let want = &request.want;
         let batches = found.spans.iter().filter(|span| span.has_records).count();
         let may_exceed = want.at_least_one_batch && batches == 1;

@@ -15,12 +15,13 @@ use norn_core::{
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
-    select, task,
+    select,
+    stall::{Awaited, Retries},
+    task,
 };
 use norn_node::{
     controller::Controller,
-    rpc::{ShareAnswer, ShareCall, ShareRequests},
+    rpc::{ShareCall, ShareCallResponse, ShareRequests},
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 
@@ -126,19 +127,19 @@ impl ShareStates {
 
         let mut calls = Vec::with_capacity(by_node.len());
         for (node, (positions, coordinators)) in &by_node {
-            let asked = positions.iter().map(|position| requests[*position].clone()).collect();
-            calls.push(self.call(*node, coordinators, asked, deadline));
+            let requested = positions.iter().map(|position| requests[*position].clone()).collect();
+            calls.push(self.call(*node, coordinators, requested, deadline));
         }
 
-        let answers = join_all(calls).await;
-        for ((positions, _), answer) in by_node.values().zip(answers) {
-            for (position, outcome) in positions.iter().zip(answer.unwrap_or_default()) {
+        let responses = join_all(calls).await;
+        for ((positions, _), response) in by_node.values().zip(responses) {
+            for (position, outcome) in positions.iter().zip(response.unwrap_or_default()) {
                 outcomes[*position] = outcome;
             }
         }
     }
 
-    /// Calls one broker. Ends without an answer when one of the coordinators moves, since a silent broker would take until the
+    /// Calls one broker. Ends without a response when one of the coordinators moves, since a silent broker would take until the
     /// deadline.
     async fn call(
         &self,
@@ -156,7 +157,7 @@ impl ShareStates {
         };
         let call = self.controller.calls().ask(node, ShareCall::new(requests), deadline);
         select! {
-            answer = call => answer.map(ShareAnswer::into_outcomes),
+            response = call => response.map(ShareCallResponse::into_outcomes),
             _ = moved => None,
         }
     }

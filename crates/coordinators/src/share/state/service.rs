@@ -9,7 +9,7 @@ use norn_core::{
 use norn_env::clock::Instant;
 use norn_node::{
     controller::Controller,
-    rpc::{Answer, Handler, ShareAnswer, ShareCall, ShareRequests},
+    rpc::{CallResult, Handler, ShareCall, ShareCallResponse, ShareRequests},
 };
 use norn_protocol::types::PartitionIndex;
 use tonic::Status;
@@ -42,7 +42,7 @@ impl ShareCoordinators {
 }
 
 impl Handler<ShareCall> for ShareCoordinators {
-    async fn handle(&self, call: ShareCall, deadline: Instant) -> Answer<ShareCall> {
+    async fn handle(&self, call: ShareCall, deadline: Instant) -> CallResult<ShareCall> {
         let requests = call.into_requests().ok_or_else(|| Status::invalid_argument("an unknown request"))?;
         let mut outcomes = vec![Err(StateError::Unavailable); requests.len()];
         let mut submitted = vec![];
@@ -60,6 +60,6 @@ impl Handler<ShareCall> for ShareCoordinators {
                 outcomes[position] = outcome;
             }
         }
-        Ok(ShareAnswer::new(outcomes))
+        Ok(ShareCallResponse::new(outcomes))
     }
 }

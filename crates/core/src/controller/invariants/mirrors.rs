@@ -65,12 +65,12 @@ fn is_copying(image: &Image, id: TopicId) -> bool {
     image.topic(id).and_then(|topic| topic.origin()).is_some_and(|origin| origin.is_copying())
 }
 
-fn check_defined(images: Images<'_>, asked: &Mirror) {
+fn check_defined(images: Images<'_>, requested: &Mirror) {
     let Images { before, after } = images;
-    let name = &asked.name;
+    let name = &requested.name;
     assert_eq!(
         after.mirror(name).map(|mirror| &mirror.options),
-        Some(&asked.options),
+        Some(&requested.options),
         "a mirror's options are stored"
     );
     let (Some(former), Some(next)) = (before.mirror(name), after.mirror(name)) else { return };
@@ -159,15 +159,15 @@ fn check_update(images: Images<'_>, update: &TopicUpdate, is_ok: bool) {
 
 fn check_promoted(images: Images<'_>, promotions: &[Promotion], is_forced: bool) {
     let Images { before, after } = images;
-    for asked in promotions {
-        let (Some(former), Some(next)) = (before.topic(asked.topic), after.topic(asked.topic)) else {
+    for requested in promotions {
+        let (Some(former), Some(next)) = (before.topic(requested.topic), after.topic(requested.topic)) else {
             continue;
         };
-        let is_measured =
-            is_copying(before, asked.topic) && Promotion::of(former, asked.ends.clone()) == *asked;
+        let is_measured = is_copying(before, requested.topic)
+            && Promotion::of(former, requested.ends.clone()) == *requested;
         assert!(
             is_forced || is_measured,
-            "a planned promotion requires the same leaders as when the end offsets were read: {asked:?}"
+            "a planned promotion requires the same leaders as when the end offsets were read: {requested:?}"
         );
         assert!(next.mirrored().is_none(), "a promoted topic must no longer be mirrored");
         let was_halted = former.origin().is_some_and(|origin| origin.halt().is_some());

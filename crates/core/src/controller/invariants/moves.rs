@@ -11,15 +11,19 @@ use crate::nodes::PlannedMove;
 pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response) {
     match request {
         Request::Reassign { moves, may_change_factor } => {
-            for (asked, is_ok) in outcomes(moves, response, |asked| (asked.topic, asked.partition)) {
-                let Some((former, next)) = images.partition((asked.topic, asked.partition)) else { continue };
-                let target = asked.target.as_deref().unwrap_or(former.original());
+            for (requested, is_ok) in
+                outcomes(moves, response, |requested| (requested.topic, requested.partition))
+            {
+                let Some((former, next)) = images.partition((requested.topic, requested.partition)) else {
+                    continue;
+                };
+                let target = requested.target.as_deref().unwrap_or(former.original());
                 check_target(former, next, is_ok.then_some(target));
                 assert!(
                     *may_change_factor
-                        || asked.target.is_none()
+                        || requested.target.is_none()
                         || next.target().len() == former.target().len(),
-                    "the replication factor changes only with permission: {asked:?}"
+                    "the replication factor changes only with permission: {requested:?}"
                 );
             }
         }

@@ -80,8 +80,8 @@ fn sender(request: &Request) -> Option<(NodeId, BrokerEpoch)> {
 
 fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, response: &Response) {
     let Images { before, after } = images;
-    if let (Request::RegisterBroker(asked), Response::BrokerRegistered { epoch }) = (request, response) {
-        return check_registration(images, asked, *epoch);
+    if let (Request::RegisterBroker(requested), Response::BrokerRegistered { epoch }) = (request, response) {
+        return check_registration(images, requested, *epoch);
     }
     let Some((node, epoch)) = sender(request) else { return };
     assert_eq!(
@@ -132,28 +132,28 @@ fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, res
     }
 }
 
-fn check_registration(images: Images<'_>, asked: &Registration, epoch: BrokerEpoch) {
+fn check_registration(images: Images<'_>, requested: &Registration, epoch: BrokerEpoch) {
     let Images { before, after } = images;
-    let node = asked.node;
+    let node = requested.node;
     let registered = after.broker(node).map(|broker| (broker.incarnation, broker.epoch));
     assert_eq!(
         registered,
-        Some((asked.incarnation, epoch)),
+        Some((requested.incarnation, epoch)),
         "the response to a registration must contain the registered broker epoch"
     );
     let predecessor = before.broker(node);
-    if predecessor.is_some_and(|broker| broker.incarnation == asked.incarnation) {
+    if predecessor.is_some_and(|broker| broker.incarnation == requested.incarnation) {
         return assert!(before == after, "a repeated registration changes nothing");
     }
     assert_eq!(
         predecessor.map(|broker| broker.epoch),
-        asked.previous_epoch,
+        requested.previous_epoch,
         "a registration that names a stale previous epoch must be rejected"
     );
-    assert!(asked.features.supports(before.feature_level().0), "each node supports the feature level");
+    assert!(requested.features.supports(before.feature_level().0), "each node supports the feature level");
 
     let Some(predecessor) = predecessor else { return };
-    let has_former_disk = predecessor.directories.iter().any(|id| asked.directories.contains(id));
+    let has_former_disk = predecessor.directories.iter().any(|id| requested.directories.contains(id));
     let report = if has_former_disk { before.reach_report(node) } else { None };
     assert_eq!(
         after.reach_report(node),
@@ -164,8 +164,8 @@ fn check_registration(images: Images<'_>, asked: &Registration, epoch: BrokerEpo
         let (Some(directory), Some(topic)) = (former.directory_on(node), before.topic(id.0)) else {
             continue;
         };
-        let has_files = asked.directories.contains(&directory) || (directory.is_nil() && has_former_disk);
-        let mode = asked.lost_unsynced.map(|own| flush_mode(before, topic, node, own));
+        let has_files = requested.directories.contains(&directory) || (directory.is_nil() && has_former_disk);
+        let mode = requested.lost_unsynced.map(|own| flush_mode(before, topic, node, own));
         if has_files && mode != Some(FlushMode::Async) {
             images.check_stays_electable(id.0, former, next, node);
         } else {
@@ -186,8 +186,8 @@ fn check_topics(images: Images<'_>, request: &Request, response: &Response) {
             check_created(images, std::slice::from_ref(topic), results);
         }
         (Request::CreatePartitions { topics, .. }, _) => {
-            for (asked, is_ok) in outcomes(topics, response, |asked| asked.name.clone()) {
-                check_grown(images, asked, is_ok);
+            for (requested, is_ok) in outcomes(topics, response, |requested| requested.name.clone()) {
+                check_grown(images, requested, is_ok);
             }
         }
         (Request::DeleteTopics { ids }, _) => {
@@ -234,8 +234,8 @@ fn check_other_durability(partition: &Partition, min_isr: usize) {
 fn check_created(images: Images<'_>, topics: &[CreatableTopic], results: &[Result<CreatedTopic, Failure>]) {
     let expected = images.before.topic_count() + results.iter().flatten().count();
     assert_eq!(images.after.topic_count(), expected, "the results say which topics were created");
-    for (asked, result) in topics.iter().zip(results).take(ITEMS_CHECKED_MAX) {
-        let (Ok(created), Some(topic)) = (result, images.after.topic(asked.id)) else { continue };
+    for (requested, result) in topics.iter().zip(results).take(ITEMS_CHECKED_MAX) {
+        let (Ok(created), Some(topic)) = (result, images.after.topic(requested.id)) else { continue };
         let stored = CreatedTopic {
             id: topic.id,
             partitions: topic.partition_count(),
@@ -244,26 +244,26 @@ fn check_created(images: Images<'_>, topics: &[CreatableTopic], results: &[Resul
         };
         assert_eq!(*created, stored, "the result describes the new topic");
         assert!(
-            [-1, stored.partitions].contains(&asked.partitions)
-                && [-1, stored.replication_factor].contains(&asked.replication_factor)
-                && asked.configs.iter().all(|(name, _)| topic.configs.contains_key(name)),
-            "a topic is created as requested: {asked:?} gives {stored:?}"
+            [-1, stored.partitions].contains(&requested.partitions)
+                && [-1, stored.replication_factor].contains(&requested.replication_factor)
+                && requested.configs.iter().all(|(name, _)| topic.configs.contains_key(name)),
+            "a topic is created as requested: {requested:?} gives {stored:?}"
         );
-        for (index, replicas) in &asked.assignments {
+        for (index, replicas) in &requested.assignments {
             let stored = topic.partition(*index).map(|partition| &partition.replicas);
             assert_eq!(stored, Some(replicas), "a manual assignment is kept");
         }
     }
 }
 
-fn check_grown(images: Images<'_>, asked: &PartitionsToCreate, is_ok: bool) {
-    let topics = [images.before, images.after].map(|image| image.topic_by_name(&asked.name));
+fn check_grown(images: Images<'_>, requested: &PartitionsToCreate, is_ok: bool) {
+    let topics = [images.before, images.after].map(|image| image.topic_by_name(&requested.name));
     let [Some(former), Some(next)] = topics else { return };
     if !is_ok {
         return assert_eq!(former, next, "a rejected CreatePartitions request must not change the topic");
     }
     assert!(former.mirrored().is_none(), "only its mirror adds partitions to a mirrored topic");
-    assert_eq!(next.partition_count(), asked.total, "a topic grows to the requested size");
+    assert_eq!(next.partition_count(), requested.total, "a topic grows to the requested size");
 
     let is_copy = images.after.tier_store().is_some_and(|store| store.is_superseded || store.is_inherited);
     for (index, partition) in next.partitions().skip(former.partitions().len()) {

@@ -29,13 +29,13 @@ impl StepBefore {
             header: None,
             sessions: SessionsBefore::new(leadership, event),
         };
-        if let Event::Requested(asked) = event {
+        if let Event::Requested(requested) = event {
             before.unanswered += 1;
-            if asked.request.validate_only() {
+            if requested.request.validate_only() {
                 before.may_propose = false;
-            } else if !matches!(asked.request, Request::RegisterBroker(_)) {
-                before.header = asked.header;
-                before.may_propose = !is_known(controller, asked.header);
+            } else if !matches!(requested.request, Request::RegisterBroker(_)) {
+                before.header = requested.header;
+                before.may_propose = !is_known(controller, requested.header);
             }
         }
         before
@@ -47,7 +47,7 @@ impl StepBefore {
         let mut has_proposed = false;
         for action in actions {
             match action {
-                Action::Answer { confirm, .. } => {
+                Action::Respond { confirm, .. } => {
                     let is_safe = self.is_commit || (*confirm && self.in_flight == 0 && !has_proposed);
                     assert!(
                         is_safe,
@@ -85,11 +85,11 @@ impl StepBefore {
 
 fn unanswered(controller: &Controller) -> usize {
     let Some(leadership) = &controller.leadership else { return 0 };
-    let decided: usize = leadership.in_flight.iter().map(|batch| batch.answers.len()).sum();
+    let decided: usize = leadership.in_flight.iter().map(|batch| batch.responses.len()).sum();
     decided + leadership.sessions.successors()
 }
 
 fn is_known(controller: &Controller, header: Option<RequestHeader>) -> bool {
-    let asked = controller.leadership.as_ref().zip(header);
-    asked.is_some_and(|(leadership, header)| leadership.known(&header).is_some())
+    let requested = controller.leadership.as_ref().zip(header);
+    requested.is_some_and(|(leadership, header)| leadership.known(&header).is_some())
 }

@@ -77,15 +77,15 @@ fn is_current(image: &Image, store: TierStore, request: &TierRequest) -> bool {
     let owner = image.tier_owner().epoch;
     match request {
         TierRequest::RegisterStore { replaces, .. } => *replaces == Some(store.id) && !image.uses_store(),
-        TierRequest::Claim { present, takes_over, .. } => {
-            *present == store.claim && *takes_over == store.is_superseded
+        TierRequest::RaiseFencingToken { present, takes_over, .. } => {
+            *present == store.fencing_token && *takes_over == store.is_superseded
         }
         TierRequest::Acquire { present, takes_over, .. } => {
             *present == owner && *takes_over == store.is_superseded
         }
         TierRequest::Purged(_) | TierRequest::Reach(_) | TierRequest::Commit(_) => true,
         _ if store.is_superseded => false,
-        TierRequest::Yield(seen) => *seen > store.claim,
+        TierRequest::Yield(seen) => *seen > store.fencing_token,
         TierRequest::Resign(epoch) => *epoch == owner,
         TierRequest::Deleted(topic) => image.topic(*topic).is_none(),
         TierRequest::Purge { topic, before_ms } => image.tier_purged_ms(*topic) < Some(*before_ms),
@@ -102,7 +102,7 @@ fn check_ownership(images: Images<'_>, former: TierStore, next: TierStore) {
         return;
     }
     assert!(
-        next.claim >= former.claim,
+        next.fencing_token >= former.fencing_token,
         "the fencing token (claim) must never decrease: {former:?} to {next:?}"
     );
     let takes_over = former.is_superseded && !next.is_superseded;

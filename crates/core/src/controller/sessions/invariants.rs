@@ -75,8 +75,8 @@ impl SessionsBefore {
                     sessions.map(|(node, session)| (*node, Summary::new(session))).collect(),
                 ))
             }
-            Event::Requested(ref asked) => {
-                let id = asked.header?.id;
+            Event::Requested(ref requested) => {
+                let id = requested.header?.id;
                 Some(SessionsBefore::Request { node: id.node, epoch: id.broker_epoch })
             }
             Event::Session { node, broker_epoch, event } => {

@@ -136,9 +136,9 @@ fn a_broker_needs_an_authorizer_once_another_may_enforce_acls() {
         }
         assert_eq!(State::restore(cluster.state.snapshot(64)).unwrap(), cluster.state);
 
-        let asked = with_mode(if is_new { 2 } else { 1 }, 2, None).at_level(level);
-        assert_eq!(asked.authorization.is_some(), level == Level::SAFE_DEFAULTS);
-        let checked = crate::controller::acls::check_registration(cluster.state.image(), &asked);
+        let requested = with_mode(if is_new { 2 } else { 1 }, 2, None).at_level(level);
+        assert_eq!(requested.authorization.is_some(), level == Level::SAFE_DEFAULTS);
+        let checked = crate::controller::acls::check_registration(cluster.state.image(), &requested);
         assert_eq!(checked.is_err(), is_refused, "level {level}, {mode:?}, {has_acls}, {is_new}");
     }
 }
@@ -146,16 +146,16 @@ fn a_broker_needs_an_authorizer_once_another_may_enforce_acls() {
 #[test]
 fn a_broker_adds_its_settings_to_its_registration_once_the_level_allows() {
     let mut cluster = at_level(FeatureLevel::SAFEGUARDS);
-    let asked = with_mode(1, 1, Some(Mode::Enforce));
-    cluster.start(Request::RegisterBroker(asked.at_level(FeatureLevel::SAFEGUARDS)));
+    let requested = with_mode(1, 1, Some(Mode::Enforce));
+    cluster.start(Request::RegisterBroker(requested.at_level(FeatureLevel::SAFEGUARDS)));
     assert!(!cluster.state.image().has_secured_broker());
     assert_eq!(cluster.ask(Request::CreateAcls { acls: vec![acl("a")] }), Response::Done);
     assert!(cluster.state.image().has_secured_broker());
 
-    let node = asked.node;
+    let node = requested.node;
     let epoch = cluster.state.image().broker(node).unwrap().epoch;
     let retention = RetentionDefaults::of_file(&Default::default(), std::time::Duration::from_secs(1));
-    let complete = Registration { retention: Some(Box::new(retention)), ..asked };
+    let complete = Registration { retention: Some(Box::new(retention)), ..requested };
     let report = |epoch| complete.clone().completion(epoch).unwrap();
     assert_eq!(report(epoch).level(), FeatureLevel::SAFE_DEFAULTS);
     assert!(matches!(cluster.ask(report(epoch)), Response::Failed(_)));

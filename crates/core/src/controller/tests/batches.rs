@@ -46,8 +46,8 @@ fn commit_each(cluster: &mut Cluster, request: Request) -> usize {
         assert!(entry.len() < 300 << 10, "{}", entry.len());
         cluster.commit(&entry);
         check_image(cluster.image());
-        let answers = cluster.step(Event::Committed { batch });
-        assert_eq!(answers.len(), usize::from(number == count), "the answer comes after the last batch");
+        let responses = cluster.step(Event::Committed { batch });
+        assert_eq!(responses.len(), usize::from(number == count), "the answer comes after the last batch");
     }
     count
 }
@@ -179,7 +179,7 @@ fn validate_only_writes_nothing_and_sees_earlier_items_of_its_own_request() {
     let request = Request::CreatePartitions { topics: vec![grown(4), grown(4)], validate_only: true };
     let Response::Items(items) = cluster.ask(request) else { panic!() };
     assert!(items[0].is_ok());
-    let no_increase = ControllerError::NoIncrease { name: "there".to_owned(), current: 4, asked: 4 };
+    let no_increase = ControllerError::NoIncrease { name: "there".to_owned(), current: 4, requested: 4 };
     assert_eq!(items[1], Err(failed(no_increase)));
 
     let wanted = Wanted::Edited(vec![edit("retention.ms", ConfigOp::Set, Some("5"))]);

@@ -1,4 +1,4 @@
-//! Founding, registrations, fencing, producer ids.
+//! Bootstrap, registrations, fencing, producer ids.
 
 use norn_protocol::types::ProducerId;
 

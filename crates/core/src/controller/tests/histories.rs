@@ -49,7 +49,7 @@ struct InFlight {
     names: Names,
 }
 
-/// A request without its answer.
+/// A request without its response.
 struct Pending {
     id: Option<RequestId>,
     /// How many batches of this term are to be committed before it may be answered.
@@ -67,7 +67,7 @@ struct World {
     /// Batches of this term that were proposed, and that are committed.
     proposed: u64,
     committed: u64,
-    pending: BTreeMap<Ticket, Pending>,
+    pending: BTreeMap<CorrelationId, Pending>,
     /// The naive models of what is committed, and of what is in flight too.
     names: Names,
     speculative: Names,
@@ -160,10 +160,10 @@ impl World {
     fn delayed(&mut self, registration: Registration) {
         let actions = self.cluster.submit(None, Request::RegisterBroker(registration));
         let pending = Pending { id: None, after: self.proposed, wrote: false, items: None };
-        self.pending.insert(Ticket(self.cluster.tickets), pending);
+        self.pending.insert(CorrelationId(self.cluster.request_count), pending);
         for action in actions {
             assert!(
-                matches!(action, Action::Answer { .. }),
+                matches!(action, Action::Respond { .. }),
                 "a delayed registration changes nothing: {action:?}"
             );
             self.answered(action);
@@ -178,7 +178,7 @@ impl World {
 
         let before = self.speculative().clone();
         let actions = self.cluster.request(header, request.clone());
-        let ticket = Ticket(self.cluster.tickets);
+        let correlation_id = CorrelationId(self.cluster.request_count);
         // Registrations are not kept in the window of the incarnation that they end.
         let header = if matches!(request, Request::RegisterBroker(_)) { None } else { header };
         let wrote = actions.iter().any(|action| matches!(action, Action::Propose { .. }));
@@ -190,7 +190,7 @@ impl World {
         let mut answered = vec![];
         answered.extend(actions.into_iter().filter_map(|action| self.proposed(action)));
         let id = header.map(|header| header.id);
-        self.pending.insert(ticket, Pending { id, after: self.proposed, wrote, items });
+        self.pending.insert(correlation_id, Pending { id, after: self.proposed, wrote, items });
         for action in answered {
             self.answered(action);
         }
@@ -213,11 +213,11 @@ impl World {
         !live || window.is_some_and(|window| !matches!(window.known(counter), Known::New))
     }
 
-    /// Takes an answer: not too early, one for each request, and the first outcome for a retry.
+    /// Takes a response: not too early, one for each request, and the first outcome for a retry.
     fn answered(&mut self, action: Action) {
-        let Action::Answer { ticket, response, confirm } = action else { panic!("{action:?}") };
+        let Action::Respond { correlation_id, response, confirm } = action else { panic!("{action:?}") };
         let Pending { id, after, wrote, items } =
-            self.pending.remove(&ticket).expect("one answer for each request");
+            self.pending.remove(&correlation_id).expect("one answer for each request");
         assert!(after <= self.committed, "an answer follows all that it was decided on");
         assert_eq!(confirm, !wrote, "an answer that wrote nothing needs the lead confirmed");
         assert!(!(wrote && matches!(response, Response::Failed(_))), "a request that fails writes nothing");
@@ -280,8 +280,8 @@ impl World {
 
     fn depose(&mut self, committed: usize) {
         for action in self.cluster.step(Event::Deposed) {
-            let Action::NotController { ticket } = action else { panic!("{action:?}") };
-            assert!(self.pending.remove(&ticket).is_some(), "one answer for each request");
+            let Action::NotController { correlation_id } = action else { panic!("{action:?}") };
+            assert!(self.pending.remove(&correlation_id).is_some(), "one answer for each request");
         }
         assert!(self.pending.is_empty(), "everything pending is answered");
         for _ in 0..committed {
@@ -314,7 +314,7 @@ impl World {
 proptest! {
     #![proptest_config(norn_test_size::config(256))]
     #[test]
-    fn whatever_is_asked_and_lost_all_nodes_agree_and_each_request_takes_effect_once(
+    fn whatever_is_requested_and_lost_all_nodes_agree_and_each_request_takes_effect_once(
         ops in prop::collection::vec(any_op(), 0..80),
     ) {
         let mut world = World::new();

@@ -10,7 +10,7 @@ use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::metadata::{Exclusions, FeatureLevel, Mirror, MirrorOptions};
 use crate::mirror::acceptance::{self, Unaccepted};
 use crate::mirror::definition::{self, Selection};
-use crate::mirror::difference::{Difference, DifferenceKind, Differences};
+use crate::mirror::incompatibility::{Incompatibilities, Incompatibility, IncompatibilityKind};
 use crate::mirror::topics::TopicChange;
 use crate::mirror::{acls, losses};
 
@@ -116,7 +116,7 @@ fn no_acl_follows_for_a_promoted_topic_that_is_deleted() {
 #[test]
 fn a_mistyped_word_accepts_nothing() {
     let cluster = mirroring();
-    let present: Differences = [numbered(0)].into_iter().collect();
+    let present: Incompatibilities = [numbered(0)].into_iter().collect();
     for word in ["taken:t1", "taken", "t0", "token:*", "*", "taken:t*", ""] {
         let words = ["taken:t0".to_owned(), word.to_owned()];
         assert!(acceptance::resolve(cluster.image(), "old", &present, &words).is_err(), "{word}");
@@ -124,22 +124,22 @@ fn a_mistyped_word_accepts_nothing() {
 }
 
 #[test]
-fn the_line_about_thousands_of_differences_is_short_and_its_example_is_one_word() {
+fn the_line_about_thousands_of_incompatibilities_is_short_and_its_example_is_one_word() {
     let all: Vec<_> = (0..3000)
-        .map(|number| Difference::new(DifferenceKind::Group, &format!("a'b {number}"), vec![], ""))
+        .map(|number| Incompatibility::new(IncompatibilityKind::Group, &format!("a'b {number}"), vec![], ""))
         .collect();
     let open = Unaccepted::of(&all.iter().collect::<Vec<_>>()).unwrap();
     assert!(open.to_string().contains("(3000 group)") && open.to_string().len() < 300, "{open}");
     assert_eq!(open.example(), r"'group:a'\''b 0'");
 }
 
-/// Two kinds of differences for each of the topics `t0` and `t1`, and one of the whole mirror.
-fn numbered(number: u8) -> Difference {
+/// Two kinds of incompatibilities for each of the topics `t0` and `t1`, and one of the whole mirror.
+fn numbered(number: u8) -> Incompatibility {
     let topic = format!("t{}", number % 2);
     match number {
-        0 | 1 => Difference::of_topic(DifferenceKind::Taken, &topic, ""),
-        2 | 3 => Difference::of_topic(DifferenceKind::Replicas, &topic, ""),
-        _ => Difference::new(DifferenceKind::Acls, "all", vec![], ""),
+        0 | 1 => Incompatibility::of_topic(IncompatibilityKind::Taken, &topic, ""),
+        2 | 3 => Incompatibility::of_topic(IncompatibilityKind::Replicas, &topic, ""),
+        _ => Incompatibility::new(IncompatibilityKind::Acls, "all", vec![], ""),
     }
 }
 
@@ -162,20 +162,20 @@ fn change() -> impl Strategy<Value = Change> {
 proptest! {
     #![proptest_config(norn_test_size::config(48))]
 
-    /// In each round the source has some differences, the supervisor may fail to look, and the operator may accept a kind.
+    /// In each round the source has some incompatibilities, the supervisor may fail to look, and the operator may accept a kind.
     #[test]
-    fn a_promotion_passes_exactly_if_each_last_seen_difference_of_its_topics_is_accepted(
+    fn a_promotion_passes_exactly_if_each_last_seen_incompatibility_of_its_topics_is_accepted(
         rounds in prop::collection::vec(
             (prop::option::of(prop::collection::btree_set(0..5_u8, 0..4)), prop::option::of(0..5_u8)),
             1..10,
         ),
     ) {
         let mut cluster = mirroring();
-        let mut known = Differences::default();
+        let mut known = Incompatibilities::default();
         let mut seen = BTreeSet::new();
         let mut accepted = BTreeSet::new();
         for (found, like) in rounds {
-            let mut present: Differences = found.iter().flatten().copied().map(numbered).collect();
+            let mut present: Incompatibilities = found.iter().flatten().copied().map(numbered).collect();
             present.carry_over(&known, |_| found.is_some());
             known = present.bounded(cluster.image(), "old");
             seen = found.unwrap_or(seen);
@@ -248,7 +248,7 @@ proptest! {
             }
 
             let image = cluster.image();
-            let lost: Differences = losses::differences(image, "old", &BTreeSet::new()).into_iter().collect();
+            let lost: Incompatibilities = losses::incompatibilities(image, "old", &BTreeSet::new()).into_iter().collect();
             let is_open = has_skipped && !is_accepted && !is_promoted;
             prop_assert_eq!(acceptance::open(image, "old", &lost).len(), usize::from(is_open));
             prop_assert_eq!(image.mirror_has_promoted("old", "t"), is_promoted);

@@ -12,7 +12,7 @@ use crate::metadata::{FeatureLevel, Mirror, MirrorOptions, Topic, TopicConfig};
 use crate::mirror::acls;
 use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::Selection;
-use crate::mirror::difference::Difference;
+use crate::mirror::incompatibility::Incompatibility;
 use crate::mirror::plan::Plan;
 use crate::mirror::status::{describe, Copies, Report};
 use crate::mirror::topics::{compare, Listed, Listing, SourceTopic, TopicChange};
@@ -48,8 +48,8 @@ fn described(replicas: usize, entries: &[Entry]) -> SourceSettings {
     SourceSettings::translate(replicas, all).unwrap()
 }
 
-fn names(differences: &[Difference]) -> Vec<&str> {
-    differences.iter().map(|difference| difference.name.as_str()).collect()
+fn names(incompatibilities: &[Incompatibility]) -> Vec<&str> {
+    incompatibilities.iter().map(|incompatibility| incompatibility.name.as_str()).collect()
 }
 
 impl Move {
@@ -176,24 +176,26 @@ fn a_delayed_creation_brings_no_promoted_topic_back() {
     moving.promote();
     let deletion = delete(moving.copy().id.0.as_u128());
     moving.cluster.ask(deletion);
-    assert!(moving.execute(delayed).differences.is_empty());
+    assert!(moving.execute(delayed).incompatibilities.is_empty());
     assert!(moving.cluster.image().topic_by_name("t").is_none());
 }
 
 #[test]
-fn a_repeated_growth_is_no_difference_and_a_rejected_one_names_the_way_out() {
+fn a_repeated_growth_is_no_incompatibility_and_a_rejected_one_names_the_way_out() {
     let mut moving = Move::to(1);
     moving.at_source("t", 1, described(1, &[]));
     moving.round();
     moving.at_source("t", 2, described(1, &[]));
     let repeated = moving.plan();
     moving.round();
-    assert!(moving.execute(repeated).differences.is_empty());
+    assert!(moving.execute(repeated).incompatibilities.is_empty());
 
     moving.at_source("t", 20_000, described(1, &[("message.format.version", "0.10.2-IV0", true)]));
-    let differences = moving.round().differences;
-    assert_eq!(names(&differences), ["format:t", "rejected:t:partitions"]);
-    assert!(differences.iter().all(|difference| difference.text.contains("this topic alone with --force")));
+    let incompatibilities = moving.round().incompatibilities;
+    assert_eq!(names(&incompatibilities), ["format:t", "rejected:t:partitions"]);
+    assert!(incompatibilities
+        .iter()
+        .all(|incompatibility| incompatibility.text.contains("this topic alone with --force")));
 }
 
 #[test]
@@ -248,7 +250,7 @@ fn each_selected_topic_is_copied_or_named() {
     assert_eq!(plan.new, ["Local", "c.d"]);
     assert!(plan.warnings()[0].starts_with("topic Local: another topic's name differs only in case"));
     assert_eq!(
-        names(&plan.differences),
+        names(&plan.incompatibilities),
         ["taken:a.b", "taken:local", "rejected:c_d", "rejected:huge", "rejected:lags"]
     );
     assert!(plan.errors.is_empty());
@@ -272,12 +274,12 @@ fn a_copy_gets_the_replicas_of_its_source_while_a_broker_is_down() {
     let mut moving = Move::to(3);
     moving.cluster.fence(3);
     moving.at_source("t", 1, described(3, &[("min.insync.replicas", "2", false)]));
-    assert!(moving.round().differences.is_empty());
+    assert!(moving.round().incompatibilities.is_empty());
     assert_eq!(moving.copy().replication_factor(), 3);
     assert_eq!(moving.own("min.insync.replicas"), Some("2"));
 
     moving.set_here("min.insync.replicas", "1");
-    assert_eq!(names(&moving.round().differences), ["setting:t:min.insync.replicas"]);
+    assert_eq!(names(&moving.round().incompatibilities), ["setting:t:min.insync.replicas"]);
     assert_eq!(moving.own("min.insync.replicas"), Some("1"));
 }
 
@@ -288,12 +290,12 @@ fn weaker_defaults_of_any_broker_differ_until_the_topic_overrides_them() {
     moving.start_with(2, "flush.mode", "async");
     moving.at_source("t", 1, described(1, &[("flush.messages", "1", true)]));
     assert_eq!(
-        names(&moving.round().differences),
+        names(&moving.round().incompatibilities),
         ["setting:t:unclean.leader.election.enable", "setting:t:flush.mode"]
     );
     moving.set_here("unclean.leader.election.enable", "false");
     moving.set_here("flush.mode", "sync");
-    assert!(moving.round().differences.is_empty());
+    assert!(moving.round().incompatibilities.is_empty());
 }
 
 #[test]
@@ -336,7 +338,7 @@ fn only_a_promoted_topic_inherits_and_only_if_all_defaults_are_known() {
 #[test]
 fn acls_differ_unless_each_broker_enforces_each_of_them() {
     let mut moving = Move::to(2);
-    let differences = |moving: &Move, principal: &str, unknown: usize| {
+    let incompatibilities = |moving: &Move, principal: &str, unknown: usize| {
         let acl = Acl {
             principal: principal.to_owned(),
             resource_type: ResourceType::Topic,
@@ -346,18 +348,18 @@ fn acls_differ_unless_each_broker_enforces_each_of_them() {
             operation: Operation::Read,
             permission: Permission::Deny,
         };
-        acls::differences(moving.cluster.image(), &moving.defaults(), &BTreeSet::from([acl]), unknown)
+        acls::incompatibilities(moving.cluster.image(), &moving.defaults(), &BTreeSet::from([acl]), unknown)
     };
     for broker in 1..=2 {
-        assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:authorizer"]);
+        assert_eq!(names(&incompatibilities(&moving, "User:a", 0)), ["acls:authorizer"]);
         moving.start_with(broker, "authorizer.class.name", "StandardAuthorizer");
     }
-    assert!(differences(&moving, "User:a", 0).is_empty());
-    assert_eq!(names(&differences(&moving, "RedpandaRole:a", 1)), ["acls:unknown", "acls:unmatched"]);
+    assert!(incompatibilities(&moving, "User:a", 0).is_empty());
+    assert_eq!(names(&incompatibilities(&moving, "RedpandaRole:a", 1)), ["acls:unknown", "acls:unmatched"]);
     moving.start_with(2, "allow.everyone.if.no.acl.found", "true");
-    assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:allow.everyone.if.no.acl.found"]);
+    assert_eq!(names(&incompatibilities(&moving, "User:a", 0)), ["acls:allow.everyone.if.no.acl.found"]);
     moving.start_with(2, "authorizer.mode", "audit");
-    assert_eq!(names(&differences(&moving, "User:a", 0)), ["acls:authorizer"]);
+    assert_eq!(names(&incompatibilities(&moving, "User:a", 0)), ["acls:authorizer"]);
 }
 
 fn entries() -> impl Strategy<Value = Vec<Entry>> {
@@ -382,7 +384,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(64) })]
 
     #[test]
-    fn one_round_is_enough_and_its_differences_were_foreseen(
+    fn one_round_is_enough_and_its_incompatibilities_were_foreseen(
         has_old_copy in any::<bool>(),
         brokers in 1..4_i32,
         replicas in 1..4_usize,
@@ -394,11 +396,11 @@ proptest! {
         }
         for (partitions, entries) in history {
             moving.at_source("t", partitions, described(replicas, &entries));
-            let foreseen = moving.round().differences;
+            let foreseen = moving.round().incompatibilities;
             let next = moving.plan();
             prop_assert!(next.updates.is_empty());
             prop_assert_eq!(foreseen.is_empty(), moving.copy().replication_factor() >= replicas);
-            prop_assert_eq!(foreseen, next.differences);
+            prop_assert_eq!(foreseen, next.incompatibilities);
         }
         moving.assert_restores();
         moving.promote();

@@ -85,7 +85,7 @@ struct Cluster {
     state: State,
     index: u64,
     term: u64,
-    tickets: u64,
+    request_count: u64,
 }
 
 /// What came of a request.
@@ -105,7 +105,7 @@ impl Cluster {
         let mut actions = vec![];
         controller.step(Event::Elected { term: 1, state: state.clone() }, &mut actions);
         assert!(actions.is_empty() && controller.is_leading());
-        Cluster { controller, state, index: 0, term: 1, tickets: 0 }
+        Cluster { controller, state, index: 0, term: 1, request_count: 0 }
     }
 
     /// Brokers 1 to `brokers` that serve, in the epochs of the same numbers, with incarnations likewise.
@@ -148,7 +148,7 @@ impl Cluster {
         assert!(self.image().broker(NodeId(node)).unwrap().fenced);
     }
 
-    /// Commits what an event led to that has no answer; gives everything else.
+    /// Commits what an event led to that has no response; gives everything else.
     fn commit_all(&mut self, actions: Vec<Action>) -> Vec<Action> {
         let mut others = vec![];
         for action in actions {
@@ -204,8 +204,12 @@ impl Cluster {
     }
 
     fn submit(&mut self, header: Option<RequestHeader>, request: Request) -> Vec<Action> {
-        self.tickets += 1;
-        self.step(Event::Requested(Asked { ticket: Ticket(self.tickets), header, request }))
+        self.request_count += 1;
+        self.step(Event::Requested(IncomingRequest {
+            correlation_id: CorrelationId(self.request_count),
+            header,
+            request,
+        }))
     }
 
     /// Applies an entry to what is committed, as all nodes do.
@@ -217,14 +221,14 @@ impl Cluster {
         batch
     }
 
-    /// Commits all that a request led to, and takes its answer.
+    /// Commits all that a request led to, and takes its response.
     fn run_actions(&mut self, actions: Vec<Action>) -> Asking {
-        let ticket = Ticket(self.tickets);
+        let correlation_id = CorrelationId(self.request_count);
         let mut batches = vec![];
-        let mut answers = vec![];
+        let mut responses = vec![];
         let mut take = |action| match action {
-            Action::Answer { ticket: of, response, confirm } if of == ticket => {
-                answers.push((response, confirm))
+            Action::Respond { correlation_id: of, response, confirm } if of == correlation_id => {
+                responses.push((response, confirm))
             }
             other => panic!("{other:?}"),
         };
@@ -247,7 +251,7 @@ impl Cluster {
             actions.into_iter().for_each(&mut take);
         }
         invariants::check_leaders(self.image());
-        let [(response, confirm)] = &answers[..] else { panic!("{answers:?}") };
+        let [(response, confirm)] = &responses[..] else { panic!("{responses:?}") };
         Asking { response: response.clone(), confirm: *confirm, batches }
     }
 

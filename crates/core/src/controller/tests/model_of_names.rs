@@ -61,14 +61,14 @@ impl Names {
         Some(done)
     }
 
-    fn create(&mut self, image: &Image, asked: &CreatableTopic) -> bool {
-        let collides = |other: &String| other.replace('.', "_") == asked.name.replace('.', "_");
-        if asked.name.contains(' ') || self.topics.keys().any(collides) {
+    fn create(&mut self, image: &Image, requested: &CreatableTopic) -> bool {
+        let collides = |other: &String| other.replace('.', "_") == requested.name.replace('.', "_");
+        if requested.name.contains(' ') || self.topics.keys().any(collides) {
             return false;
         }
 
         let mut configs = BTreeMap::new();
-        for (name, value) in &asked.configs {
+        for (name, value) in &requested.configs {
             let value = value.as_ref().expect("no setting without a value is generated");
             if name == "nope" || value == "soon" {
                 return false;
@@ -76,11 +76,14 @@ impl Names {
             configs.insert(name.clone(), value.clone());
         }
 
-        let (partitions, factor) = match asked.assignments.first() {
+        let (partitions, factor) = match requested.assignments.first() {
             None => {
-                let partitions = if asked.partitions == -1 { 2 } else { asked.partitions as usize };
-                let factor =
-                    if asked.replication_factor == -1 { 1 } else { asked.replication_factor as usize };
+                let partitions = if requested.partitions == -1 { 2 } else { requested.partitions as usize };
+                let factor = if requested.replication_factor == -1 {
+                    1
+                } else {
+                    requested.replication_factor as usize
+                };
                 if !can_place(image, factor) {
                     return false;
                 }
@@ -95,23 +98,23 @@ impl Names {
                     let can_serve = replicas.iter().any(is_active);
                     replicas.len() == first.len() && known && can_serve && distinct.len() == replicas.len()
                 };
-                if !asked.assignments.iter().all(|(_, replicas)| good(replicas)) {
+                if !requested.assignments.iter().all(|(_, replicas)| good(replicas)) {
                     return false;
                 }
-                (asked.assignments.len(), first.len())
+                (requested.assignments.len(), first.len())
             }
         };
         if partitions == 0 || factor == 0 {
             return false;
         }
-        self.topics.insert(asked.name.clone(), Named { id: asked.id, partitions, factor, configs });
+        self.topics.insert(requested.name.clone(), Named { id: requested.id, partitions, factor, configs });
         true
     }
 
-    fn grow(&mut self, image: &Image, asked: &PartitionsToCreate) -> bool {
-        match self.topics.get_mut(&asked.name) {
-            Some(topic) if asked.total as usize > topic.partitions && can_place(image, topic.factor) => {
-                topic.partitions = asked.total as usize;
+    fn grow(&mut self, image: &Image, requested: &PartitionsToCreate) -> bool {
+        match self.topics.get_mut(&requested.name) {
+            Some(topic) if requested.total as usize > topic.partitions && can_place(image, topic.factor) => {
+                topic.partitions = requested.total as usize;
                 true
             }
             _ => false,
@@ -124,10 +127,10 @@ impl Names {
         self.topics.len() < before
     }
 
-    fn alter(&mut self, asked: &ResourceEdits) -> bool {
-        let ConfigTarget::Topic(name) = &asked.target else { return false };
+    fn alter(&mut self, requested: &ResourceEdits) -> bool {
+        let ConfigTarget::Topic(name) = &requested.target else { return false };
         let Some(topic) = self.topics.get_mut(name) else { return false };
-        match &asked.wanted {
+        match &requested.wanted {
             Wanted::Exactly(wanted) => {
                 topic.configs.clear();
                 let wanted = wanted.iter().map(|(name, value)| (name.clone(), value.clone().unwrap()));

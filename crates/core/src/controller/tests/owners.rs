@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
-use crate::tier::{Claim, OwnerEpoch};
+use crate::tier::{FencingToken, OwnerEpoch};
 
 /// One broker, and the tiered topics `t1` to `t3` with the ids 1 to 3.
 fn tiered() -> Cluster {
@@ -46,7 +46,12 @@ fn epoch(number: u64) -> OwnerEpoch {
 }
 
 fn acquire(present: u64, next: OwnerEpoch, takes_over: bool) -> TierRequest {
-    TierRequest::Acquire { present: epoch(present), next, claim: Claim(next.number), takes_over }
+    TierRequest::Acquire {
+        present: epoch(present),
+        next,
+        fencing_token: FencingToken(next.number),
+        takes_over,
+    }
 }
 
 fn purge(topic: u128, before_ms: i64) -> TierRequest {
@@ -83,12 +88,12 @@ fn a_request_that_was_decided_on_other_metadata_does_nothing() {
 }
 
 #[test]
-fn the_epoch_after_a_restart_keeps_tiers_deletions_and_a_higher_claim() {
+fn the_epoch_after_a_restart_keeps_tiers_deletions_and_a_higher_fencing_token() {
     let mut cluster = owner();
     cluster.item(delete(2)).unwrap();
     assert!(writes(
         &mut cluster,
-        TierRequest::Claim { present: Claim(1), next: Claim(9), takes_over: false }
+        TierRequest::RaiseFencingToken { present: FencingToken(1), next: FencingToken(9), takes_over: false }
     ));
     let store = cluster.image().tier_store();
     assert!(writes(&mut cluster, acquire(1, epoch(2), false)));
@@ -161,7 +166,7 @@ fn a_recovered_cluster_switches_tiering_off_only_after_its_take_over() {
     let mut cluster = owner();
     cluster.item(switch_off("t2")).unwrap();
     // This request writes the same records as a recovery.
-    assert!(writes(&mut cluster, TierRequest::Yield(Claim(7))));
+    assert!(writes(&mut cluster, TierRequest::Yield(FencingToken(7))));
     let recovered = tier(&cluster, 1);
 
     let consent = [edit("remote.log.delete.on.disable", ConfigOp::Set, Some("true"))];

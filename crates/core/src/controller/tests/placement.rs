@@ -24,14 +24,14 @@ proptest! {
         let distinct_racks = racks.iter().collect::<BTreeSet<_>>().len();
         for (index, (partitions, factor)) in topics.into_iter().enumerate() {
             let replication_factor = factor.min(racks.len() as i16);
-            let asked = CreatableTopic { partitions, replication_factor, ..plain(&format!("t{index}")) };
+            let requested = CreatableTopic { partitions, replication_factor, ..plain(&format!("t{index}")) };
             // Equal images, equal assignments.
             let mut twin = Cluster::with(settings());
             twin.state = cluster.state.clone();
             twin.index = cluster.index;
             twin.elect();
-            twin.create(asked.clone()).unwrap();
-            cluster.create(asked).unwrap();
+            twin.create(requested.clone()).unwrap();
+            cluster.create(requested).unwrap();
             prop_assert_eq!(&twin.state, &cluster.state);
 
             let topic = cluster.image().topic_by_name(&format!("t{index}")).unwrap();
@@ -54,15 +54,15 @@ proptest! {
     ) {
         let mut cluster = Cluster::with_brokers(brokers);
         let even = topics.iter().all(|(_, factor)| factor.is_none());
-        let asked: Vec<_> = topics.into_iter().enumerate().map(|(index, (partitions, factor))| {
+        let requested: Vec<_> = topics.into_iter().enumerate().map(|(index, (partitions, factor))| {
             let replication_factor = factor.unwrap_or(common).min(brokers as i16);
             CreatableTopic { partitions, replication_factor, ..plain(&format!("t{index}")) }
         }).collect();
         if together {
-            let _ = cluster.ask(create_all(asked));
+            let _ = cluster.ask(create_all(requested));
         } else {
-            for asked in asked {
-                let _ = cluster.create(asked).unwrap();
+            for requested in requested {
+                let _ = cluster.create(requested).unwrap();
             }
         }
 

@@ -156,10 +156,10 @@ pub fn aim(image: &Image, request: &mut Request) {
         | Request::SetDirectories { node, broker_epoch, .. }
         | Request::AllocateProducerIds { node, broker_epoch, .. } => *broker_epoch = epoch_of(node),
         Request::Reassign { moves, .. } => {
-            for asked in moves {
-                let Some(found) = aimed(&asked.topic) else { continue };
-                asked.topic = found.id;
-                if let Some(target) = &mut asked.target {
+            for requested in moves {
+                let Some(found) = aimed(&requested.topic) else { continue };
+                requested.topic = found.id;
+                if let Some(target) = &mut requested.target {
                     target.truncate(found.replication_factor());
                 }
             }

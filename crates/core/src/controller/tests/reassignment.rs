@@ -13,8 +13,9 @@ pub(super) fn form() -> Request {
 }
 
 pub(super) fn reassign(topic: u128, target: Option<&[i32]>, may_change_factor: bool) -> Request {
-    let asked = PartitionMove { topic: id(topic), partition: PartitionIndex(0), target: target.map(nodes) };
-    Request::Reassign { moves: vec![asked], may_change_factor }
+    let requested =
+        PartitionMove { topic: id(topic), partition: PartitionIndex(0), target: target.map(nodes) };
+    Request::Reassign { moves: vec![requested], may_change_factor }
 }
 
 fn min_isr(count: usize) -> Request {
@@ -205,7 +206,7 @@ fn run(cluster: &mut Cluster, op: Op) {
         }
         Op::Stop(node) => end_shutdown(node, cluster.epoch_of(node)),
         Op::Restart(node) => {
-            let incarnation = 1_000 + u128::from(cluster.tickets);
+            let incarnation = 1_000 + u128::from(cluster.request_count);
             checked(cluster, register(node, incarnation));
             unfence(node, cluster.epoch_of(node))
         }

@@ -89,11 +89,11 @@ fn a_change_is_decided_on_those_that_are_in_flight() {
     assert!(stale.is_empty(), "its answer waits for what it was decided on");
     cluster.commit(entry);
 
-    let answers = cluster.step(Event::Committed { batch: *batch });
-    let [Action::Answer { confirm: false, .. }, Action::Answer { response, confirm: true, .. }] =
-        &answers[..]
+    let responses = cluster.step(Event::Committed { batch: *batch });
+    let [Action::Respond { confirm: false, .. }, Action::Respond { response, confirm: true, .. }] =
+        &responses[..]
     else {
-        panic!("{answers:?}")
+        panic!("{responses:?}")
     };
     let error = ControllerError::StalePartitionEpoch { current: PartitionEpoch(1) };
     assert_eq!(response, &Response::Failed(failed(error)));

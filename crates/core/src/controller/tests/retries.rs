@@ -33,11 +33,11 @@ fn a_retry_of_what_is_in_flight_is_answered_once_that_is_committed() {
     let [Action::Propose { batch, entry, .. }] = &first[..] else { panic!("{first:?}") };
     assert!(cluster.request(header(1, 1, 1, 0), allocate(1, 1, 10)).is_empty());
     cluster.commit(entry);
-    let answers = cluster.step(Event::Committed { batch: *batch });
-    let responses: Vec<_> = answers
+    let replies = cluster.step(Event::Committed { batch: *batch });
+    let responses: Vec<_> = replies
         .into_iter()
         .map(|action| match action {
-            Action::Answer { response, .. } => response,
+            Action::Respond { response, .. } => response,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -126,25 +126,27 @@ fn a_sender_that_never_says_what_it_has_is_stopped() {
 }
 
 #[test]
-fn a_deposed_controller_answers_everything_pending_as_unknown_and_decides_nothing() {
+fn a_deposed_controller_responds_to_everything_pending_as_unknown_and_decides_nothing() {
     let mut cluster = Cluster::with_brokers(1);
     let first = cluster.request(None, allocate(1, 1, 10));
     assert!(matches!(&first[..], [Action::Propose { .. }]));
     assert!(cluster.request(None, allocate(1, 9, 10)).is_empty());
     assert_eq!(cluster.controller.in_flight(), 1);
-    let tickets: Vec<_> = cluster
+    let correlation_ids: Vec<_> = cluster
         .step(Event::Deposed)
         .into_iter()
         .map(|action| match action {
-            Action::NotController { ticket } => ticket.0,
+            Action::NotController { correlation_id } => correlation_id.0,
             other => panic!("{other:?}"),
         })
         .collect();
-    assert_eq!(tickets, [cluster.tickets - 1, cluster.tickets]);
+    assert_eq!(correlation_ids, [cluster.request_count - 1, cluster.request_count]);
     assert!(!cluster.controller.is_leading());
 
     let actions = cluster.request(None, Request::Barrier);
-    assert!(matches!(&actions[..], [Action::NotController { ticket }] if ticket.0 == cluster.tickets));
+    assert!(
+        matches!(&actions[..], [Action::NotController { correlation_id }] if correlation_id.0 == cluster.request_count)
+    );
     assert!(cluster.step(Event::Committed { batch: 0 }).is_empty());
     cluster.elect();
     assert_eq!(cluster.ask(allocate(1, 1, 10)), ids(0), "what was dropped was not carried out");

@@ -186,13 +186,13 @@ fn is_probe(actions: &[Action]) -> bool {
 }
 
 #[test]
-fn a_second_process_registers_only_if_the_first_does_not_answer() {
+fn a_second_process_registers_only_if_the_first_does_not_respond() {
     let mut cluster = Cluster::with_brokers(1);
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
     let actions = probed(&mut cluster, true);
     let duplicate = Response::Failed(failed(ControllerError::DuplicateRegistration { node: NodeId(1) }));
     assert!(
-        matches!(&actions[..], [Action::Answer { response, confirm: true, .. }] if *response == duplicate)
+        matches!(&actions[..], [Action::Respond { response, confirm: true, .. }] if *response == duplicate)
     );
     assert!(probed(&mut cluster, false).is_empty(), "nobody waits for it any more");
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
@@ -205,15 +205,17 @@ fn a_registration_that_waits_is_decided_by_whatever_ends_the_session() {
     let mut cluster = Cluster::with_brokers(1);
     assert!(is_probe(&succeed(&mut cluster, 7, Some(1))));
     let replaced = succeed(&mut cluster, 8, Some(1));
-    let first = Ticket(cluster.tickets - 1);
-    assert!(matches!(replaced[..], [Action::NotController { ticket }] if ticket == first));
+    let first = CorrelationId(cluster.request_count - 1);
+    assert!(matches!(replaced[..], [Action::NotController { correlation_id }] if correlation_id == first));
     let actions = cluster.silence(1);
     assert_eq!(cluster.run_actions(actions).response, Response::BrokerRegistered { epoch: BrokerEpoch(2) });
     assert_eq!(cluster.image().broker(NodeId(1)).unwrap().incarnation, Uuid::from_u128(8));
     assert!(matches!(succeed(&mut cluster, 9, Some(2))[..], [Action::Probe { .. }]));
-    let ticket = Ticket(cluster.tickets);
+    let correlation_id = CorrelationId(cluster.request_count);
     let actions = cluster.step(Event::Deposed);
-    assert!(matches!(actions[..], [Action::NotController { ticket: waiting }] if waiting == ticket));
+    assert!(
+        matches!(actions[..], [Action::NotController { correlation_id: waiting }] if waiting == correlation_id)
+    );
 }
 
 #[test]
@@ -238,7 +240,7 @@ fn a_registration_that_waits_for_a_removed_node_is_answered_when_its_id_is_taken
     cluster.ask(end_shutdown(2, 2));
     let restart = cluster.as_sent(register(2, 22));
     assert!(matches!(cluster.submit(None, restart)[..], [Action::Probe { .. }]));
-    let waiting = Ticket(cluster.tickets);
+    let waiting = CorrelationId(cluster.request_count);
 
     let node = NodeId(2);
     for step in
@@ -248,6 +250,6 @@ fn a_registration_that_waits_for_a_removed_node_is_answered_when_its_id_is_taken
     }
     let actions = cluster.request(None, register(2, 23));
     assert!(
-        matches!(actions[..], [Action::Propose { .. }, Action::NotController { ticket }] if ticket == waiting)
+        matches!(actions[..], [Action::Propose { .. }, Action::NotController { correlation_id }] if correlation_id == waiting)
     );
 }

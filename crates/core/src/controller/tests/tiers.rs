@@ -4,7 +4,7 @@ use norn_protocol::types::Offset;
 
 use super::*;
 use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
-use crate::tier::{Claim, ObjectId, TierChange, TierCommit};
+use crate::tier::{FencingToken, ObjectId, TierChange, TierCommit};
 
 fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> {
     let edits: Vec<_> =
@@ -104,7 +104,7 @@ fn a_deleted_topic_is_remembered_until_it_is_purged() {
 #[test]
 fn old_metadata_commits_nothing_before_the_found_manifest_and_leads_above_its_epoch() {
     let mut cluster = tiered();
-    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    cluster.ask(Request::Tier(TierRequest::Yield(FencingToken(7))));
     assert!(cluster.image().tier_store().unwrap().is_superseded);
     assert!(commit(&mut cluster, 0, 1, TierChange::Start(Offset(1))).is_err());
     commit(&mut cluster, 0, 1, TierChange::Found { newest: written(9, 5, 30), is_continued: true }).unwrap();
@@ -145,16 +145,20 @@ fn only_in_a_copy_of_a_cluster_does_an_added_partition_look_into_the_store() {
         cluster.item(Request::CreatePartitions { topics, validate_only: false }).unwrap();
         cluster.image().topic(id(1)).unwrap().tier(PartitionIndex(total - 1)).unwrap().is_outdated
     };
-    let claim = |present, next, takes_over| {
-        Request::Tier(TierRequest::Claim { present: Claim(present), next: Claim(next), takes_over })
+    let fencing_token = |present, next, takes_over| {
+        Request::Tier(TierRequest::RaiseFencingToken {
+            present: FencingToken(present),
+            next: FencingToken(next),
+            takes_over,
+        })
     };
     let mut cluster = tiered();
-    cluster.ask(claim(0, 1, false));
+    cluster.ask(fencing_token(0, 1, false));
     assert!(!adds_outdated(&mut cluster, 2));
-    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    cluster.ask(Request::Tier(TierRequest::Yield(FencingToken(7))));
     assert!(adds_outdated(&mut cluster, 3));
-    cluster.ask(claim(1, 8, true));
-    cluster.ask(claim(8, 9, false));
+    cluster.ask(fencing_token(1, 8, true));
+    cluster.ask(fencing_token(8, 9, false));
     assert!(!cluster.image().tier_store().unwrap().is_superseded);
     assert!(adds_outdated(&mut cluster, 4));
 }
@@ -162,7 +166,7 @@ fn only_in_a_copy_of_a_cluster_does_an_added_partition_look_into_the_store() {
 #[test]
 fn an_empty_folder_causes_no_election() {
     let mut cluster = tiered();
-    cluster.ask(Request::Tier(TierRequest::Yield(Claim(7))));
+    cluster.ask(Request::Tier(TierRequest::Yield(FencingToken(7))));
     commit(&mut cluster, 0, 1, TierChange::Found { newest: Tier::default(), is_continued: true }).unwrap();
     assert!(!tier(&cluster).is_outdated);
     assert_eq!(cluster.partition(1, 0).leader_epoch, LeaderEpoch(0));

@@ -24,7 +24,7 @@ fn one_request_adds_no_more_partitions_to_all_its_topics_than_it_may_to_one() {
     let response = cluster.ask(create_all(vec![of("a", 6_000), of("b", 4_000), of("c", 1)]));
     let Response::Topics(topics) = response else { panic!("{response:?}") };
     assert!(topics[0].is_ok() && topics[1].is_ok());
-    let error = failed(ControllerError::TooManyPartitions { asked: 10_001 });
+    let error = failed(ControllerError::TooManyPartitions { requested: 10_001 });
     assert_eq!(topics[2], Err(error));
     assert!(cluster.create(of("c", 1)).is_ok(), "another request may");
 }
@@ -33,20 +33,20 @@ fn one_request_adds_no_more_partitions_to_all_its_topics_than_it_may_to_one() {
 fn bad_counts_are_rejected_with_kafkas_codes() {
     let mut cluster = Cluster::with_brokers(2);
     for partitions in [0, -2] {
-        let asked = CreatableTopic { partitions, ..plain("t") };
-        assert_eq!(code(cluster.create(asked)), ErrorCode::InvalidPartitions);
+        let requested = CreatableTopic { partitions, ..plain("t") };
+        assert_eq!(code(cluster.create(requested)), ErrorCode::InvalidPartitions);
     }
 
-    let asked = CreatableTopic { partitions: 10_001, ..plain("t") };
-    assert_eq!(code(cluster.create(asked)), ErrorCode::PolicyViolation);
+    let requested = CreatableTopic { partitions: 10_001, ..plain("t") };
+    assert_eq!(code(cluster.create(requested)), ErrorCode::PolicyViolation);
     for replication_factor in [0, -2, 3] {
-        let asked = CreatableTopic { replication_factor, ..plain("t") };
-        assert_eq!(code(cluster.create(asked)), ErrorCode::InvalidReplicationFactor);
+        let requested = CreatableTopic { replication_factor, ..plain("t") };
+        assert_eq!(code(cluster.create(requested)), ErrorCode::InvalidReplicationFactor);
     }
 
-    let asked = CreatableTopic { replication_factor: 3, ..plain("t") };
+    let requested = CreatableTopic { replication_factor: 3, ..plain("t") };
     assert_eq!(
-        cluster.create(asked).unwrap_err().message,
+        cluster.create(requested).unwrap_err().message,
         "Unable to replicate the partition 3 time(s): The target replication factor of 3 cannot be \
          reached because only 2 broker(s) are registered."
     );
@@ -113,10 +113,10 @@ fn an_assignment_by_hand_is_taken_whole_or_not_at_all() {
         assert_eq!(failure.code, ErrorCode::InvalidReplicaAssignment, "{failure}");
     }
 
-    let asked = by_hand(&[(0, &[1])]);
-    let counted = CreatableTopic { partitions: 1, ..asked.clone() };
+    let requested = by_hand(&[(0, &[1])]);
+    let counted = CreatableTopic { partitions: 1, ..requested.clone() };
     assert_eq!(code(cluster.create(counted)), ErrorCode::InvalidRequest);
-    let counted = CreatableTopic { replication_factor: 1, ..asked };
+    let counted = CreatableTopic { replication_factor: 1, ..requested };
     assert_eq!(code(cluster.create(counted)), ErrorCode::InvalidRequest);
     let created = cluster.create(by_hand(&[(1, &[3, 1]), (0, &[2, 3])])).unwrap();
     assert_eq!((created.partitions, created.replication_factor), (2, 2));
@@ -215,7 +215,7 @@ fn a_request_assigns_only_so_many_partitions_that_no_broker_can_hold() {
     let full = ControllerError::TooManyReplicas { node: NodeId(1), logs: 10_000, available: 3 };
     assert_eq!(
         topics[9..],
-        [Err(failed(full)), Err(failed(ControllerError::TooManyPartitions { asked: 110_000 }))]
+        [Err(failed(full)), Err(failed(ControllerError::TooManyPartitions { requested: 110_000 }))]
     );
 }
 

@@ -68,8 +68,8 @@ impl ConsumerGroup {
         }
         ctx.timers.cancel(&self.rebalance_timer(&id));
 
-        let asked = AssignmentRequest { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
-        self.answer_or_hold(&id, asked, Respond::WithTarget, ctx);
+        let requested = AssignmentRequest { slot, api: Api::ClassicJoin, claimed: Some(subscription.owned) };
+        self.respond_or_hold(&id, requested, Respond::WithTarget, ctx);
         self.advance(ctx);
     }
 

@@ -10,7 +10,7 @@ use super::held::{Api, AssignmentRequest, HeldRequests, Respond};
 use super::migration;
 use super::planner::Planner;
 use super::reconcile;
-use super::request::{Computed, HeartbeatAnswer, RemovalCause, JOIN_EPOCH};
+use super::request::{Computed, HeartbeatReply, RemovalCause, JOIN_EPOCH};
 use super::state::{Member, State};
 use crate::group::action::{Action, JoinResponse, Note, Refusal, Response};
 use crate::group::context::StepContext;
@@ -174,8 +174,8 @@ impl ConsumerGroup {
     pub(in crate::group) fn deadline(&mut self, timer: ConsumerTimer, ctx: &mut StepContext) {
         match timer {
             ConsumerTimer::Release => {
-                for (id, asked) in self.held.release(self.state.head().target.epoch, ctx.now) {
-                    self.answer(&id, asked, ctx);
+                for (id, requested) in self.held.release(self.state.head().target.epoch, ctx.now) {
+                    self.respond(&id, requested, ctx);
                 }
                 self.schedule_release(ctx);
             }
@@ -309,10 +309,10 @@ impl ConsumerGroup {
     }
 
     /// Responds to a member, or holds its request.
-    pub(super) fn answer_or_hold(
+    pub(super) fn respond_or_hold(
         &mut self,
         id: &Arc<str>,
-        asked: AssignmentRequest,
+        request: AssignmentRequest,
         respond: Respond,
         ctx: &mut StepContext,
     ) {
@@ -325,10 +325,10 @@ impl ConsumerGroup {
 
         // After a rollback, no target assignment is being computed, so there is nothing to wait for.
         if respond == Respond::AtOnce || !head.needs_target() || self.planner.is_paused() {
-            return self.answer(id, asked, ctx);
+            return self.respond(id, request, ctx);
         }
 
-        let until = self.held.hold(id.clone(), asked, head.group.epoch, ctx.now);
+        let until = self.held.hold(id.clone(), request, head.group.epoch, ctx.now);
         let timer = self.timer(ConsumerTimer::Release);
         if !ctx.timers.is_set(&timer) {
             ctx.timers.set(timer, until);
@@ -344,18 +344,18 @@ impl ConsumerGroup {
     }
 
     /// Reconciles a member, and replies once its assignment is committed.
-    fn answer(&mut self, id: &Arc<str>, asked: AssignmentRequest, ctx: &mut StepContext) {
+    fn respond(&mut self, id: &Arc<str>, request: AssignmentRequest, ctx: &mut StepContext) {
         let head = self.state.head();
         let Some(mut member) = head.members.get(id).cloned() else {
-            return ctx.actions.push(asked.rejected(id, ErrorCode::UnknownMemberId));
+            return ctx.actions.push(request.rejected(id, ErrorCode::UnknownMemberId));
         };
         let next = if self.planner.is_target_incomplete() {
-            reconcile::provisional(head, &member, asked.claimed.as_ref())
+            reconcile::provisional(head, &member, request.claimed.as_ref())
         } else {
-            reconcile::next(head, &member, asked.claimed.as_ref())
+            reconcile::next(head, &member, request.claimed.as_ref())
         };
         if cfg!(debug_assertions) {
-            self.assert_reconciled(&member, next.as_ref(), asked.claimed.as_ref());
+            self.assert_reconciled(&member, next.as_ref(), request.claimed.as_ref());
         }
         let is_reassigned =
             next.as_ref().is_some_and(|next| !next.assigned.keys().eq(member.current.assigned.keys()));
@@ -366,13 +366,14 @@ impl ConsumerGroup {
             ctx.timers.cancel(&self.rebalance_timer(id));
         }
 
-        let response = match asked.api {
+        let response = match request.api {
             Api::Heartbeat { needs_assignment } => {
                 if member.current.state == MemberState::Unrevoked {
                     self.expect_rebalance(id, &member, ctx);
                 }
                 let assigned = member.current.assigned.keys().copied();
-                if asked.claimed.as_ref().is_some_and(|claimed| reconcile::partitions(claimed).eq(assigned)) {
+                if request.claimed.as_ref().is_some_and(|claimed| reconcile::partitions(claimed).eq(assigned))
+                {
                     self.unconfirmed.remove(id);
                 } else if is_reassigned && member.current.epoch == former_epoch {
                     self.unconfirmed.insert(id.clone());
@@ -383,12 +384,12 @@ impl ConsumerGroup {
                             id,
                             former_epoch,
                             &member.current,
-                            asked.claimed.as_ref()
+                            request.claimed.as_ref()
                         ),
                     "an assignment must be resent until the member confirms it"
                 );
                 let sends = needs_assignment || is_reassigned || self.unconfirmed.contains(id);
-                Response::ConsumerHeartbeat(Ok(HeartbeatAnswer {
+                Response::ConsumerHeartbeat(Ok(HeartbeatReply {
                     member_id: id.clone(),
                     member_epoch: member.current.epoch,
                     interval: self.interval(id, &member, ctx),
@@ -401,7 +402,7 @@ impl ConsumerGroup {
                 Response::Join(join_response(id, &member))
             }
         };
-        self.state.reply_for(id, asked.slot, response, ctx);
+        self.state.reply_for(id, request.slot, response, ctx);
     }
 
     fn interval(&mut self, id: &Arc<str>, member: &Member, ctx: &StepContext) -> Duration {

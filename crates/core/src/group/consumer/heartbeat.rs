@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use super::group::ConsumerGroup;
 use super::held::{Api, AssignmentRequest, Respond};
 use super::reconcile::partitions;
-use super::request::{ConsumerHeartbeat, HeartbeatAnswer, RemovalCause, AWAY_EPOCH, JOIN_EPOCH};
+use super::request::{ConsumerHeartbeat, HeartbeatReply, RemovalCause, AWAY_EPOCH, JOIN_EPOCH};
 use crate::group::action::{Refusal, Response};
 use crate::group::config::{METADATA_BYTES_MAX, NAME_LEN_MAX};
 use crate::group::context::StepContext;
@@ -143,7 +143,7 @@ impl ConsumerGroup {
             .is_some_and(|pattern| self.planner.patterns.seen(&pattern, request.describer, is_new, ctx.now));
         let claimed = if joins { Some(Default::default()) } else { request.owned };
         let respond = if joins || needs_target { Respond::WithTarget } else { Respond::AtOnce };
-        self.answer_or_hold(&id, AssignmentRequest { slot, api, claimed }, respond, ctx);
+        self.respond_or_hold(&id, AssignmentRequest { slot, api, claimed }, respond, ctx);
         if joins || needs_target || needs_match {
             self.advance(ctx);
         } else {
@@ -172,13 +172,13 @@ impl ConsumerGroup {
             self.held.members().all(|held| held != id),
             "a member that has left must not have a held request"
         );
-        let answer = HeartbeatAnswer {
+        let response = HeartbeatReply {
             member_id: id.clone(),
             member_epoch: request.member_epoch,
             interval: Duration::ZERO,
             assignment: None,
         };
-        self.state.reply_for(id, slot, Response::ConsumerHeartbeat(Ok(answer)), ctx);
+        self.state.reply_for(id, slot, Response::ConsumerHeartbeat(Ok(response)), ctx);
         self.advance(ctx);
     }
 }

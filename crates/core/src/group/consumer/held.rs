@@ -14,7 +14,7 @@ use crate::group::event::Slot;
 /// The maximum time for which a request is held. After that, the member gets its partitions with a later heartbeat.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
-/// The maximum number of held requests that one step answers, since each answer reconciles a member.
+/// The maximum number of held requests that one step answers, since each response reconciles a member.
 const RELEASED_AT_ONCE_MAX: usize = 32;
 
 /// When a member gets its response.
@@ -52,7 +52,7 @@ impl AssignmentRequest {
 
 #[derive(Debug)]
 struct HeldRequest {
-    asked: AssignmentRequest,
+    requested: AssignmentRequest,
     /// The group epoch whose target the request waits for.
     epoch: i32,
     until: Instant,
@@ -71,32 +71,32 @@ impl HeldRequests {
     pub(super) fn hold(
         &mut self,
         member: Arc<str>,
-        asked: AssignmentRequest,
+        request: AssignmentRequest,
         epoch: i32,
         now: Instant,
     ) -> Instant {
         let until = now + HOLD_MAX;
-        self.0.insert(member, HeldRequest { asked, epoch, until });
+        self.0.insert(member, HeldRequest { requested: request, epoch, until });
         until
     }
 
     /// Rejects the member's request, if it has one.
     pub(super) fn reject(&mut self, member: &Arc<str>, error: ErrorCode, actions: &mut Vec<Action>) {
         if let Some(held) = self.0.remove(member) {
-            actions.push(held.asked.rejected(member, error));
+            actions.push(held.requested.rejected(member, error));
         }
     }
 
     pub(super) fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
         let all = std::mem::take(&mut self.0);
-        actions.extend(all.iter().map(|(member, held)| held.asked.rejected(member, error)));
+        actions.extend(all.iter().map(|(member, held)| held.requested.rejected(member, error)));
     }
 
     /// Removes some of the requests whose wait is over.
     pub(super) fn release(&mut self, target_epoch: i32, now: Instant) -> Vec<(Arc<str>, AssignmentRequest)> {
         let due = self.0.iter().filter(|(_, held)| held.due_at(target_epoch, now) <= now);
         let due: Vec<_> = due.take(RELEASED_AT_ONCE_MAX).map(|(member, _)| member.clone()).collect();
-        due.into_iter().filter_map(|id| self.0.remove(&id).map(|held| (id, held.asked))).collect()
+        due.into_iter().filter_map(|id| self.0.remove(&id).map(|held| (id, held.requested))).collect()
     }
 
     /// The time of the next release.

@@ -42,5 +42,5 @@ mod target;
 pub(super) use group::ConsumerGroup;
 pub(super) use lifecycle::{defer, heartbeat, written};
 pub use read::{DescribedConsumer, DescribedConsumerGroup, GroupSnapshot, MemberSnapshot};
-pub use request::{Computed, ConsumerHeartbeat, Describer, HeartbeatAnswer, RemovalCause};
+pub use request::{Computed, ConsumerHeartbeat, Describer, HeartbeatReply, RemovalCause};
 pub(super) use step_invariants::FormerConsumer;

@@ -45,7 +45,7 @@ impl ConsumerHeartbeat {
 
 /// The response to a successful heartbeat.
 #[derive(Clone, Debug, PartialEq)]
-pub struct HeartbeatAnswer {
+pub struct HeartbeatReply {
     pub member_id: Arc<str>,
     pub member_epoch: i32,
     /// The time until the next heartbeat.

@@ -6,7 +6,7 @@ use norn_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
 use super::reconcile::partitions;
-use super::request::{Computed, ConsumerHeartbeat, HeartbeatAnswer, AWAY_EPOCH, JOIN_EPOCH};
+use super::request::{Computed, ConsumerHeartbeat, HeartbeatReply, AWAY_EPOCH, JOIN_EPOCH};
 use super::state::{Member, State};
 use crate::group::groups::Group;
 use crate::group::invariants::{displaces, session, Step, ENTRIES_MAX};
@@ -179,7 +179,7 @@ impl Change<'_> {
         let epoch = request.member_epoch;
         let former = sender(old, id, &request.instance_id);
         let is_current = former.is_some_and(|member| has_valid_epoch(member, request));
-        let answer = match step.reply(slot) {
+        let response = match step.reply(slot) {
             Some(Response::ConsumerHeartbeat(Err(refusal))) => {
                 let is_fenced = matches!(
                     refusal.code,
@@ -190,7 +190,7 @@ impl Change<'_> {
                     "a member with the current epoch must not be fenced",
                 );
             }
-            Some(Response::ConsumerHeartbeat(Ok(answer))) => Some(answer),
+            Some(Response::ConsumerHeartbeat(Ok(response))) => Some(response),
             _ => None,
         };
 
@@ -225,30 +225,30 @@ impl Change<'_> {
         );
         let timeout = step.settings(&group.id).consumer_session_timeout;
         self.check(step.wait(&session(&group.id, id)) == Some(timeout), "a heartbeat renews the session");
-        if let Some(answer) = answer {
-            self.assert_answer(member, request, answer);
+        if let Some(response) = response {
+            self.assert_response(member, request, response);
         }
     }
 
     /// Checks a response that was sent without waiting.
-    fn assert_answer(&self, member: &Member, request: &ConsumerHeartbeat, answer: &HeartbeatAnswer) {
+    fn assert_response(&self, member: &Member, request: &ConsumerHeartbeat, response: &HeartbeatReply) {
         let Change { new, group, step, .. } = *self;
         let id = &request.member_id;
         let current = &member.current;
         let is_committed =
             group.state.committed().members.get(id).is_some_and(|stored| stored.current == *current);
         self.check(
-            is_committed && answer.member_epoch == current.epoch,
+            is_committed && response.member_epoch == current.epoch,
             "a response must contain only a committed member epoch",
         );
 
         let is_unconfirmed = group.unconfirmed.contains(id);
         let may_lack = is_unconfirmed || request.is_full() || request.member_epoch != current.epoch;
         self.check(
-            answer.assignment.is_some() == may_lack,
+            response.assignment.is_some() == may_lack,
             "a response must contain the assignment exactly if the member may not have it",
         );
-        if let Some(assignment) = &answer.assignment {
+        if let Some(assignment) = &response.assignment {
             self.check(
                 partitions(assignment).eq(current.assigned.keys().copied()),
                 "a response must contain the member's current assignment",
@@ -265,12 +265,12 @@ impl Change<'_> {
         let waits = group.waiting_since.contains_key(id);
         if new.needs_target() || !new.has_its_target(member) {
             self.check(
-                waits && answer.interval <= usual,
+                waits && response.interval <= usual,
                 "a member that waits for partitions must not get a longer heartbeat interval than usual",
             );
         } else if member.metadata.pattern.is_none() {
             self.check(
-                !waits && answer.interval == usual,
+                !waits && response.interval == usual,
                 "a member with its target assignment must get the usual heartbeat interval",
             );
         }

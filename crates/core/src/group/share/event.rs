@@ -7,7 +7,7 @@ use std::time::Duration;
 use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
 
 use super::assignor::Target;
-use crate::group::{HeartbeatAnswer, JobId, Refusal, Slot, NAME_LEN_MAX};
+use crate::group::{HeartbeatReply, JobId, Refusal, Slot, NAME_LEN_MAX};
 
 /// The member epochs with which a client joins and leaves.
 pub(super) const JOIN: i32 = 0;
@@ -166,7 +166,7 @@ impl ShareEvent {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum ShareResponse {
-    Heartbeat(Result<HeartbeatAnswer, Refusal>),
+    Heartbeat(Result<HeartbeatReply, Refusal>),
     /// The outcome of a change or a deletion of offsets. A topic without state has UNKNOWN_TOPIC_OR_PARTITION as
     /// the failure of its first partition.
     Offsets(Result<Failures, Refusal>),

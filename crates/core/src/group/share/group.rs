@@ -20,7 +20,7 @@ use crate::group::size::check_fits;
 use crate::group::staged::{Staged, RETRY};
 use crate::group::timers::Timer;
 use crate::group::topics::Topics;
-use crate::group::{Action, AppendToken, Event, HeartbeatAnswer, JobId, Note, Refusal, Response, Slot};
+use crate::group::{Action, AppendToken, Event, HeartbeatReply, JobId, Note, Refusal, Response, Slot};
 
 #[derive(Debug)]
 pub(in crate::group) struct ShareGroup {
@@ -208,11 +208,11 @@ impl ShareGroup {
     pub(super) fn heartbeat(&mut self, slot: Slot, request: ShareHeartbeat, ctx: &mut StepContext) {
         let id = request.member_id.clone();
         let admitted = self.check_size(&request, ctx).and_then(|()| self.admit(&request, ctx));
-        let answer = admitted.map(|member| match request.member_epoch {
+        let response = admitted.map(|member| match request.member_epoch {
             LEAVE => self.leave(request, ctx),
             _ => self.stay(request, member, ctx),
         });
-        self.staged.reply_for(&id, slot, Response::Share(ShareResponse::Heartbeat(answer)), ctx);
+        self.staged.reply_for(&id, slot, Response::Share(ShareResponse::Heartbeat(response)), ctx);
         self.advance(ctx);
     }
 
@@ -275,10 +275,10 @@ impl ShareGroup {
         }
     }
 
-    fn leave(&mut self, request: ShareHeartbeat, ctx: &mut StepContext) -> HeartbeatAnswer {
+    fn leave(&mut self, request: ShareHeartbeat, ctx: &mut StepContext) -> HeartbeatReply {
         let member_id = request.member_id;
         self.remove(&member_id, ctx);
-        HeartbeatAnswer { member_id, member_epoch: LEAVE, interval: Default::default(), assignment: None }
+        HeartbeatReply { member_id, member_epoch: LEAVE, interval: Default::default(), assignment: None }
     }
 
     fn remove(&mut self, id: &Arc<str>, ctx: &mut StepContext) {
@@ -297,7 +297,7 @@ impl ShareGroup {
         request: ShareHeartbeat,
         member: Option<Member>,
         ctx: &mut StepContext,
-    ) -> HeartbeatAnswer {
+    ) -> HeartbeatReply {
         let id = request.member_id.clone();
         let sent_epoch = request.member_epoch;
         let is_full = request.topic_names.is_some();
@@ -346,7 +346,7 @@ impl ShareGroup {
         }
         let needs_assignment = is_full || current.epoch != sent_epoch;
         let assignment = needs_assignment.then_some(current.partitions);
-        HeartbeatAnswer { member_id: id, member_epoch: current.epoch, interval, assignment }
+        HeartbeatReply { member_id: id, member_epoch: current.epoch, interval, assignment }
     }
 
     /// Computes the target assignment for the epoch that this join starts, so that the response contains the member's partitions.

@@ -223,14 +223,14 @@ impl Change<'_> {
             || former.is_some_and(|former| {
                 [LEAVE, former.current.epoch, former.current.previous_epoch].contains(&epoch)
             });
-        let answer = match step.reply(slot) {
+        let response = match step.reply(slot) {
             Some(Response::Share(ShareResponse::Heartbeat(Err(refusal)))) => {
                 let is_fenced =
                     matches!(refusal.code, ErrorCode::FencedMemberEpoch | ErrorCode::UnknownMemberId);
                 self.check(!is_current || !is_fenced, "a member with the current epoch must not be fenced");
                 return self.check(member == former, "a rejected heartbeat must not change the member");
             }
-            Some(Response::Share(ShareResponse::Heartbeat(Ok(answer)))) => Some(answer),
+            Some(Response::Share(ShareResponse::Heartbeat(Ok(response)))) => Some(response),
             // The reply waits for an earlier change, and may be a refusal.
             _ if member == former => return,
             _ => None,
@@ -256,20 +256,20 @@ impl Change<'_> {
         let has_target = current.epoch >= group.target.epoch || !group.target.members.contains_key(id);
         self.check(has_target, "a heartbeat must move the member to its target assignment");
 
-        let Some(answer) = answer else { return };
+        let Some(response) = response else { return };
         let is_committed = group.committed().members.get(id) == member;
         self.check(
-            is_committed && answer.member_epoch == current.epoch,
+            is_committed && response.member_epoch == current.epoch,
             "a response must contain only a committed member epoch",
         );
         let may_lack = epoch != current.epoch || request.topic_names.is_some();
         self.check(
-            answer.assignment.as_ref() == may_lack.then_some(&current.partitions),
+            response.assignment.as_ref() == may_lack.then_some(&current.partitions),
             "a response must contain the assignment exactly if the member may not have it",
         );
         if current.epoch == old.epoch && old.stored.initializing.is_empty() {
             self.check(
-                answer.interval == settings.share_heartbeat_interval,
+                response.interval == settings.share_heartbeat_interval,
                 "a member with its target assignment must get the usual heartbeat interval",
             );
         }

@@ -75,10 +75,10 @@ impl Model {
         }
     }
 
-    fn ask(&mut self, asked: PendingRequest) -> Slot {
+    fn ask(&mut self, request: PendingRequest) -> Slot {
         let slot = Slot(self.slots);
         self.slots += 1;
-        self.open.insert(slot, asked);
+        self.open.insert(slot, request);
         slot
     }
 
@@ -168,8 +168,9 @@ impl Model {
         let group = client.group;
         let member_id = client.member_id;
         let generation = client.generation;
-        let asked = PendingRequest::Sync { group: group.clone(), member_id: member_id.clone(), generation };
-        let slot = self.ask(asked);
+        let requested =
+            PendingRequest::Sync { group: group.clone(), member_id: member_id.clone(), generation };
+        let slot = self.ask(requested);
 
         // Each leader's sync has a different assignment, so that a mixture of two would be found.
         let assign = |member: &Arc<str>| (member.clone(), Bytes::from(format!("{member} by {}", slot.0)));
@@ -269,8 +270,8 @@ impl Model {
     fn check_replies(&mut self, actions: Vec<Action>) {
         for action in actions {
             let Action::Reply { slot, response } = action else { continue };
-            let asked = self.open.remove(&slot).expect("a slot is answered exactly once");
-            match (asked, response) {
+            let requested = self.open.remove(&slot).expect("a slot is answered exactly once");
+            match (requested, response) {
                 (PendingRequest::Join { group, instance_id }, Response::Join(join)) => {
                     self.joined(group, instance_id, join)
                 }
@@ -293,7 +294,7 @@ impl Model {
                     panic!("slot {slot:?} is answered as another kind")
                 }
                 (PendingRequest::Other, _) => {}
-                (asked, response) => panic!("{asked:?} is answered {response:?}"),
+                (requested, response) => panic!("{requested:?} is answered {response:?}"),
             }
         }
     }
@@ -452,7 +453,7 @@ proptest! {
     }
 
     #[test]
-    fn an_unloaded_coordinator_answers_all_pending_requests(ops in proptest::collection::vec(any_op(), 1..60)) {
+    fn an_unloaded_coordinator_responds_to_all_pending_requests(ops in proptest::collection::vec(any_op(), 1..60)) {
         let mut model = Model::new();
         for op in ops {
             model.run(op);

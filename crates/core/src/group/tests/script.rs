@@ -297,14 +297,14 @@ fn commit(args: &Args) -> CommitRequest {
 }
 
 fn fetch(world: &World, args: &Args) -> String {
-    let asked: Vec<_> = args.partitions().into_iter().map(|(topic, at, _)| (topic, vec![at])).collect();
-    let fetched = if asked.is_empty() {
+    let requested: Vec<_> = args.partitions().into_iter().map(|(topic, at, _)| (topic, vec![at])).collect();
+    let fetched = if requested.is_empty() {
         world
             .coordinator
             .fetch_all_offsets(args.word(1), None, usize::MAX, args.has("stable"), &world.topics)
             .topics
     } else {
-        world.coordinator.fetch_offsets(args.word(1), &asked, args.has("stable"), &world.topics)
+        world.coordinator.fetch_offsets(args.word(1), &requested, args.has("stable"), &world.topics)
     };
     let mut output = String::new();
     for topic in fetched {
@@ -441,7 +441,7 @@ fn show_response(response: &Response) -> String {
         }
         Response::Sync(SyncResponse { error: Some(error), .. }) => format!("sync: {error}"),
         Response::Sync(sync) => format!("sync: {:?}", text(&sync.assignment)),
-        Response::ConsumerHeartbeat(result) => consumer::show_answer(result),
+        Response::ConsumerHeartbeat(result) => consumer::show_response(result),
         Response::Share(response) => format!("{response:?}"),
         Response::Heartbeat(result) => format!("heartbeat: {}", maybe(result.err())),
         Response::Leave(Err(error)) => format!("leave: {error}"),

@@ -201,8 +201,8 @@ impl Model {
             let offset = counting.filter(|value| value.topic_id == self.topic_id()).map(|value| value.offset);
             let running = (&self.world.coordinator, is_pending || self.is_in_flight(partition));
             for (coordinator, is_unstable) in [running, (&loaded, is_pending)] {
-                let asked = [(Arc::from("t"), vec![partition])];
-                let fetch = |stable| coordinator.fetch_offsets("g", &asked, stable, &self.world.topics);
+                let requested = [(Arc::from("t"), vec![partition])];
+                let fetch = |stable| coordinator.fetch_offsets("g", &requested, stable, &self.world.topics);
                 assert_eq!(fetch(false)[0].partitions[0].offset, offset.unwrap_or(Offset::NONE));
                 assert_eq!(fetch(true)[0].partitions[0].error.is_some(), is_unstable);
                 let has_group = coordinator.describe_group("g").is_some();
@@ -251,7 +251,7 @@ fn transactions_whose_marker_may_be_lost_leave_no_unstable_offsets() {
     loader.apply_in_transaction(ProducerId(1), &key, value.as_deref()).unwrap();
     loader.skip_lost_records();
     let coordinator = loader.finish_loading(model.world.instant(), model.world.wall());
-    let asked = [(Arc::from("t"), vec![PartitionIndex(0)])];
-    let fetched = &coordinator.fetch_offsets("g", &asked, true, &model.world.topics)[0].partitions[0];
+    let requested = [(Arc::from("t"), vec![PartitionIndex(0)])];
+    let fetched = &coordinator.fetch_offsets("g", &requested, true, &model.world.topics)[0].partitions[0];
     assert_eq!((fetched.offset, fetched.error), (Offset::NONE, None));
 }

@@ -6,7 +6,7 @@ use super::super::tiers::{Tier, TierOwner, TierStore};
 use super::fields::Invalid;
 use super::values::{bytes, topic, uuid};
 use super::Record;
-use crate::tier::{Claim, ObjectId, OwnerEpoch, Span};
+use crate::tier::{FencingToken, ObjectId, OwnerEpoch, Span};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct TierFields {
@@ -113,7 +113,7 @@ pub(super) struct TierStoreFields {
     #[prost(bytes = "vec", tag = "1")]
     id: Vec<u8>,
     #[prost(uint64, tag = "2")]
-    claim: u64,
+    fencing_token: u64,
     #[prost(bool, tag = "3")]
     is_superseded: bool,
     #[prost(bool, tag = "4")]
@@ -125,7 +125,7 @@ impl From<&Record> for TierStoreFields {
         let Record::TierStore(store) = record else { unreachable!("{} has other fields", record.name()) };
         TierStoreFields {
             id: store.id.as_bytes().to_vec(),
-            claim: store.claim.0,
+            fencing_token: store.fencing_token.0,
             is_superseded: store.is_superseded,
             is_inherited: store.is_inherited,
         }
@@ -136,8 +136,13 @@ impl TryFrom<TierStoreFields> for Record {
     type Error = Invalid;
 
     fn try_from(fields: TierStoreFields) -> Result<Record, Invalid> {
-        let TierStoreFields { id, claim, is_superseded, is_inherited } = fields;
-        Ok(Record::TierStore(TierStore { id: uuid(&id)?, claim: Claim(claim), is_superseded, is_inherited }))
+        let TierStoreFields { id, fencing_token, is_superseded, is_inherited } = fields;
+        Ok(Record::TierStore(TierStore {
+            id: uuid(&id)?,
+            fencing_token: FencingToken(fencing_token),
+            is_superseded,
+            is_inherited,
+        }))
     }
 }
 

@@ -4,7 +4,7 @@ use norn_protocol::types::Offset;
 
 use super::*;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
-use crate::tier::{Claim, ObjectId, Span};
+use crate::tier::{FencingToken, ObjectId, Span};
 use crate::Millis;
 
 /// For a state with the topics 1 and 2, of which the first has two partitions.
@@ -36,7 +36,7 @@ fn for_tiers() -> Vec<Record> {
     vec![
         Record::TierStore(TierStore {
             id: Uuid::from_u128(50),
-            claim: Claim(9),
+            fencing_token: FencingToken(9),
             is_superseded: true,
             is_inherited: false,
         }),

@@ -1,6 +1,6 @@
 //! Invariants of a follower after each step. Production builds do not check them.
 
-use super::{acknowledged_offset, answer_open, AckedOffsets, Follower, Stage};
+use super::{acknowledged_offset, response_to_open, AckedOffsets, Follower, Stage};
 use crate::replica::shared::Shared;
 
 impl Follower {
@@ -18,7 +18,7 @@ impl Follower {
         );
         if let Some(open) = &shared.pending_open {
             assert!(
-                answer_open(open, partition, shared.node).is_some(),
+                response_to_open(open, partition, shared.node).is_some(),
                 "an Open that can be accepted must not stay pending"
             );
         }

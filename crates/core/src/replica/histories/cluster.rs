@@ -8,8 +8,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::controller::{
-    Action, Asked, Controller, ControllerConfig, CreatableTopic, Election, Event, Registration, Request,
-    Response, SessionEvent, Ticket,
+    Action, Controller, ControllerConfig, CorrelationId, CreatableTopic, Election, Event, IncomingRequest,
+    Registration, Request, Response, SessionEvent,
 };
 use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
 
@@ -18,12 +18,12 @@ const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
 pub(super) const REPLICAS_MAX: usize = 4;
 
 /// Clusters in which the topic exists, by replicas and `min.insync.replicas`: most of a short history would be their making.
-pub(super) struct Founded(Vec<Vec<State>>);
+pub(super) struct InitialClusters(Vec<Vec<State>>);
 
-impl Founded {
-    pub fn new() -> Founded {
+impl InitialClusters {
+    pub fn new() -> InitialClusters {
         let of = |replicas| (1..=2).map(|min_isr| Cluster::found(replicas, min_isr).state).collect();
-        Founded((1..=REPLICAS_MAX as i32).map(of).collect())
+        InitialClusters((1..=REPLICAS_MAX as i32).map(of).collect())
     }
 }
 
@@ -32,7 +32,7 @@ pub(super) struct Cluster {
     controller: Controller,
     state: State,
     index: u64,
-    tickets: u64,
+    request_count: u64,
     /// Each state of the partition, in their order.
     pub images: Vec<Arc<Partition>>,
     min_isr: usize,
@@ -88,7 +88,7 @@ impl Cluster {
             controller,
             state,
             index,
-            tickets: 0,
+            request_count: 0,
             images: vec![],
             min_isr,
             eligible: BTreeSet::new(),
@@ -97,8 +97,8 @@ impl Cluster {
         cluster
     }
 
-    pub fn new(founded: &Founded, replicas: usize, min_isr: usize) -> Cluster {
-        Cluster::from_state(founded.0[replicas - 1][min_isr - 1].clone(), min_isr)
+    pub fn new(initial: &InitialClusters, replicas: usize, min_isr: usize) -> Cluster {
+        Cluster::from_state(initial.0[replicas - 1][min_isr - 1].clone(), min_isr)
     }
 
     fn note(&mut self) {
@@ -119,16 +119,17 @@ impl Cluster {
 
     /// Carries out a request, and commits what comes of it.
     pub fn ask(&mut self, request: Request) -> Response {
-        self.tickets += 1;
-        let asked = Asked { ticket: Ticket(self.tickets), header: None, request };
-        self.step(Event::Requested(asked)).expect("each request is answered")
+        self.request_count += 1;
+        let requested =
+            IncomingRequest { correlation_id: CorrelationId(self.request_count), header: None, request };
+        self.step(Event::Requested(requested)).expect("each request is answered")
     }
 
-    /// Gives the controller an event and commits what comes of it; gives the answer, if there is one.
+    /// Gives the controller an event and commits what comes of it; gives the response, if there is one.
     fn step(&mut self, event: Event) -> Option<Response> {
         let mut actions = vec![];
         self.controller.step(event, &mut actions);
-        let mut answer = None;
+        let mut reply = None;
         let mut at = 0;
         while at < actions.len() {
             match &actions[at] {
@@ -140,7 +141,7 @@ impl Cluster {
                     self.note();
                     self.controller.step(Event::Committed { batch }, &mut actions);
                 }
-                Action::Answer { response, .. } => answer = Some(response.clone()),
+                Action::Respond { response, .. } => reply = Some(response.clone()),
                 // A process registers only after the one before it has died.
                 Action::Probe { node, broker_epoch, .. } => {
                     let node = *node;
@@ -154,7 +155,7 @@ impl Cluster {
             }
             at += 1;
         }
-        answer
+        reply
     }
 
     /// What a process of a broker sends that starts now. It has two disks; `disk` tells that of the partition from the one that

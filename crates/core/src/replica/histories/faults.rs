@@ -64,7 +64,7 @@ impl World {
         node.incarnation += 1;
         node.has_resigned = false;
         if is_first {
-            // The cluster was founded with it.
+            // The cluster was bootstrapped with it.
             node.broker_epoch = self.cluster.broker_epoch(node.id);
         } else {
             let registration = self.cluster.registration(node.id, node.incarnation, node.disk_number);

@@ -38,7 +38,7 @@ fn seeds() -> std::ops::Range<u64> {
 #[test]
 fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history() {
     let mut totals = world::Totals::default();
-    let cluster = cluster::Founded::new();
+    let cluster = cluster::InitialClusters::new();
     let with_moves = seeds().filter(|seed| seed % 3 == 0).map(|seed| (seed, true));
     for (seed, has_moves) in seeds().map(|seed| (seed, false)).chain(with_moves) {
         let mut world = World::new(seed, &cluster);
@@ -63,7 +63,7 @@ fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history(
 
 #[test]
 fn the_histories_draw_every_event() {
-    let cluster = cluster::Founded::new();
+    let cluster = cluster::InitialClusters::new();
     let mut missing: BTreeSet<&str> = Event::VARIANTS.iter().copied().collect();
     for seed in 1..=u64::from(HISTORIES) {
         let mut world = World::new(seed, &cluster);
@@ -78,7 +78,7 @@ fn the_histories_draw_every_event() {
 
 #[test]
 fn a_history_is_the_same_each_time() {
-    let cluster = cluster::Founded::new();
+    let cluster = cluster::InitialClusters::new();
     let run = |seed| {
         let mut world = World::new(seed, &cluster);
         let ended = world.run();

@@ -1,4 +1,4 @@
-//! Requests of replicas on their way to the controller, and its answers.
+//! Requests of replicas on their way to the controller, and its responses.
 
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId};
 
@@ -36,17 +36,17 @@ impl World {
                 let from = self.requests[which].from;
                 let incarnation = self.requests[which].incarnation;
                 let number = self.requests[which].number.take();
-                self.answer(from, incarnation, number, AlterOutcome::Unknown)
+                self.respond(from, incarnation, number, AlterOutcome::Unknown)
             }
             2 => {
                 let Pending { from, incarnation, number, .. } = self.requests.swap_remove(which);
-                self.answer(from, incarnation, number, AlterOutcome::Unknown)
+                self.respond(from, incarnation, number, AlterOutcome::Unknown)
             }
-            lost_answer => self.carry_out(which, lost_answer == 3),
+            lost_response => self.carry_out(which, lost_response == 3),
         }
     }
 
-    /// The node's replica has ended. Its requests stay on their way, and nobody waits for their answers.
+    /// The node's replica has ended. Its requests stay on their way, and nobody waits for their responses.
     pub fn forget_requests_of(&mut self, at: usize) {
         for pending in self.requests.iter_mut().filter(|pending| pending.from == at) {
             pending.number = None;
@@ -60,7 +60,7 @@ impl World {
         Ok(())
     }
 
-    fn carry_out(&mut self, which: usize, is_answer_lost: bool) -> Result<(), String> {
+    fn carry_out(&mut self, which: usize, is_response_lost: bool) -> Result<(), String> {
         let Pending { from, incarnation, request, number } = self.requests.swap_remove(which);
         let is_resignation = matches!(request, Request::ResignLeadership { .. });
         let is_offline = matches!(request, Request::ResignLeadership { is_offline: true, .. });
@@ -94,14 +94,14 @@ impl World {
             return self.event(from, Event::ResignationAnswered { epoch, outcome });
         }
 
-        let outcome = if is_answer_lost {
+        let outcome = if is_response_lost {
             AlterOutcome::Unknown
         } else if is_done {
             AlterOutcome::Committed
         } else {
             AlterOutcome::Rejected
         };
-        self.answer(from, incarnation, number, outcome)
+        self.respond(from, incarnation, number, outcome)
     }
 
     /// A node that an AlterPartition adds, and that has registered again since: it may have another disk (KIP-903).
@@ -111,7 +111,7 @@ impl World {
         joiners.find(|(node, epoch)| *epoch != self.cluster.broker_epoch(*node)).map(|(node, _)| *node)
     }
 
-    fn answer(
+    fn respond(
         &mut self,
         at: usize,
         incarnation: u64,

@@ -90,7 +90,7 @@ impl World {
                     node.disk.high_watermark = to;
                 }
             }
-            Action::Answer { slot, result } => self.answered(at, slot, result.ok())?,
+            Action::Respond { slot, result } => self.answered(at, slot, result.ok())?,
             Action::Resign { epoch, log } => {
                 node.conditions.resigned_in = Some(epoch);
                 self.resign(at, epoch, log, None);
@@ -134,8 +134,8 @@ impl World {
     }
 
     fn answered(&mut self, at: usize, slot: Slot, result: Option<Offset>) -> Result<(), String> {
-        let asked = self.nodes[at].slots.remove(&slot.0).ok_or("liveness: a slot was answered twice")?;
-        match (asked, result) {
+        let requested = self.nodes[at].slots.remove(&slot.0).ok_or("liveness: a slot was answered twice")?;
+        match (requested, result) {
             (SlotRequest::Record { offset, value }, Some(_)) => {
                 self.totals.acked += 1;
                 self.check.acked(offset, value)

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{NodeId, Offset};
 
 use super::check::Check;
-use super::cluster::{Cluster, Founded, REPLICAS_MAX};
+use super::cluster::{Cluster, InitialClusters, REPLICAS_MAX};
 use super::dice::Dice;
 use super::disk::{Record, Write};
 use super::links::Link;
@@ -101,7 +101,7 @@ pub(super) struct World {
 }
 
 impl World {
-    pub fn new(seed: u64, founded: &Founded) -> World {
+    pub fn new(seed: u64, initial: &InitialClusters) -> World {
         let mut dice = Dice::new(seed);
         let count = [1, 2, 3, 3, 3, 3, REPLICAS_MAX][dice.index(7)];
         let min_isr = 1 + dice.index(2);
@@ -113,7 +113,7 @@ impl World {
         #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
         let start = Instant::now();
         World {
-            cluster: Cluster::new(founded, count, min_isr),
+            cluster: Cluster::new(initial, count, min_isr),
             nodes: (1..=count as i32).map(|id| Node::new(NodeId(id), dice.one_in(5))).collect(),
             links: (0..count * count).map(|_| Link::new(dice.one_in(5))).collect(),
             requests: vec![],
@@ -353,9 +353,9 @@ impl World {
         self.event(at, Event::AwaitLogStart { slot, start, deadline })
     }
 
-    fn slot(&mut self, at: usize, asked: SlotRequest) -> Slot {
+    fn slot(&mut self, at: usize, request: SlotRequest) -> Slot {
         self.last_value += 1;
-        self.nodes[at].slots.insert(self.last_value, asked);
+        self.nodes[at].slots.insert(self.last_value, request);
         Slot(self.last_value)
     }
 

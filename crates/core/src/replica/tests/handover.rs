@@ -237,7 +237,7 @@ proptest! {
                 }
             };
             for action in actions {
-                if let Action::Answer { result: Ok(first), .. } = action {
+                if let Action::Respond { result: Ok(first), .. } = action {
                     acknowledged = first.0 + 1;
                 }
             }

@@ -160,11 +160,11 @@ impl Node {
 }
 
 fn ok(slot: u64, base: i64) -> Action {
-    Action::Answer { slot: Slot(slot), result: Ok(Offset(base)) }
+    Action::Respond { slot: Slot(slot), result: Ok(Offset(base)) }
 }
 
 fn refused(slot: u64, code: ErrorCode) -> Action {
-    Action::Answer { slot: Slot(slot), result: Err(code) }
+    Action::Respond { slot: Slot(slot), result: Err(code) }
 }
 
 fn hw(offset: i64) -> Action {
@@ -343,7 +343,7 @@ fn a_deadline_ends_the_wait_and_nothing_else() {
 }
 
 #[test]
-fn another_epoch_answers_all_pending_requests() {
+fn another_epoch_responds_to_all_pending_requests() {
     let mut node = Node::leading(sync(), &[1], &[1]);
     node.append(5);
     node.wait(1, Acks::All, 0, 4);

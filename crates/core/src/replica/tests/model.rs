@@ -87,7 +87,7 @@ impl Model {
         partition(self.leader, self.epoch, self.partition_epoch, &isr, &[1, 2, 3])
     }
 
-    /// Checks an answer, and that it is the slot's first.
+    /// Checks a response, and that it is the slot's first.
     fn answered(&mut self, slot: u64, result: Result<Offset, ErrorCode>, now: Instant) {
         let (acks, first, last, deadline) = self.waiting.remove(&slot).expect("one answer for each slot");
         match result {
@@ -238,7 +238,7 @@ impl History {
                     assert!(to > published, "the high watermark only rises");
                     published = to;
                 }
-                Action::Answer { slot, result } => model.answered(slot.0, result, node.now),
+                Action::Respond { slot, result } => model.answered(slot.0, result, node.now),
                 Action::StartEpoch { epoch, start } => {
                     assert!(model.leads());
                     assert_eq!((epoch.0, start.0), (model.epoch, model.end));

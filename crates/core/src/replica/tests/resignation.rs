@@ -23,7 +23,7 @@ fn resign_to(successors: &[i32], is_drained: bool) -> Action {
     }
 }
 
-fn answer(node: &mut Node, outcome: ResignOutcome) -> Vec<Action> {
+fn respond(node: &mut Node, outcome: ResignOutcome) -> Vec<Action> {
     node.step(Event::ResignationAnswered { epoch: EPOCH, outcome })
 }
 
@@ -67,16 +67,16 @@ fn producers_wait_until_the_controller_has_rejected_the_resignation() {
 
     // The request is still valid in the next partition epoch.
     assert!(!node.step(partition(Some(1), 5, 1, &[1, 3], &[1, 2, 3])).contains(&ok(2, 10)));
-    assert!(answer(&mut node, ResignOutcome::Rejected).contains(&ok(2, 10)));
+    assert!(respond(&mut node, ResignOutcome::Rejected).contains(&ok(2, 10)));
 }
 
 #[test]
-fn an_older_controller_is_asked_after_the_other_members_have_left_the_isr() {
+fn an_older_controller_is_queried_after_the_other_members_have_left_the_isr() {
     for (min_insync_replicas, is_removed) in [(2, true), (3, false)] {
         let mut node = ahead(settings(FlushMode::Sync, min_insync_replicas), &[1, 2, 3], &[1, 2, 3]);
         node.acked(3, 5, 10);
         block(&mut node);
-        assert_eq!(answer(&mut node, ResignOutcome::Unsupported), []);
+        assert_eq!(respond(&mut node, ResignOutcome::Unsupported), []);
         assert!(!node.replica.is_excluded_by_handover(NodeId(2)), "it may be only a moment behind");
 
         node.now = node.at(1_000);
@@ -133,7 +133,7 @@ proptest! {
                 4 => node.step(partition(Some(1), 5, number, &[1, 2, 3], &[1, 2, 3])),
                 5 => {
                     named.clear();
-                    answer(&mut node, ResignOutcome::Rejected)
+                    respond(&mut node, ResignOutcome::Rejected)
                 }
                 _ => {
                     node.now += Duration::from_secs(1);
@@ -142,7 +142,7 @@ proptest! {
             };
             for action in actions {
                 match action {
-                    Action::Answer { result: Ok(first), .. } => acknowledged = first.0 + 1,
+                    Action::Respond { result: Ok(first), .. } => acknowledged = first.0 + 1,
                     Action::ResignTo { successors, .. } => named = successors,
                     _ => {}
                 }

@@ -52,7 +52,7 @@ fn a_link_that_stays_delayed_only_postpones_the_repetition() {
 }
 
 #[test]
-fn an_offline_follower_without_a_connection_is_not_asked_again() {
+fn an_offline_follower_without_a_connection_is_not_queried_again() {
     let mut node = Node::leading(sync(), &[1], &[1, 2]);
     node.step(Event::Connected { node: FOLLOWER, broker_epoch: BrokerEpoch(7) });
     let message = Message { id: node.opened[&FOLLOWER], body: Body::Offline };

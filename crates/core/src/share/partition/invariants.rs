@@ -4,7 +4,9 @@ use std::time::Instant;
 
 use norn_protocol::types::Offset;
 
-use super::{count, together_max, Acquisition, Claim, GroupSettings, Holder, Runs, SharePartition, Span};
+use super::{
+    count, together_max, AcquireRequest, Acquisition, GroupSettings, Holder, Runs, SharePartition, Span,
+};
 
 /// Longer lists of runs are not checked as a whole.
 const RUNS_MAX: usize = 64;
@@ -34,12 +36,12 @@ impl SharePartition {
     pub(super) fn check_acquisition(
         &self,
         acquisition: &Acquisition,
-        claim: Claim,
+        request: AcquireRequest,
         record_limit: usize,
         settings: &GroupSettings,
         now: Instant,
     ) {
-        let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {claim:?} gets {acquisition:?}");
+        let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {request:?} gets {acquisition:?}");
         let limit = settings.share_delivery_count_limit;
         let acquired: usize = acquisition.ranges.iter().map(|(offsets, _)| count(offsets)).sum();
         check(acquired <= record_limit, "a member gets no more records than its limit");
@@ -49,7 +51,7 @@ impl SharePartition {
             let mut locked = 0;
             for (part, lock) in self.locked.within(offsets.clone()) {
                 check(
-                    lock.holder == claim.holder && lock.deliveries == *deliveries,
+                    lock.holder == request.holder && lock.deliveries == *deliveries,
                     "the acquired ranges must match the record locks",
                 );
                 check(
@@ -66,11 +68,11 @@ impl SharePartition {
 
             let Some(most) = together_max(deliveries - 1, limit) else { continue };
             check(
-                claim.is_first && acquired <= most,
+                request.is_first && acquired <= most,
                 "records near the delivery count limit must be delivered in smaller sets",
             );
             if *deliveries >= limit {
-                let held = self.locked.iter().filter(|(_, lock)| lock.holder == claim.holder).count();
+                let held = self.locked.iter().filter(|(_, lock)| lock.holder == request.holder).count();
                 check(
                     held == 1,
                     "a record on its last delivery attempt must be the only one that its member has locked",
@@ -79,7 +81,7 @@ impl SharePartition {
         }
         for ((one, its), (next, others)) in acquisition.ranges.iter().zip(acquisition.ranges.iter().skip(1)) {
             let is_split = one.end == next.start && its == others;
-            check(!is_split || count(one) >= claim.batch_size, "a range is split only at the batch size");
+            check(!is_split || count(one) >= request.batch_size, "a range is split only at the batch size");
         }
     }
 

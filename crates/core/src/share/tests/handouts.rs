@@ -23,15 +23,17 @@ impl Queue {
         Queue { partition, settings, accepted: BTreeSet::new() }
     }
 
-    fn claim(&mut self, claim: Claim) -> (Vec<Offsets>, Restriction) {
+    fn lock_records(&mut self, request: AcquireRequest) -> (Vec<Offsets>, Restriction) {
         let span = |first| Span { offsets: Offset(first)..Offset(first + 20), has_records: true };
         let spans: Vec<_> = (0..RECORDS).step_by(20).map(span).collect();
-        let (acquisition, restriction) = self.partition.claim(claim, &spans, &self.settings, some_instant());
+        let (acquisition, restriction) =
+            self.partition.lock_records(request, &spans, &self.settings, some_instant());
         (acquisition.ranges.into_iter().map(|(offsets, _)| offsets).collect(), restriction)
     }
 
     fn fetch(&mut self, holder: Holder) -> Vec<i64> {
-        let (ranges, _) = self.claim(Claim { holder, is_first: true, batch_size: usize::MAX });
+        let (ranges, _) =
+            self.lock_records(AcquireRequest { holder, is_first: true, batch_size: usize::MAX });
         ranges.into_iter().flat_map(|offsets| offsets.start.0..offsets.end.0).collect()
     }
 
@@ -87,13 +89,14 @@ fn records_near_the_limit_need_a_response_of_their_own() {
         size
     });
     assert_eq!(sizes, [100, 100, 32, 1]);
-    let later = Claim { holder: Holder(4), is_first: false, batch_size: 1 };
-    assert_eq!(queue.claim(later), (vec![], Restriction::Apart));
+    let later = AcquireRequest { holder: Holder(4), is_first: false, batch_size: 1 };
+    assert_eq!(queue.lock_records(later), (vec![], Restriction::Apart));
     assert_eq!(queue.fetch(Holder(4)), [0]);
 }
 
 #[test]
 fn a_range_ends_with_the_batch_in_which_it_reaches_the_batch_size() {
-    let (ranges, _) = Queue::new(5).claim(Claim { holder: Holder(0), is_first: true, batch_size: 30 });
+    let (ranges, _) =
+        Queue::new(5).lock_records(AcquireRequest { holder: Holder(0), is_first: true, batch_size: 30 });
     assert_eq!(ranges, [(0, 40), (40, 80), (80, 100)].map(|(first, end)| Offset(first)..Offset(end)));
 }

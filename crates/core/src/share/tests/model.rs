@@ -169,10 +169,10 @@ impl World {
 
         let spans = self.read(&plan);
         let is_busy = (0..self.end().0).any(|at| self.holds(holder, at));
-        let claim = Claim { holder, is_first: true, batch_size: 4 };
+        let request = AcquireRequest { holder, is_first: true, batch_size: 4 };
         let limit = if is_limit { records_max } else { usize::MAX };
         let (acquisition, restriction) =
-            self.real.claim_at_most(limit, claim, &spans, &self.settings, self.now);
+            self.real.lock_at_most(limit, request, &spans, &self.settings, self.now);
         let acquired: usize = acquisition.ranges.iter().map(|(offsets, _)| count(offsets)).sum();
         assert!(acquired <= limit);
         if acquisition.ranges.iter().any(|(_, count)| *count == self.settings.share_delivery_count_limit) {

@@ -51,12 +51,12 @@ fn a_deposed_leader_delivers_nothing_once_its_successor_confirms() {
 }
 
 #[test]
-fn a_write_that_outlasts_the_lease_still_serves_those_who_asked_before_it() {
+fn a_write_that_outlasts_the_lease_still_serves_those_who_requested_before_it() {
     let now = some_instant();
     let mut writes = serving(false, now);
-    let asked = now + ms(5000);
-    assert!(!writes.permits_delivery(WriteNumber::default(), asked) && writes.begin(asked));
-    writes.succeeded(asked + ms(2000));
-    assert!(writes.permits_delivery(WriteNumber::default(), asked));
-    assert!(!writes.permits_delivery(WriteNumber::default(), asked + ms(2000)));
+    let requested = now + ms(5000);
+    assert!(!writes.permits_delivery(WriteNumber::default(), requested) && writes.begin(requested));
+    writes.succeeded(requested + ms(2000));
+    assert!(writes.permits_delivery(WriteNumber::default(), requested));
+    assert!(!writes.permits_delivery(WriteNumber::default(), requested + ms(2000)));
 }

@@ -148,8 +148,8 @@ pub fn find(disk: &mut Disk, store: &mut Store) {
         Some(manifest) if tier.is_outdated => {
             let adoption = Adoption::new(&tier, &manifest, disk.log.clone());
             let questions = adoption.questions().into_iter();
-            let answers = questions.map(|offset| (offset, disk.compare(store, &manifest, offset)));
-            adoption.decide(&answers.collect())
+            let responses = questions.map(|offset| (offset, disk.compare(store, &manifest, offset)));
+            adoption.decide(&responses.collect())
         }
         Some(manifest) if Some(manifest.id) > tier.manifest => manifest.tier_up_to(tier.end),
         _ if tier.is_outdated => tier,

@@ -73,14 +73,14 @@ impl Keeper {
 
     fn renew(&mut self, metadata: &mut Metadata, store: &mut Store, access: Access) {
         if std::mem::take(&mut self.has_changed_store) {
-            let present = metadata.store().claim;
-            metadata.request(TierRequest::Claim {
+            let present = metadata.store().fencing_token;
+            metadata.request(TierRequest::RaiseFencingToken {
                 present,
                 next: present.next(store.dice.next() as u32),
                 takes_over: false,
             });
         }
-        self.lease.claim = metadata.store().claim;
+        self.lease.fencing_token = metadata.store().fencing_token;
         self.lease.epoch = metadata.owner_epoch().number;
         if access == Access::Working {
             store.put_empty(self.lease.name(&metadata.folder));
@@ -132,8 +132,8 @@ impl Keeper {
             OwnerStep::Acquire { number, above } => {
                 let takes_over = facts.store.is_superseded;
                 let next = OwnerEpoch::new(number, store.dice.next());
-                let claim = above.just_above(store.dice.next() as u16);
-                metadata.request(TierRequest::Acquire { present: epoch, next, claim, takes_over });
+                let fencing_token = above.just_above(store.dice.next() as u16);
+                metadata.request(TierRequest::Acquire { present: epoch, next, fencing_token, takes_over });
                 if takes_over {
                     store.seen.insert("inheritance");
                 }

@@ -7,8 +7,8 @@ use uuid::Uuid;
 
 use crate::{
     controller::{
-        Action, Asked, Controller, ControllerConfig, CreatableTopic, Event, Registration, Request,
-        SessionEvent, Ticket, TierRequest,
+        Action, Controller, ControllerConfig, CorrelationId, CreatableTopic, Event, IncomingRequest,
+        Registration, Request, SessionEvent, TierRequest,
     },
     metadata::{
         Batch, ConfigMap, Endpoint, FeatureLevel, State, Tier, TierStore, Topic, TIERED_SETTING,
@@ -105,7 +105,10 @@ impl Metadata {
             effective_edits: Ok,
         });
         self.step(&mut controller, Event::Elected { term: 1, state: self.state.clone() });
-        self.step(&mut controller, Event::Requested(Asked { ticket: Ticket(1), header: None, request }));
+        self.step(
+            &mut controller,
+            Event::Requested(IncomingRequest { correlation_id: CorrelationId(1), header: None, request }),
+        );
     }
 
     fn step(&mut self, controller: &mut Controller, event: Event) {

@@ -27,7 +27,7 @@ impl Before {
 }
 
 fn lacks_name(watch: &OwnerWatch, listing: &OwnerListing) -> bool {
-    listing.leases.keys().chain(listing.claims.keys()).any(|name| !watch.seen.contains(name))
+    listing.leases.keys().chain(listing.fencing_tokens.keys()).any(|name| !watch.seen.contains(name))
 }
 
 pub(super) fn check_watch(
@@ -79,7 +79,8 @@ pub(super) fn check_watch(
 
 pub(super) fn check_step(watch: &OwnerWatch, step: OwnerStep, listing: &OwnerListing, facts: &OwnerFacts) {
     if let OwnerStep::Acquire { number, above } = step {
-        let outranks = listing.leases.values().all(|lease| lease.epoch <= number && lease.claim <= above);
+        let outranks =
+            listing.leases.values().all(|lease| lease.epoch <= number && lease.fencing_token <= above);
         assert!(
             outranks && listing.epoch() <= number,
             "a new owner epoch must exceed all epochs and fencing tokens in the object store"
@@ -90,7 +91,11 @@ pub(super) fn check_step(watch: &OwnerWatch, step: OwnerStep, listing: &OwnerLis
                 watch.silence >= awaited && !watch.has_seen_clone,
                 "the object store may be taken over only after its leases have stopped being renewed"
             );
-        } else if !facts.is_private && !facts.is_member && facts.store.claim.0 > 0 && !listing.is_released() {
+        } else if !facts.is_private
+            && !facts.is_member
+            && facts.store.fencing_token.0 > 0
+            && !listing.is_released()
+        {
             let awaited = listing.interval().unwrap_or_default().saturating_mul(SILENT_CHECKS);
             assert!(
                 watch.silence >= awaited,
@@ -119,7 +124,7 @@ pub(super) fn check_obsolete(names: &[String], own: &Lease, listing: &OwnerListi
         let is_of_peer = lease.holder != own.holder && facts.holders.contains(&lease.holder);
         assert!(lease != own && !is_of_peer, "the lease of a running broker must not be deleted: {lease:?}");
         assert!(
-            lease.claim <= own.claim,
+            lease.fencing_token <= own.fencing_token,
             "the lease with the highest fencing token must not be deleted: {lease:?}"
         );
     }

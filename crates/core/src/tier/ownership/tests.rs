@@ -6,7 +6,7 @@ use super::*;
 
 const FOLDER: &str = "c/store-1";
 const INTERVAL: Duration = Duration::from_secs(1);
-const CLAIM: Claim = Claim(5 << 32);
+const FENCING_TOKEN: FencingToken = FencingToken(5 << 32);
 
 struct Broker {
     watch: OwnerWatch,
@@ -18,7 +18,12 @@ impl Broker {
     /// A broker that has just started with this owner epoch in its metadata.
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
     fn new(epoch: u64) -> Broker {
-        let store = TierStore { id: Uuid::nil(), claim: CLAIM, is_superseded: false, is_inherited: false };
+        let store = TierStore {
+            id: Uuid::nil(),
+            fencing_token: FENCING_TOKEN,
+            is_superseded: false,
+            is_inherited: false,
+        };
         let facts = OwnerFacts::new(store, OwnerEpoch::new(epoch, 1));
         Broker { watch: OwnerWatch::new(INTERVAL, INTERVAL), facts, now: Instant::now() }
     }
@@ -42,9 +47,9 @@ impl Broker {
     }
 }
 
-fn lease(epoch: u64, renewal: u64, state: LeaseState, claim: Claim) -> String {
+fn lease(epoch: u64, renewal: u64, state: LeaseState, fencing_token: FencingToken) -> String {
     let mut lease = Lease::new(7, INTERVAL);
-    lease.claim = claim;
+    lease.fencing_token = fencing_token;
     lease.epoch = epoch;
     lease.renewal = renewal;
     lease.state = state;
@@ -52,7 +57,7 @@ fn lease(epoch: u64, renewal: u64, state: LeaseState, claim: Claim) -> String {
 }
 
 fn held(epoch: u64, renewal: u64) -> String {
-    lease(epoch, renewal, LeaseState::Held, CLAIM)
+    lease(epoch, renewal, LeaseState::Held, FENCING_TOKEN)
 }
 
 #[test]
@@ -66,30 +71,30 @@ fn the_last_renewals_of_a_former_peer_show_no_clone_but_a_further_one_does() {
 fn an_isolated_peer_is_neither_a_clone_nor_silent() {
     let mut broker = Broker::new(3);
     for renewal in 0..30 {
-        assert_eq!(broker.check(3, lease(3, renewal, LeaseState::Isolated, CLAIM)), OwnerStep::Wait);
+        assert_eq!(broker.check(3, lease(3, renewal, LeaseState::Isolated, FENCING_TOKEN)), OwnerStep::Wait);
     }
 }
 
 #[test]
-fn a_store_of_level_6_gets_its_first_epoch_once_its_claim_is_silent() {
+fn a_store_of_level_6_gets_its_first_epoch_once_its_fencing_token_is_silent() {
     let mut broker = Broker::new(0);
-    let claim = || CLAIM.name(FOLDER, 1);
+    let fencing_token = || FENCING_TOKEN.name(FOLDER, 1);
     for _ in 0..SILENT_CHECKS {
-        assert_eq!(broker.check(0, claim()), OwnerStep::Wait);
+        assert_eq!(broker.check(0, fencing_token()), OwnerStep::Wait);
     }
-    assert_eq!(broker.check(0, claim()), OwnerStep::Acquire { number: 1, above: CLAIM });
+    assert_eq!(broker.check(0, fencing_token()), OwnerStep::Acquire { number: 1, above: FENCING_TOKEN });
 
     broker.facts.is_member = true;
     broker.facts.epoch.number = 1;
-    assert_eq!([0, 1].map(|epoch| broker.check(epoch, claim())), [OwnerStep::Create, OwnerStep::Own]);
+    assert_eq!([0, 1].map(|epoch| broker.check(epoch, fencing_token())), [OwnerStep::Create, OwnerStep::Own]);
 }
 
 #[test]
-fn a_backup_of_level_6_resigns_if_its_original_has_a_higher_claim_or_still_renews_it() {
-    assert_eq!(Broker::new(0).check(0, CLAIM.next(0).name(FOLDER, 1)), OwnerStep::Resign);
+fn a_backup_of_level_6_resigns_if_its_original_has_a_higher_fencing_token_or_still_renews_it() {
+    assert_eq!(Broker::new(0).check(0, FENCING_TOKEN.next(0).name(FOLDER, 1)), OwnerStep::Resign);
 
     let mut broker = Broker::new(0);
-    let steps = [1, 2, 3, 4].map(|nonce| broker.check(0, CLAIM.name(FOLDER, nonce)));
+    let steps = [1, 2, 3, 4].map(|nonce| broker.check(0, FENCING_TOKEN.name(FOLDER, nonce)));
     assert_eq!(steps, [OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Wait, OwnerStep::Resign]);
 }
 
@@ -107,9 +112,9 @@ fn a_new_epoch_waits_until_a_silent_owner_has_seen_it() {
 #[test]
 fn an_epoch_that_was_never_created_hides_no_later_change_and_leaves_no_gap() {
     let mut broker = Broker::new(4);
-    let above = CLAIM.just_above(u16::MAX);
-    broker.facts.store.claim = above;
-    assert_eq!(broker.check(3, lease(3, 0, LeaseState::Released, CLAIM.next(0))), OwnerStep::Resign);
+    let above = FENCING_TOKEN.just_above(u16::MAX);
+    broker.facts.store.fencing_token = above;
+    assert_eq!(broker.check(3, lease(3, 0, LeaseState::Released, FENCING_TOKEN.next(0))), OwnerStep::Resign);
     broker.facts.store.is_superseded = true;
     assert_eq!(broker.await_silence(3), OwnerStep::Acquire { number: 4, above });
 }

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `OLD-CLUSTER/taken/OLD-ID` | [`Taken`] |
 //! | `CLUSTER/restoring/NEW-ID` | The topic's manifests are being put, and the topic may not exist. |
-//! | `CLUSTER/restored-STORE-ID/NEW-ID` | [`Receipt`] |
+//! | `CLUSTER/restored-STORE-ID/NEW-ID` | [`OffsetsMarker`] |
 
 use bytes::{Buf, BufMut, Bytes};
 use norn_protocol::types::{Offset, TopicId};
@@ -17,18 +17,18 @@ use crate::tier::{
 };
 
 const TAKEN_MAGIC: &[u8; 4] = b"NRNT";
-const RECEIPT_MAGIC: &[u8; 4] = b"NRNR";
+const OFFSETS_MARKER_MAGIC: &[u8; 4] = b"NRNR";
 
 /// How long a retried restore still sets the group offsets that the first attempt could not.
-pub const RECEIPT_LIFETIME_MS: i64 = 86_400_000;
+pub const OFFSETS_MARKER_LIFETIME_MS: i64 = 86_400_000;
 
 /// The name of the object that exists from before the first manifest of a restore until its topic is created.
 pub fn unfinished_name(cluster: &str, topic: TopicId) -> String {
     format!("{}/restoring/{topic}", cluster_folder(cluster))
 }
 
-/// The folder with a cluster's receipts. Each has the id of its restored topic as its name.
-pub fn receipts_folder(cluster: &str, store: Uuid) -> String {
+/// The folder with a cluster's offsets markers. Each has the id of its restored topic as its name.
+pub fn offsets_markers_folder(cluster: &str, store: Uuid) -> String {
     format!("{}/restored-{}", cluster_folder(cluster), store.simple())
 }
 
@@ -77,7 +77,7 @@ impl Taken {
 
 /// A marker that a restored topic still awaits its groups' offsets.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Receipt {
+pub struct OffsetsMarker {
     pub source: Source,
     /// The store id of the source's cluster.
     pub store: Uuid,
@@ -86,35 +86,35 @@ pub struct Receipt {
     pub ends: Vec<Offset>,
 }
 
-impl Receipt {
-    pub fn new(source: Source, store: Uuid, at_ms: i64, ends: Vec<Offset>) -> Receipt {
-        Receipt { source, store, at_ms, ends }
+impl OffsetsMarker {
+    pub fn new(source: Source, store: Uuid, at_ms: i64, ends: Vec<Offset>) -> OffsetsMarker {
+        OffsetsMarker { source, store, at_ms, ends }
     }
 
     pub fn encode(&self) -> Bytes {
-        let bytes = seal(RECEIPT_MAGIC, |out| {
+        let bytes = seal(OFFSETS_MARKER_MAGIC, |out| {
             put_source(out, &self.source);
             out.put_u128(self.store.as_u128());
             out.put_i64(self.at_ms);
             put_list(out, self.ends.iter(), |out, end| out.put_i64(end.0));
         });
         debug_assert_eq!(
-            Receipt::decode(&bytes).as_ref(),
+            OffsetsMarker::decode(&bytes).as_ref(),
             Ok(self),
             "an object must be unchanged by encoding and decoding"
         );
         bytes
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Receipt, FormatError> {
-        let fields = &mut open(RECEIPT_MAGIC, bytes)?;
-        let receipt = Receipt {
+    pub fn decode(bytes: &[u8]) -> Result<OffsetsMarker, FormatError> {
+        let fields = &mut open(OFFSETS_MARKER_MAGIC, bytes)?;
+        let offsets_marker = OffsetsMarker {
             source: get_source(fields)?,
             store: Uuid::from_u128(fields.try_get_u128()?),
             at_ms: fields.try_get_i64()?,
             ends: get_list(fields, get_offset)?,
         };
-        require(fields.is_empty(), "end").map(|()| receipt)
+        require(fields.is_empty(), "end").map(|()| offsets_marker)
     }
 }
 

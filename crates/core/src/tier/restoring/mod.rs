@@ -9,5 +9,5 @@ mod tests;
 mod unlisted;
 
 pub use manifests::{LateTakeOver, Revival};
-pub use marks::{receipts_folder, unfinished_name, Receipt, Taken, RECEIPT_LIFETIME_MS};
-pub use settings::TopicSurvey;
+pub use marks::{offsets_markers_folder, unfinished_name, OffsetsMarker, Taken, OFFSETS_MARKER_LIFETIME_MS};
+pub use settings::TopicScan;

@@ -32,7 +32,7 @@ const COPIED_OBJECTS_MAX: usize = 4096;
 
 /// The description of a topic according to the newest manifests of its partitions.
 #[derive(Clone, Debug, Default)]
-pub struct TopicSurvey {
+pub struct TopicScan {
     pub topic: StoredTopic,
     /// The store id of the cluster that wrote them; `None` below feature level 7.
     pub store: Option<Uuid>,
@@ -53,7 +53,7 @@ pub struct TopicSurvey {
     objects_max: usize,
 }
 
-impl TopicSurvey {
+impl TopicScan {
     /// Counts one more partition.
     pub fn add(&mut self, manifest: &Manifest) {
         let extension = &manifest.extension;
@@ -92,13 +92,13 @@ impl TopicSurvey {
     /// In its own cluster (`is_home`), a topic goes on inheriting the defaults that have not changed.
     pub fn fit(
         &mut self,
-        asked: &Restore,
+        requested: &Restore,
         here: &ConfigLayers<'_>,
         is_home: bool,
         now_ms: i64,
     ) -> Vec<String> {
-        let chosen = &asked.configs;
-        self.topic.name = asked.target_name().to_owned();
+        let chosen = &requested.configs;
+        self.topic.name = requested.target_name().to_owned();
         // Throttles name the brokers of the old cluster.
         self.topic.configs.retain(|name, _| !name.ends_with(".replication.throttled.replicas"));
         self.topic.configs.extend(chosen.clone());
@@ -106,7 +106,7 @@ impl TopicSurvey {
 
         let mut warnings = vec![];
         let local = self.local_limits(here);
-        if asked.with_deleted {
+        if requested.with_deleted {
             let lifted = self.include_deleted(chosen);
             warnings.extend(self.explain(&lifted, "so that no deleted record expires again"));
         }

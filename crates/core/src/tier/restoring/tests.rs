@@ -119,17 +119,17 @@ fn fitted(defaults: &[(&str, &str)], file: &[(&str, &str)], is_home: bool) -> Co
     manifest.replication_factor = 1;
     manifest.extension.defaults = map(defaults);
     manifest.extension.store = (!defaults.is_empty()).then_some(Uuid::from_u128(1));
-    let mut survey = TopicSurvey::default();
-    survey.add(&manifest);
+    let mut scan = TopicScan::default();
+    scan.add(&manifest);
 
     let source = Source { cluster: "old".to_owned(), topic_id: TopicId::NONE };
-    let asked = Restore::new(source, "t".to_owned());
+    let requested = Restore::new(source, "t".to_owned());
     let none = &ConfigMap::new();
     let here = ConfigLayers { topic: none, broker: none, cluster: none, file: &map(file) };
-    survey.fit(&asked, &here, is_home, 0);
-    assert_eq!(survey.check(&here, 0), Ok(false));
-    assert!(survey.topic.configs.remove(TIERED_SETTING).is_some());
-    survey.topic.configs
+    scan.fit(&requested, &here, is_home, 0);
+    assert_eq!(scan.check(&here, 0), Ok(false));
+    assert!(scan.topic.configs.remove(TIERED_SETTING).is_some());
+    scan.topic.configs
 }
 
 #[test]

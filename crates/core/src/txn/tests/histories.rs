@@ -11,7 +11,7 @@ use proptest::test_runner::RngSeed;
 use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
 use crate::group::Slot;
 use crate::txn::state::LAST_EPOCH;
-use crate::txn::{Answer, Marker, Producer, Request, TopicPartition};
+use crate::txn::{Marker, Producer, Request, TopicPartition, TxnReply};
 
 /// A client, and the number of one of its transactions.
 type Label = (usize, u32);
@@ -128,7 +128,7 @@ impl World {
             (Request::Add { .. }, Err(_)) => client.has_failed = true,
             (request, response) => {
                 client.producer = match response {
-                    Ok(Answer::Owner(producer)) => Some(producer),
+                    Ok(TxnReply::Owner(producer)) => Some(producer),
                     _ => None,
                 };
                 assert!(client.producer.is_none_or(|producer| producer.epoch <= LAST_EPOCH));

@@ -8,7 +8,7 @@ use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
 use crate::group::Slot;
 use crate::txn::entry::{COMPLETION_LINGER, WAITING_MAX, WAIT_MAX};
 use crate::txn::state::LAST_EPOCH;
-use crate::txn::{Answer, Event, Producer, Request, State, Testimony};
+use crate::txn::{Event, Producer, Request, State, TxnCoordinatorState, TxnReply};
 
 type Outcome = Result<Producer, ErrorCode>;
 
@@ -30,7 +30,7 @@ fn producer(id: i64, epoch: i16) -> Producer {
 
 fn reply(rig: &Rig, slot: Slot) -> Option<Outcome> {
     rig.replies[&slot].map(|response| match response? {
-        Answer::Owner(producer) => Ok(producer),
+        TxnReply::Owner(producer) => Ok(producer),
         other => panic!("{other:?}"),
     })
 }
@@ -283,23 +283,23 @@ fn a_coordinator_denies_a_transaction_only_after_a_committed_write() {
         rig.submit(|slot| Event::FindOpen { slot, producer_id, partition: partition(index) })
     };
     let slots = [find(first.id, 0), find(first.id, 1), find(ProducerId(0), 0)];
-    assert_eq!(slots.map(|slot| rig.replies[&slot]), [Some(Ok(Answer::IsOpen(true))), None, None]);
+    assert_eq!(slots.map(|slot| rig.replies[&slot]), [Some(Ok(TxnReply::IsOpen(true))), None, None]);
     rig.commit();
     rig.reject();
-    assert_eq!(rig.replies[&slots[1]], Some(Ok(Answer::IsOpen(false))));
+    assert_eq!(rig.replies[&slots[1]], Some(Ok(TxnReply::IsOpen(false))));
     assert_eq!(rig.replies[&slots[2]], Some(Err(ErrorCode::CoordinatorNotAvailable)));
 }
 
-fn testimony(rig: &Rig, producer: Producer, index: i32) -> Testimony {
-    rig.coordinator.testimony(producer.id, &partition(index)).unwrap()
+fn coordinator_state(rig: &Rig, producer: Producer, index: i32) -> TxnCoordinatorState {
+    rig.coordinator.coordinator_state(producer.id, &partition(index)).unwrap()
 }
 
 #[test]
 fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
     let (mut rig, first) = ongoing(3);
-    assert_eq!(testimony(&rig, first, 0).aborted_until, Some(ProducerEpoch::NONE));
-    assert!(testimony(&rig, first, 0).is_open && !testimony(&rig, first, 1).is_open);
-    assert_eq!(rig.coordinator.testimony(ProducerId(0), &partition(0)), None);
+    assert_eq!(coordinator_state(&rig, first, 0).aborted_until, Some(ProducerEpoch::NONE));
+    assert!(coordinator_state(&rig, first, 0).is_open && !coordinator_state(&rig, first, 1).is_open);
+    assert_eq!(rig.coordinator.coordinator_state(ProducerId(0), &partition(0)), None);
     ask(&mut rig, end(first, false, 1)).unwrap();
     let second = ask(&mut rig, init(None)).unwrap();
     ask(&mut rig, add(second, 0)).unwrap();
@@ -309,8 +309,8 @@ fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
 
     let aborted_until = Some(first.epoch);
     assert_eq!(
-        testimony(&rig, first, 0),
-        Testimony {
+        coordinator_state(&rig, first, 0),
+        TxnCoordinatorState {
             is_open: true,
             epoch: Some(second.epoch),
             has_own_epoch: true,
@@ -318,7 +318,7 @@ fn the_last_abort_outlasts_a_new_epoch_and_a_new_coordinator() {
             begun_until: Some(second.epoch)
         }
     );
-    assert!(testimony(&rig, first, 1).aborted_until < aborted_until, "it aborted nothing there");
+    assert!(coordinator_state(&rig, first, 1).aborted_until < aborted_until, "it aborted nothing there");
 }
 
 #[test]
@@ -328,7 +328,7 @@ fn a_new_producer_id_inherits_no_aborts() {
         ask(&mut rig, end(first, false, version)).unwrap();
         let second = ask(&mut rig, init(None)).unwrap();
         assert_ne!(second.id, first.id);
-        assert_eq!(testimony(&rig, second, 0).aborted_until, Some(ProducerEpoch::NONE));
+        assert_eq!(coordinator_state(&rig, second, 0).aborted_until, Some(ProducerEpoch::NONE));
     }
 }
 
@@ -343,7 +343,11 @@ fn a_leader_has_only_the_ongoing_transaction_of_its_epoch_aborted() {
     assert_eq!((state(&rig), second), (Some(State::CompleteAbort), producer(1, 4)));
     assert_eq!(ask(&mut rig, end(first, true, 1)), Err(ErrorCode::ProducerFenced));
     assert_eq!(ask(&mut rig, init(Some(first))), Ok(second));
-    assert_eq!(testimony(&rig, second, 0).aborted_until, Some(first.epoch), "the new epoch is not in doubt");
+    assert_eq!(
+        coordinator_state(&rig, second, 0).aborted_until,
+        Some(first.epoch),
+        "the new epoch is not in doubt"
+    );
 
     ask(&mut rig, add(second, 0)).unwrap();
     rig.send(end(second, true, 1));

@@ -38,7 +38,7 @@ fn tried(failures: usize, code: i32) -> (io::Result<()>, usize) {
             Ok(())
         }
     };
-    let outcome = run(|| async move { disk.run_opening(Lane::Meta, op).await });
+    let outcome = run(|| async move { disk.run_opening(QueueKind::Meta, op).await });
     (outcome, tries.load(Ordering::SeqCst))
 }
 

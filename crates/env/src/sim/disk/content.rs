@@ -42,7 +42,7 @@ pub(super) struct Content {
     /// The sequence number, the kind and the time of the last change that was no append.
     overwritten: Option<(u64, ChangeKind, Instant)>,
     /// The kind of the last write that was reported to observers, and the number of directory changes on the disk before it.
-    pub(super) shown: Option<(ChangeKind, usize)>,
+    pub(super) observed: Option<(ChangeKind, usize)>,
     /// The positions of the flipped bytes that no write has replaced.
     pub(super) flipped: Vec<u64>,
     /// How many reads of processes have returned such a byte.

@@ -148,13 +148,13 @@ impl Node {
 
     /// Registers a write as in flight until it takes effect, and returns its id.
     pub(super) fn begin(&mut self, write: Underway) -> u64 {
-        let ticket = self.next_token();
-        self.underway.insert(ticket, write);
-        ticket
+        let token = self.next_token();
+        self.underway.insert(token, write);
+        token
     }
 
-    pub(super) fn end(&mut self, ticket: u64) {
-        self.underway.remove(&ticket);
+    pub(super) fn end(&mut self, token: u64) {
+        self.underway.remove(&token);
     }
 
     /// Counts an operation that an injected error or a full disk has made fail.
@@ -186,7 +186,7 @@ impl Node {
     pub(super) fn show_write(&mut self, root: &str, full: &str, ino: Ino, kind: ChangeKind) {
         let tree = &mut self.volume(root).tree;
         let write = (kind, tree.changes_made());
-        let is_new = tree.content(ino).is_ok_and(|content| content.shown.replace(write) != Some(write));
+        let is_new = tree.content(ino).is_ok_and(|content| content.observed.replace(write) != Some(write));
         if is_new && tree.named(ino).is_some() {
             self.show(root, &full[root.len() + 1..], kind);
         }

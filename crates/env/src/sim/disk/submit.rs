@@ -68,18 +68,18 @@ impl Process {
     ) -> io::Result<T> {
         let path = path.into();
         let now = Instant::now();
-        let (ticket, latency, early) = self.with(|node| {
+        let (token, latency, early) = self.with(|node| {
             let stalled = node.faults.stalled(op, &path, now).is_some();
             let early = node.rng.chance(0.5) && !stalled;
-            let ticket = underway.map(|write| node.begin(write));
-            Ok((ticket, node.latency(op, now), early))
+            let token = underway.map(|write| node.begin(write));
+            Ok((token, node.latency(op, now), early))
         })?;
         let due = now + latency;
         let mut submitted = Submitted {
             process: self.clone(),
             op,
             path,
-            ticket,
+            token,
             due,
             began: self.trace().now(),
             effect: Some(effect),
@@ -126,7 +126,7 @@ struct Submitted<T: Send + 'static, F: Effect<T>> {
     process: Process,
     op: DiskOp,
     path: Arc<str>,
-    ticket: Option<u64>,
+    token: Option<u64>,
     due: Instant,
     /// The virtual time of the submission.
     began: Duration,
@@ -166,8 +166,8 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
         let Some(effect) = self.effect.take() else { return };
         let mut step = None;
         let result = self.process.with(|node| {
-            if let Some(ticket) = self.ticket {
-                node.end(ticket);
+            if let Some(token) = self.token {
+                node.end(token);
             }
             let failure = node.faults.failure(self.op, &self.path, &node.rng);
             let result = effect(node, failure);
@@ -209,7 +209,7 @@ impl<T: Send + 'static, F: Effect<T>> Drop for Submitted<T, F> {
             process: self.process.clone(),
             op: self.op,
             path: self.path.clone(),
-            ticket: self.ticket,
+            token: self.token,
             due: self.due,
             began: self.began,
             effect: Some(effect),

@@ -94,7 +94,7 @@ impl Tree {
         };
         if let Some(node) = self.files.get_mut(&ino) {
             node.opens += 1;
-            node.content.shown = None;
+            node.content.observed = None;
         }
         Ok(ino)
     }

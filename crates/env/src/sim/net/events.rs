@@ -62,7 +62,7 @@ impl State {
         let end = &mut conn.ends[1 - side];
         let has_data = pipe.flight.iter().any(|(_, item)| matches!(item, Item::Data(_)));
         if !end.open || (!end.held && has_data) {
-            return self.answer_with_reset(id, side);
+            return self.respond_with_reset(id, side);
         }
         while pipe.flight.front().is_some_and(|(at, _)| *at <= self.now) {
             match pipe.flight.pop_front().expect("seen above").1 {
@@ -83,7 +83,7 @@ impl State {
     }
 
     /// Data has arrived for a closed connection. If the reset cannot pass, the sender will try again.
-    fn answer_with_reset(&mut self, id: u64, sender: Side) {
+    fn respond_with_reset(&mut self, id: u64, sender: Side) {
         let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         let (src, dst) = conn.route(sender);
         if !self.passes(dst, src) {

@@ -8,7 +8,7 @@ use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{Disk, File};
-use norn_env::duty::Duty;
+use norn_env::watched_task::WatchedTask;
 
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Synced};
@@ -138,7 +138,7 @@ async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: b
 
 /// Frees or prepares the next file of the journal's ring.
 async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
-    let _duty = Duty::new("journal checkpoints");
+    let _watched_task = WatchedTask::new("journal checkpoints");
     match work {
         BackgroundTask::Prepare(index, bytes) => {
             BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)

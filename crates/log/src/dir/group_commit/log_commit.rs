@@ -1,4 +1,4 @@
-//! One log's part of a group commit: its submissions, and the flush futures (tickets) that wait for them. Pure.
+//! One log's part of a group commit: its submissions, and the flush futures that wait for them. Pure.
 
 use super::balance::Committed;
 use super::cost::DirtyBytes;
@@ -29,12 +29,12 @@ pub(super) struct DirtyFile {
 pub(super) struct LogCommit {
     pub key: LogKey,
     pub log: Arc<str>,
-    /// The log's submissions. The journal records them in this order, and their tickets resolve in the same order.
+    /// The log's submissions. The journal records them in this order, and their flush futures resolve in the same order.
     submissions: Vec<Submission>,
     pub files: Vec<DirtyFile>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
-    /// Whether an I/O operation has failed, which fails all tickets.
+    /// Whether an I/O operation has failed, which fails all flush futures.
     pub failed: bool,
     /// The log was opened since its last group commit.
     pub opened: bool,
@@ -42,7 +42,7 @@ pub(super) struct LogCommit {
     pub deletes: bool,
     /// Bytes of the log's ranges.
     pub bytes: u64,
-    /// Whether the journal must record the log's file changes before the tickets resolve. Once true it stays true, because the
+    /// Whether the journal must record the log's file changes before the flush futures resolve. Once true it stays true, because the
     /// journal may already hold entries that the changes invalidate.
     pub must_record: bool,
     /// The journal's write that the log waits for also records its flushed offset.
@@ -213,16 +213,16 @@ impl LogCommit {
     pub fn decline_epochs(&mut self) {
         for declined in self.submissions.extract_if(.., |item| matches!(item, Submission::Epochs(..))) {
             if let Submission::Epochs(_, reply) = declined {
-                // A caller that dropped its ticket does not care.
+                // A caller that dropped its flush future does not care.
                 let _ = reply.send(Ok(false));
             }
         }
     }
 
-    /// Everything is durable: resolves all tickets, in order. `state` is the log's state now.
+    /// Everything is durable: resolves all flush futures, in order. `state` is the log's state now.
     pub fn resolve(self, state: Option<&LogState>) {
         for submission in self.submissions {
-            // A caller that dropped its ticket does not care.
+            // A caller that dropped its flush future does not care.
             let _ = match submission {
                 Submission::Sync(request, reply) => reply.send(Ok(request.end)).is_ok(),
                 Submission::FileChange(_, reply) | Submission::Delete(reply) => reply.send(Ok(())).is_ok(),
@@ -233,7 +233,7 @@ impl LogCommit {
         }
     }
 
-    /// A write or sync has failed: fails all tickets.
+    /// A write or sync has failed: fails all flush futures.
     pub fn fail(&mut self, error: &SyncError) {
         self.failed = true;
         for submission in self.submissions.drain(..) {

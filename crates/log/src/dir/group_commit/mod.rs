@@ -5,10 +5,10 @@
 //! The [`task`] performs the I/O and keeps the time.
 //!
 //! A group commit takes everything that is submitted and makes it durable in the way that costs less ([`cost`]): by
-//! an fdatasync of each file, several at a time, whose tickets resolve as each completes; or by one copy into the
+//! an fdatasync of each file, several at a time, whose flush futures resolve as each completes; or by one copy into the
 //! journal and one fdatasync for all. The next group commit gathers meanwhile.
 //!
-//! A log takes part in one group commit at a time, so that its tickets keep their order and its removal comes last. A
+//! A log takes part in one group commit at a time, so that its flush futures keep their order and its removal comes last. A
 //! slow sync delays its own log only: the next group commit waits for it no longer than a timeout. A failed sync is
 //! final for its log; a failed write to the journal takes the directory offline.
 //!
@@ -23,7 +23,7 @@
 //!
 //! # Invariants
 //!
-//! - A ticket resolves only when its bytes would survive a power loss, in the segment or in the journal.
+//! - A flush future resolves only when its bytes would survive a power loss, in the segment or in the journal.
 //! - The recorded flushed offset never exceeds what is durable, so recovery can treat an invalid batch below
 //!   it as corruption. For a file that was synced in place, the journal records the offset a little later
 //!   (`unrecorded`).

@@ -10,8 +10,8 @@ use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
 use crate::dir::log_state::LogStates;
 use crate::dir::JournalConfig;
 use crate::durability::{
-    DirtyRange, EpochTicket, FileChange, FileChangeTicket, GroupCommit, LogKey, SyncError, SyncRequest,
-    SyncTicket,
+    DirtyRange, EpochFuture, FileChange, FileChangeFuture, GroupCommit, LogKey, SyncError, SyncFuture,
+    SyncRequest,
 };
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChange;
@@ -81,18 +81,18 @@ struct Log {
     version: u32,
     /// Everything before this position was reported durable.
     acked: usize,
-    tickets: VecDeque<(usize, SyncTicket)>,
+    flushes: VecDeque<(usize, SyncFuture)>,
     changes: Vec<EpochChange>,
-    /// The tickets, each with the number of changes that are durable once it resolves.
-    epoch_tickets: VecDeque<(usize, EpochTicket)>,
+    /// The flush futures, each with the number of changes that are durable once it resolves.
+    epoch_flushes: VecDeque<(usize, EpochFuture)>,
     epochs_acked: usize,
     /// The checkpoint file of the epochs, which is written once no change is in flight.
     epochs_file: EpochCache,
     must_save_epochs: bool,
     high_watermark: i64,
-    truncation: Option<(usize, FileChangeTicket)>,
+    truncation: Option<(usize, FileChangeFuture)>,
     /// The file was truncated, and the journal is recording that.
-    truncated: Option<FileChangeTicket>,
+    truncated: Option<FileChangeFuture>,
     failed: bool,
 }
 
@@ -146,9 +146,9 @@ impl World {
                 synced: Vec::new(),
                 version: 0,
                 acked: 0,
-                tickets: VecDeque::new(),
+                flushes: VecDeque::new(),
                 changes: Vec::new(),
-                epoch_tickets: VecDeque::new(),
+                epoch_flushes: VecDeque::new(),
                 epochs_acked: 0,
                 epochs_file: EpochCache::default(),
                 must_save_epochs: false,
@@ -171,7 +171,7 @@ impl World {
         match op {
             Op::Append { log, len, held } => {
                 let log = &mut self.logs[log];
-                let waits_for_epochs = !log.epoch_tickets.is_empty() || log.must_save_epochs;
+                let waits_for_epochs = !log.epoch_flushes.is_empty() || log.must_save_epochs;
                 if log.truncation.is_some() || log.truncated.is_some() || waits_for_epochs {
                     return;
                 }
@@ -184,8 +184,8 @@ impl World {
                 let file = log.file.clone();
                 let range = DirtyRange { segment: SEGMENT, file, position, len: u64::from(len), bytes: held };
                 let end = Offset(log.cached.len() as i64);
-                let ticket = submit.submit(SyncRequest { log: log.key, ranges: vec![range], end });
-                log.tickets.push_back((log.cached.len(), ticket));
+                let flush = submit.submit(SyncRequest { log: log.key, ranges: vec![range], end });
+                log.flushes.push_back((log.cached.len(), flush));
             }
             Op::Epoch { log } => self.begin_epoch(log),
             Op::HighWatermark { log } => {
@@ -230,8 +230,8 @@ impl World {
         let missing = log.changes.is_empty().then_some(EpochChange::Truncated { end: Offset::ZERO });
         for change in missing.into_iter().chain([started]) {
             log.changes.push(change);
-            let ticket = Submit(self.queue.clone()).change_epochs(log.key, change);
-            log.epoch_tickets.push_back((log.changes.len(), ticket));
+            let flush = Submit(self.queue.clone()).change_epochs(log.key, change);
+            log.epoch_flushes.push_back((log.changes.len(), flush));
         }
     }
 
@@ -320,7 +320,7 @@ impl World {
         }
     }
 
-    /// Does what the task does, and what logs do when their tickets resolve.
+    /// Does what the task does, and what logs do when their flush futures resolve.
     fn pump(&mut self) {
         if self.queue.has_high_watermarks() && self.planner.records_high_watermarks(self.now) {
             self.step(Event::HighWatermarks(self.queue.take_high_watermarks()));
@@ -398,16 +398,15 @@ impl Log {
         let ended = |log: &Log, outcome: Option<&SyncError>| {
             assert!(is_offline || outcome.is_some() == log.failed, "a failed sync is final for its log");
         };
-        while let Some(outcome) = self.tickets.front_mut().and_then(|(_, ticket)| ticket.now_or_never()) {
-            let (end, _) = self.tickets.pop_front().unwrap();
+        while let Some(outcome) = self.flushes.front_mut().and_then(|(_, flush)| flush.now_or_never()) {
+            let (end, _) = self.flushes.pop_front().unwrap();
             ended(self, outcome.as_ref().err());
             if outcome.is_ok() && self.truncation.is_none() && self.truncated.is_none() {
                 self.acked = self.acked.max(end.min(self.cached.len()));
             }
         }
-        while let Some(outcome) = self.epoch_tickets.front_mut().and_then(|(_, ticket)| ticket.now_or_never())
-        {
-            let (changes, _) = self.epoch_tickets.pop_front().unwrap();
+        while let Some(outcome) = self.epoch_flushes.front_mut().and_then(|(_, flush)| flush.now_or_never()) {
+            let (changes, _) = self.epoch_flushes.pop_front().unwrap();
             ended(self, outcome.as_ref().err());
             match outcome {
                 Ok(true) => self.epochs_acked = self.epochs_acked.max(changes),
@@ -415,11 +414,11 @@ impl Log {
                 Err(_) => {}
             }
         }
-        if self.epoch_tickets.is_empty() && std::mem::take(&mut self.must_save_epochs) {
+        if self.epoch_flushes.is_empty() && std::mem::take(&mut self.must_save_epochs) {
             self.save_epochs(submit);
         }
 
-        let must_record = self.truncation.as_mut().and_then(|(_, ticket)| ticket.now_or_never());
+        let must_record = self.truncation.as_mut().and_then(|(_, flush)| flush.now_or_never());
         if let Some(outcome) = must_record {
             let (len, _) = self.truncation.take().unwrap();
             ended(self, outcome.as_ref().err());
@@ -435,7 +434,7 @@ impl Log {
             self.truncated = Some(submit.change_file(self.key, change));
         }
 
-        let must_record = self.truncated.as_mut().and_then(|ticket| ticket.now_or_never());
+        let must_record = self.truncated.as_mut().and_then(|flush| flush.now_or_never());
         if must_record.is_some() {
             self.truncated = None;
         }
@@ -465,7 +464,7 @@ async fn drive(ops: Vec<Op>, ring_files: usize) {
     world.pump();
     world.check(&world.synced, false);
     for log in &world.logs {
-        assert!(log.tickets.is_empty() && log.epoch_tickets.is_empty(), "{} waits for ever", log.name);
+        assert!(log.flushes.is_empty() && log.epoch_flushes.is_empty(), "{} waits for ever", log.name);
     }
 }
 

@@ -1,5 +1,5 @@
 //! Plans group commits: which files are fsynced in place, which ranges are copied into the journal, and what the journal records.
-//! Pure: it takes submissions and I/O completions as events, requests I/O, and resolves flush futures (tickets).
+//! Pure: it takes submissions and I/O completions as events, requests I/O, and resolves flush futures.
 //!
 //! Nothing is reported durable before a sync has completed that began after the write. A range that only the journal
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
@@ -197,7 +197,7 @@ impl Planner {
         self.ring.dirty()
     }
 
-    /// Fails all tickets, since the directory is offline. No event may follow.
+    /// Fails all flush futures, since the directory is offline. No event may follow.
     pub fn fail_all(&mut self, error: &SyncError) {
         for commit in in_order(&mut self.commits).chain(&mut self.pending).chain(&mut self.awaiting_journal) {
             commit.fail(error);
@@ -473,7 +473,7 @@ impl Planner {
         for change in commit.file_changes() {
             match change {
                 FileChange::Deleted { segment } => self.ring.forget_segment(&(name.clone(), *segment)),
-                // The later segments are removed. The log awaits this ticket before it writes to new ones.
+                // The later segments are removed. The log awaits this flush future before it writes to new ones.
                 FileChange::Truncated { segment, .. } => self.ring.forget_from(name, Offset(segment.0 + 1)),
                 FileChange::Created { .. } | FileChange::Truncating { .. } => {}
             }

@@ -9,7 +9,7 @@ use super::sync_times::SyncTimes;
 use crate::dir::key_map::KeyMap;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::durability::{
-    EpochTicket, FileChange, FileChangeTicket, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket,
+    EpochFuture, FileChange, FileChangeFuture, GroupCommit, LogKey, SyncError, SyncFuture, SyncRequest,
 };
 use crate::epoch_changes::EpochChange;
 use norn_env::sync::{Mutex, MutexGuard};
@@ -200,7 +200,7 @@ impl Queue {
         state.unopened.extend(name);
     }
 
-    /// Adds a submission. After the group commits have ended it is dropped, which fails its ticket.
+    /// Adds a submission. After the group commits have ended it is dropped, which fails its flush future.
     pub fn push(&self, log: LogKey, item: Submission) {
         {
             let mut state = self.state();
@@ -347,7 +347,7 @@ impl Queue {
         self.failure.get()
     }
 
-    /// Closes the queue. Pending submissions are dropped, which fails their tickets.
+    /// Closes the queue. Pending submissions are dropped, which fails their flush futures.
     pub fn close(&self) {
         self.state().closed = true;
         while !self.is_empty() {
@@ -360,23 +360,23 @@ impl Queue {
 pub(in crate::dir) struct Submit(pub Arc<Queue>);
 
 impl GroupCommit for Submit {
-    fn submit(&self, request: SyncRequest) -> SyncTicket {
-        let (reply, ticket) = SyncTicket::channel();
+    fn submit(&self, request: SyncRequest) -> SyncFuture {
+        let (reply, flush) = SyncFuture::channel();
         self.0.submitted_bytes.fetch_add(request.ranges.iter().map(|range| range.len).sum(), Relaxed);
         self.0.push(request.log, Submission::Sync(request, reply));
-        ticket
+        flush
     }
 
-    fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeTicket {
-        let (reply, ticket) = FileChangeTicket::channel();
+    fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeFuture {
+        let (reply, flush) = FileChangeFuture::channel();
         self.0.push(log, Submission::FileChange(change, reply));
-        ticket
+        flush
     }
 
-    fn change_epochs(&self, log: LogKey, change: EpochChange) -> EpochTicket {
-        let (reply, ticket) = EpochTicket::channel();
+    fn change_epochs(&self, log: LogKey, change: EpochChange) -> EpochFuture {
+        let (reply, flush) = EpochFuture::channel();
         self.0.push(log, Submission::Epochs(change, reply));
-        ticket
+        flush
     }
 
     fn commit_now(&self) {

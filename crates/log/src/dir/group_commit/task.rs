@@ -1,7 +1,7 @@
 //! The task of a disk's group commits: it passes events to the planner and performs the I/O that the planner orders.
 //!
-//! It owns the planner and all I/O in flight. Logs send to it through the queue, and it resolves their tickets. It
-//! ends when the directory is closed and everything is synced, or when the directory goes offline. Tickets that are
+//! It owns the planner and all I/O in flight. Logs send to it through the queue, and it resolves their flush futures. It
+//! ends when the directory is closed and everything is synced, or when the directory goes offline. Flush futures that are
 //! pending then fail.
 
 use std::collections::BTreeSet;
@@ -10,8 +10,8 @@ use std::sync::Arc;
 use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::disk::Disk;
-use norn_env::duty::Duty;
 use norn_env::task::{self, Shutdown};
+use norn_env::watched_task::WatchedTask;
 
 use super::io::{self, InFlight};
 use super::planner::{Event, Planner};
@@ -33,7 +33,7 @@ pub(in crate::dir) struct GroupCommitTask {
     timer: Option<(Instant, BoxFuture<'static, ()>)>,
     /// The time at which pending epoch changes are committed, unless a caller waits for them earlier.
     gathering: Option<Instant>,
-    duty: Duty,
+    watched_task: WatchedTask,
 }
 
 impl GroupCommitTask {
@@ -48,15 +48,15 @@ impl GroupCommitTask {
     ) -> GroupCommitTask {
         let planner = Planner::new(disk.root().display().to_string(), config, ring, logs, recovered);
         let in_flight = InFlight::new(disk, queue.sync_times.clone());
-        let duty = Duty::new("group commit timers");
-        GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None, duty }
+        let watched_task = WatchedTask::new("group commit timers");
+        GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None, watched_task }
     }
 
     /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None` means that
     /// there must be no marker, since a sync of a log failed or a log is still open: the next startup recovers.
     pub async fn run(mut self, mut closing: Shutdown) -> Result<Option<CleanShutdown>, SyncError> {
         let mut closed = false;
-        let shown = norn_env::pending::PendingWork::of("group commits");
+        let pending_work = norn_env::pending::PendingWork::of("group commits");
         let ended = loop {
             if let Some(error) = self.queue.failure() {
                 break Err(error.clone());
@@ -71,7 +71,8 @@ impl GroupCommitTask {
             if closed && self.planner.is_idle() && self.queue.is_empty() {
                 break self.sync_all().await.map(|()| !self.planner.has_failed());
             }
-            shown.show(|| [("commits", usize::from(!self.planner.is_idle() || !self.queue.is_empty()))]);
+            pending_work
+                .show(|| [("commits", usize::from(!self.planner.is_idle() || !self.queue.is_empty()))]);
 
             let event = self.next_event(&mut closing, closed).await;
             closed |= matches!(event, Event::Closing);
@@ -124,7 +125,7 @@ impl GroupCommitTask {
 
     async fn next_event(&mut self, closing: &mut Shutdown, closed: bool) -> Event {
         let at = [self.planner.next_deadline(), self.gathering].into_iter().flatten().min();
-        self.duty.due_at(at);
+        self.watched_task.due_at(at);
         if self.timer.as_ref().map(|(armed, _)| *armed) != at {
             self.timer = at.map(|at| (at, clock::idle_until(at).boxed()));
         }

@@ -6,7 +6,7 @@ use super::queue::{Queue, Submission, Submit};
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::dir::JournalConfig;
-use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncRequest, SyncTicket};
+use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncFuture, SyncRequest};
 use norn_env::clock;
 use norn_env::disk::{Disk, File, Open};
 use norn_env::testing::run;
@@ -47,7 +47,7 @@ impl Driven {
     }
 
     /// The log submits a byte in each of the segments, and a group commit takes it.
-    fn append(&mut self, segments: &[i64]) -> (LogKey, SyncTicket) {
+    fn append(&mut self, segments: &[i64]) -> (LogKey, SyncFuture) {
         let (log, _) = self.queue.register(self.name.clone());
         let range = |segment: &i64| DirtyRange {
             segment: Offset(*segment),
@@ -58,18 +58,18 @@ impl Driven {
         };
         let end = Offset(segments[segments.len() - 1] + 1);
         let request = SyncRequest { log, ranges: segments.iter().map(range).collect(), end };
-        let ticket = Submit(self.queue.clone()).submit(request);
+        let flush = Submit(self.queue.clone()).submit(request);
         self.step(Event::Tick);
-        (log, ticket)
+        (log, flush)
     }
 
     /// The log is to be removed; a group commit takes that, if it may.
     fn remove(&mut self) -> oneshot::Receiver<Result<(), SyncError>> {
         let (log, _) = self.queue.register(self.name.clone());
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.queue.push(log, Submission::Delete(reply));
         self.step(Event::Tick);
-        answer
+        response
     }
 
     fn synced(&mut self, log: LogKey, segment: i64, result: io::Result<()>) {
@@ -94,11 +94,11 @@ fn failed() -> io::Result<()> {
 fn a_removal_waits_for_a_sync_in_flight_and_leaves_no_recovery_point() {
     run(|| async {
         let mut driven = Driven::new().await;
-        let (log, ticket) = driven.append(&[0]);
+        let (log, flush) = driven.append(&[0]);
         let mut removed = driven.remove();
         assert!(removed.try_recv().is_err(), "its sync has not ended");
         driven.synced(log, 0, Ok(()));
-        assert_eq!(ticket.await.unwrap(), Offset(1));
+        assert_eq!(flush.await.unwrap(), Offset(1));
         removed.try_recv().unwrap().unwrap();
         driven.assert_forgotten();
     });
@@ -108,17 +108,17 @@ fn a_removal_waits_for_a_sync_in_flight_and_leaves_no_recovery_point() {
 fn a_failed_sync_does_not_fail_the_next_log_of_the_same_name() {
     run(|| async {
         let mut driven = Driven::new().await;
-        let (log, ticket) = driven.append(&[0, 10]);
+        let (log, flush) = driven.append(&[0, 10]);
         let mut removed = driven.remove();
         driven.synced(log, 0, failed());
-        assert!(ticket.await.is_err());
+        assert!(flush.await.is_err());
         assert!(removed.try_recv().is_err(), "its other sync has not ended");
         driven.synced(log, 10, failed());
         removed.try_recv().unwrap().unwrap();
         driven.assert_forgotten();
-        let (log, ticket) = driven.append(&[0]);
+        let (log, flush) = driven.append(&[0]);
         driven.synced(log, 0, Ok(()));
-        assert_eq!(ticket.await.unwrap(), Offset(1));
+        assert_eq!(flush.await.unwrap(), Offset(1));
     });
 }
 
@@ -151,10 +151,10 @@ fn a_truncation_releases_the_files_of_the_segments_that_it_removes() {
         }
 
         let change = FileChange::Truncated { segment: Offset(10), len: 0, end: Offset(10) };
-        let ticket = Submit(driven.queue.clone()).change_file(log, change);
+        let flush = Submit(driven.queue.clone()).change_file(log, change);
         driven.step(Event::Tick);
         driven.step(Event::JournalWritten(Ok(())));
-        ticket.await.unwrap();
+        flush.await.unwrap();
 
         let kept: Vec<_> = driven.planner.unsynced_segments().keys().map(|(_, segment)| segment.0).collect();
         assert_eq!(kept, [0, 10]);
@@ -173,11 +173,11 @@ fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
             RecoveryPoint { segment: Offset(30), position: 584, end: Offset(35) };
 
         let change = FileChange::Truncating { segment: Offset(31), len: 0, end: Offset(31) };
-        let ticket = Submit(driven.queue.clone()).change_file(log, change);
+        let flush = Submit(driven.queue.clone()).change_file(log, change);
         driven.step(Event::Tick);
         assert!(driven.planner.journal.is_some(), "the journal records the truncation");
         driven.step(Event::JournalWritten(Ok(())));
-        ticket.await.unwrap();
+        flush.await.unwrap();
         assert_eq!(driven.planner.logs[index].state.flushed.end, Offset(31));
     });
 }
@@ -196,10 +196,10 @@ fn a_log_is_not_reopened_after_a_failed_sync_of_ranges_that_only_the_journal_has
         driven.planner.ring.copied(log, &driven.name, Offset(0), &file);
 
         let mut can_reopen = || {
-            let (reply, mut answer) = oneshot::channel();
+            let (reply, mut response) = oneshot::channel();
             driven.queue.push(log, Submission::Describe(reply));
             driven.step(Event::Tick);
-            answer.try_recv().is_ok()
+            response.try_recv().is_ok()
         };
         assert!(can_reopen());
         file.sync_data().await.unwrap_err();

@@ -1,6 +1,6 @@
 //! Tracks flushed offsets and high watermarks that the journal has not recorded yet, and when to record them. Pure.
 //!
-//! A log that was fsynced in place is durable without the journal, so its tickets do not wait for a journal entry. Its flushed
+//! A log that was fsynced in place is durable without the journal, so its flush futures do not wait for a journal entry. Its flushed
 //! offset is recorded twice: soon, by an unsynced write that survives a process kill; and less often, by a synced write that also
 //! survives a power loss. So startup scans the last few milliseconds of records after a kill, and the last half second after a
 //! power loss. All earlier records are known to have been durable.

@@ -8,7 +8,7 @@ use norn_env::disk::{DirEntry, Disk, Open};
 use norn_protocol::types::Offset;
 
 use super::content::{replayed_len, Content};
-use super::scan::{Found, SegmentScan};
+use super::scan::{ScanItem, SegmentScan};
 use crate::checkpoint_file;
 use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
 use crate::dir::error::DirError;
@@ -102,14 +102,14 @@ impl<'a> StoredLog<'a> {
     pub async fn scan(
         &self,
         from: Offset,
-        mut visit: impl FnMut(Found<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(ScanItem<'_>) -> ControlFlow<()>,
     ) -> Result<Offset, DirError> {
         let first = self.segments.first().map_or(self.flushed, |segment| segment.base);
         let mut reached = first.max(self.start);
         if self.start.max(from) < first {
             let missing =
                 CorruptRange { file: self.name.clone(), position: 0, end: 0, first: self.start, next: first };
-            if visit(Found::Corrupt(missing)).is_break() {
+            if visit(ScanItem::Corrupt(missing)).is_break() {
                 return Ok(reached);
             }
         }
@@ -119,7 +119,7 @@ impl<'a> StoredLog<'a> {
             let next = self.segments.get(at + 1).map(|next| next.base);
             if has_ended {
                 let bytes = replayed_len(segment.file_len, segment.operations);
-                if visit(Found::Unfinished { file: &segment.path, position: 0, bytes }).is_break() {
+                if visit(ScanItem::Unfinished { file: &segment.path, position: 0, bytes }).is_break() {
                     break;
                 }
             } else if next.is_none_or(|next| next > from) {
@@ -139,7 +139,7 @@ impl<'a> StoredLog<'a> {
         &self,
         segment: &StoredSegment<'_>,
         next: Option<Offset>,
-        visit: &mut dyn FnMut(Found<'_>) -> ControlFlow<()>,
+        visit: &mut dyn FnMut(ScanItem<'_>) -> ControlFlow<()>,
     ) -> io::Result<ControlFlow<Offset, Offset>> {
         let file = self.files.disk.open_file(&segment.path, Open::Read).await?;
         let scan = SegmentScan {
@@ -179,9 +179,9 @@ impl SmallFiles<'_> {
         decode: impl Fn(&[u8]) -> Option<T>,
     ) -> io::Result<Option<T>> {
         let decoded = match checkpoint_file::read(self.disk, self.dir, name).await? {
-            checkpoint_file::Found::Missing => return Ok(None),
-            checkpoint_file::Found::Corrupt => None,
-            checkpoint_file::Found::Body(text) => decode(&text),
+            checkpoint_file::CheckpointContent::Missing => return Ok(None),
+            checkpoint_file::CheckpointContent::Corrupt => None,
+            checkpoint_file::CheckpointContent::Body(text) => decode(&text),
         };
         if decoded.is_none() {
             self.corrupt.push(name);

@@ -22,7 +22,7 @@ use crate::format_version::META_FILE;
 use crate::log_id::LogId;
 
 pub use log::StoredLog;
-pub use scan::Found;
+pub use scan::ScanItem;
 
 /// A data directory with what its last process has recorded.
 pub struct StoredDir {

@@ -13,7 +13,7 @@ use crate::segment::validation::{next_resync_point, validate, Check, Validity};
 
 /// What a scan finds, in the order of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found<'a> {
+pub enum ScanItem<'a> {
     /// A valid batch at this position of a file.
     Batch { file: &'a str, position: u64, batch: Batch },
     /// Records that were durable, and are corrupt or missing.
@@ -23,7 +23,7 @@ pub enum Found<'a> {
 }
 
 /// Receives the findings, and may end the scan.
-pub(super) type Visitor<'a> = &'a mut dyn FnMut(Found<'_>) -> ControlFlow<()>;
+pub(super) type Visitor<'a> = &'a mut dyn FnMut(ScanItem<'_>) -> ControlFlow<()>;
 
 /// The scan of one segment.
 pub(super) struct SegmentScan<'a> {
@@ -48,17 +48,23 @@ impl SegmentScan<'_> {
                 Some(batch) => {
                     position = at + batch.bytes.len() as u64;
                     expected = batch.header.next_offset();
-                    Found::Batch { file, position: at, batch }
+                    ScanItem::Batch { file, position: at, batch }
                 }
                 None if expected >= self.flushed => {
                     position = self.content.len;
-                    Found::Unfinished { file, position: at, bytes: position - at }
+                    ScanItem::Unfinished { file, position: at, bytes: position - at }
                 }
                 None => {
                     let first = expected;
                     (position, expected) = self.resync(at, first).await?;
                     let file = file.to_owned();
-                    Found::Corrupt(CorruptRange { file, position: at, end: position, first, next: expected })
+                    ScanItem::Corrupt(CorruptRange {
+                        file,
+                        position: at,
+                        end: position,
+                        first,
+                        next: expected,
+                    })
                 }
             };
             if visit(found).is_break() {

@@ -43,11 +43,11 @@ fn ranges_that_are_submitted_with_their_truncation_are_not_replayed() {
         // Submitted together, so that one group commit copies the ranges and records the truncation of one of them.
         let len = writers[0].position - 100;
         let change = FileChange::Truncating { segment: SEGMENT, len, end: Offset(len as i64) };
-        let tickets: Vec<_> =
+        let flushes: Vec<_> =
             requests.into_iter().map(|request| dir.group_commit().submit(request)).collect();
         dir.group_commit().change_file(writers[0].key, change).await.unwrap();
-        for ticket in tickets {
-            ticket.await.unwrap();
+        for flush in flushes {
+            flush.await.unwrap();
         }
         writers[0].truncate(len).await;
         writers[0].append(&[8; 10]).await.await.unwrap();

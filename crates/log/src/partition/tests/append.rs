@@ -1,7 +1,7 @@
 //! Appends, new segments, reads and lookups.
 
 use super::*;
-use crate::durability::{FileChangeTicket, GroupCommit};
+use crate::durability::{FileChangeFuture, GroupCommit};
 use crate::partition::recent_ends::RECENT_ENDS_MAX;
 use norn_protocol::batch::{build_batch, BatchOptions};
 
@@ -290,12 +290,12 @@ fn an_epoch_below_the_latest_takes_the_log_offline() {
 struct Broken;
 
 impl GroupCommit for Broken {
-    fn submit(&self, _: SyncRequest) -> SyncTicket {
-        SyncTicket::new(async { Err(SyncError::new("sync failed: EIO")) })
+    fn submit(&self, _: SyncRequest) -> SyncFuture {
+        SyncFuture::new(async { Err(SyncError::new("sync failed: EIO")) })
     }
 
-    fn change_file(&self, _: LogKey, _: FileChange) -> FileChangeTicket {
-        FileChangeTicket::new(std::future::pending())
+    fn change_file(&self, _: LogKey, _: FileChange) -> FileChangeFuture {
+        FileChangeFuture::new(std::future::pending())
     }
 }
 

@@ -81,9 +81,9 @@ fn logs_of_a_directory_survive_kills_and_clean_stops() {
                 for (n, log) in logs.iter_mut().enumerate() {
                     append(log, 1 + (n + step) as i64 % 4, 50, round).await;
                 }
-                let tickets: Vec<_> = logs.iter_mut().map(|log| log.sync()).collect();
-                for (log, ticket) in logs.iter_mut().zip(tickets) {
-                    let durable = ticket.await.unwrap();
+                let flushes: Vec<_> = logs.iter_mut().map(|log| log.sync()).collect();
+                for (log, flush) in logs.iter_mut().zip(flushes) {
+                    let durable = flush.await.unwrap();
                     log.synced(durable);
                     assert_eq!(log.flushed_offset(), log.end());
                 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::durability::{EpochTicket, FileChangeTicket, GroupCommit};
+use crate::durability::{EpochFuture, FileChangeFuture, GroupCommit};
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChange;
 use norn_env::sync::Mutex;
@@ -101,9 +101,9 @@ impl Journal {
 struct Synced(Arc<Mutex<BTreeMap<String, u64>>>, Arc<Mutex<Journal>>);
 
 impl GroupCommit for Synced {
-    fn submit(&self, request: SyncRequest) -> SyncTicket {
+    fn submit(&self, request: SyncRequest) -> SyncFuture {
         let synced = self.clone();
-        SyncTicket::new(async move {
+        SyncFuture::new(async move {
             for range in request.ranges {
                 let len = range.position + range.len;
                 let mut synced = synced.0.lock();
@@ -116,7 +116,7 @@ impl GroupCommit for Synced {
         })
     }
 
-    fn change_file(&self, _: LogKey, change: FileChange) -> FileChangeTicket {
+    fn change_file(&self, _: LogKey, change: FileChange) -> FileChangeFuture {
         let mut synced = self.0.lock();
         match change {
             FileChange::Truncated { segment, len, end } => {
@@ -130,14 +130,14 @@ impl GroupCommit for Synced {
             }
             FileChange::Truncating { .. } => {}
         }
-        FileChangeTicket::new(async { Ok(()) })
+        FileChangeFuture::new(async { Ok(()) })
     }
 
-    /// Durable when the caller awaits the ticket, or by chance before.
-    fn change_epochs(&self, _: LogKey, change: EpochChange) -> EpochTicket {
+    /// Durable when the caller awaits the flush future, or by chance before.
+    fn change_epochs(&self, _: LogKey, change: EpochChange) -> EpochFuture {
         let synced = self.clone();
         synced.1.lock().pending.push(change);
-        EpochTicket::new(async move {
+        EpochFuture::new(async move {
             let mut journal = synced.1.lock();
             let all = journal.pending.len();
             journal.commit(all);

@@ -291,7 +291,7 @@ fn a_truncation_without_records_still_removes_later_epochs() {
 }
 
 #[test]
-fn a_ticket_from_before_a_truncation_does_not_cover_later_records() {
+fn a_flush_from_before_a_truncation_does_not_cover_later_records() {
     run(|root| async move {
         let mut log = filled(&root, &small()).await;
         append(&mut log, 2, 60, 4).await;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use norn_core::{metadata::Image, mirror::difference::DifferenceKind};
+use norn_core::{metadata::Image, mirror::incompatibility::IncompatibilityKind};
 use norn_env::clock::{self, Instant};
 
 use super::{round, Coverage, Findings, Supervisor, LASTING_WARNINGS_SHOWN};
 
-/// A longer list of differences is not checked, since a report may lack some of them.
-const DIFFERENCES_MAX: usize = 64;
+/// A longer list of incompatibilities is not checked, since a report may lack some of them.
+const INCOMPATIBILITIES_MAX: usize = 64;
 
 impl Supervisor {
     /// Checks the invariants. `image` must have been read before the findings were published.
@@ -19,8 +19,8 @@ impl Supervisor {
 
         self.check_memory(image, findings, began);
         self.check_health(findings, began);
-        if self.differences.iter().count() <= DIFFERENCES_MAX {
-            self.check_differences(image, findings);
+        if self.incompatibilities.iter().count() <= INCOMPATIBILITIES_MAX {
+            self.check_incompatibilities(image, findings);
             self.check_report(findings);
         }
     }
@@ -64,17 +64,22 @@ impl Supervisor {
         }
     }
 
-    fn check_differences(&self, image: &Image, findings: &Findings) {
-        let found = findings.differences();
-        for difference in &found {
-            let name = &difference.name;
-            let may_be_past =
-                difference.topics.iter().any(|topic| image.mirror_has_promoted(&self.mirror.name, topic));
-            assert!(may_be_past || self.differences.contains(name), "the difference {name} is listed");
+    fn check_incompatibilities(&self, image: &Image, findings: &Findings) {
+        let found = findings.incompatibilities();
+        for incompatibility in &found {
+            let name = &incompatibility.name;
+            let may_be_past = incompatibility
+                .topics
+                .iter()
+                .any(|topic| image.mirror_has_promoted(&self.mirror.name, topic));
+            assert!(may_be_past || self.incompatibilities.contains(name), "the difference {name} is listed");
         }
-        for listed in self.differences.iter().filter(|listed| listed.kind() != DifferenceKind::Records.word())
+        for listed in self
+            .incompatibilities
+            .iter()
+            .filter(|listed| listed.kind() != IncompatibilityKind::Records.word())
         {
-            let is_found = found.iter().any(|difference| difference.name == listed.name);
+            let is_found = found.iter().any(|incompatibility| incompatibility.name == listed.name);
             assert!(
                 is_found || findings.has_errors(),
                 "a difference must be removed once its cause is gone: {listed:?}"
@@ -86,7 +91,10 @@ impl Supervisor {
         let Some(reply) = self.mirrors.mailboxes.ask(self.mirror.id, None, None) else { return };
         let report = &reply.report;
         assert!(reply.coverage == self.coverage, "commands see the last round");
-        assert_eq!(reply.differences, *self.differences, "commands must see the current differences");
+        assert_eq!(
+            reply.incompatibilities, *self.incompatibilities,
+            "commands must see the current differences"
+        );
         assert_eq!(!report.errors.is_empty(), findings.has_errors(), "commands must see the current errors");
         if findings.warnings().is_empty() {
             assert!(
@@ -99,7 +107,7 @@ impl Supervisor {
     }
 
     fn check_health(&self, findings: &Findings, began: Instant) {
-        let all = self.mirrors.board.mirrors.borrow();
+        let all = self.mirrors.shared_status.mirrors.borrow();
         let Some(health) = all.get(&self.mirror.name) else {
             panic!("each round must publish the mirror's health")
         };

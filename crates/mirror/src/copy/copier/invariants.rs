@@ -101,9 +101,12 @@ impl Copier {
             awaited += cursor.awaited_writes();
             let Some(id) = cursor.broker() else { continue };
             let leader = self.brokers.get(&id).expect("the leader of a cursor has an address");
-            let running = leader.in_flight.as_ref().map(InFlight::ticket);
-            let ticket = cursor.exchange_ticket();
-            assert!(ticket.is_none() || ticket == running, "a cursor awaits only its leader's exchange");
+            let running = leader.in_flight.as_ref().map(InFlight::operation_id);
+            let operation_id = cursor.exchange_id();
+            assert!(
+                operation_id.is_none() || operation_id == running,
+                "a cursor awaits only its leader's exchange"
+            );
         }
 
         let reading = self.cursors.values().filter(|cursor| cursor.is_reading()).count();
@@ -125,7 +128,7 @@ impl Copier {
 
         for cursor in self.cursors.values().filter(|cursor| cursor.is_due(now)) {
             let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {}", cursor.local);
-            check(cursor.read_ticket().is_some() || self.reads == READS_MAX, "an unknown position is read");
+            check(cursor.read_id().is_some() || self.reads == READS_MAX, "an unknown position is read");
             if cursor.broker().is_some() {
                 check(
                     !cursor.is_suspected() || self.is_halting,

@@ -42,13 +42,13 @@ pub(super) fn check_disconnected(context: &PeerContext, raft_id: u64, member: &M
     );
 
     let is_lost = is_lost(context, member.node);
-    let is_asked = context.liveness.answers.borrow().contains_key(&raft_id);
+    let is_requested = context.liveness.responses.borrow().contains_key(&raft_id);
     assert!(
-        is_lost || !is_asked,
+        is_lost || !is_requested,
         "a disconnected process that is still probed for liveness must be marked as lost"
     );
     if error.kind() == io::ErrorKind::ConnectionRefused {
-        assert!(!is_asked, "a process that refuses connections must not be probed for liveness");
+        assert!(!is_requested, "a process that refuses connections must not be probed for liveness");
         assert!(
             is_lost || context.incarnation_of(member.node).is_none(),
             "a registered broker that refuses connections must be marked as lost"
@@ -82,7 +82,7 @@ pub(super) fn check_confirmations(
     if let Some((_, frame)) = question {
         assert!(unconfirmed.contains(frame), "the frame of an unanswered liveness probe must be in flight");
     } else if matches!(questions.has_changed(), Ok(false)) {
-        let answered = context.liveness.answers.borrow().get(&raft_id).copied();
+        let answered = context.liveness.responses.borrow().get(&raft_id).copied();
         assert_eq!(
             answered,
             Some(questions.borrow().number),

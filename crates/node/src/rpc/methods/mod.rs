@@ -15,7 +15,7 @@ mod read_producers;
 mod read_records;
 mod restore_offsets;
 mod share_state;
-mod store_standing;
+mod store_status;
 mod transactions;
 mod usage;
 
@@ -25,7 +25,7 @@ use uuid::Uuid;
 pub use self::{
     await_leaders::*, change_members::*, committed_ends::*, drain_leaders::*, flush_tiers::*, forward::*,
     high_watermarks::*, log_end::*, mirrors::*, probe_store::*, read_producers::*, read_records::*,
-    restore_offsets::*, share_state::*, store_standing::*, transactions::*, usage::*,
+    restore_offsets::*, share_state::*, store_status::*, transactions::*, usage::*,
 };
 use super::services::Route;
 
@@ -43,7 +43,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::for_method::<LogEndRequest>(),
         Route::for_method::<MirrorCall>(),
         Route::for_method::<ProbeStoreRequest>(),
-        Route::for_method::<StoreStandingRequest>(),
+        Route::for_method::<StoreStatusRequest>(),
         Route::for_method::<ReadProducersRequest>(),
         Route::for_method::<ReadRecordsRequest>(),
         Route::for_method::<RestoreOffsetsRequest>(),

@@ -13,7 +13,7 @@ impl Method for ShareCall {
     const ADDRESS: Address = Address::OfPeers;
     /// These calls share each connection with the calls to the controller, and must leave HTTP/2 streams free for those.
     const PERMITS: Option<(&str, u64)> = Some(("calls to the share coordinators of other nodes", 256));
-    type Response = ShareAnswer;
+    type Response = ShareCallResponse;
 }
 
 /// Requests for share-partitions.
@@ -92,7 +92,7 @@ struct WireBatch {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct ShareAnswer {
+pub struct ShareCallResponse {
     #[prost(message, repeated, tag = "1")]
     outcomes: Vec<WireOutcome>,
 }
@@ -118,10 +118,13 @@ impl ShareCall {
     }
 
     pub fn into_requests(self) -> Option<ShareRequests> {
-        let request = |asked: KeyedRequest| {
-            let topic_id = topic_id(&asked.topic_id)?;
-            let partition = PartitionIndex(asked.partition);
-            Some((ShareKey { group: asked.group.into(), topic_id, partition }, asked.kind?.into_request()?))
+        let request = |requested: KeyedRequest| {
+            let topic_id = topic_id(&requested.topic_id)?;
+            let partition = PartitionIndex(requested.partition);
+            Some((
+                ShareKey { group: requested.group.into(), topic_id, partition },
+                requested.kind?.into_request()?,
+            ))
         };
         self.requests.into_iter().map(request).collect()
     }
@@ -149,13 +152,15 @@ impl Kind {
                 let Snapshot { version, leader_epoch, progress } = written.into_snapshot()?;
                 Request::Write { replaces: version, leader_epoch, progress }
             }
-            Kind::Initialize(asked) => {
-                Request::Initialize { fence: asked.fence()?, start_offset: asked.start_offset.map(Offset) }
-            }
-            Kind::Ensure(asked) => {
-                Request::Ensure { fence: asked.fence()?, start_offset: asked.start_offset.map(Offset) }
-            }
-            Kind::Delete(asked) => Request::Delete { fence: asked.fence()? },
+            Kind::Initialize(requested) => Request::Initialize {
+                fence: requested.fence()?,
+                start_offset: requested.start_offset.map(Offset),
+            },
+            Kind::Ensure(requested) => Request::Ensure {
+                fence: requested.fence()?,
+                start_offset: requested.start_offset.map(Offset),
+            },
+            Kind::Delete(requested) => Request::Delete { fence: requested.fence()? },
         })
     }
 }
@@ -208,13 +213,13 @@ impl WireSnapshot {
     }
 }
 
-impl ShareAnswer {
-    pub fn new(outcomes: Vec<Outcome>) -> ShareAnswer {
+impl ShareCallResponse {
+    pub fn new(outcomes: Vec<Outcome>) -> ShareCallResponse {
         let outcome = |outcome: Outcome| match outcome {
             Ok(snapshot) => WireOutcome { error: 0, snapshot: snapshot.map(WireSnapshot::new) },
             Err(error) => WireOutcome { error: error.error_code().code().into(), snapshot: None },
         };
-        ShareAnswer { outcomes: outcomes.into_iter().map(outcome).collect() }
+        ShareCallResponse { outcomes: outcomes.into_iter().map(outcome).collect() }
     }
 
     /// An outcome that this build does not understand counts as unknown.
@@ -265,7 +270,8 @@ mod tests {
 
         let mut outcomes = vec![Ok(None), Ok(Some(Snapshot { version, leader_epoch, progress }))];
         outcomes.extend(StateError::ALL.map(Err));
-        let answer = ShareAnswer::decode(&ShareAnswer::new(outcomes.clone()).encode_to_vec()[..]).unwrap();
-        assert_eq!(answer.into_outcomes(), outcomes);
+        let response =
+            ShareCallResponse::decode(&ShareCallResponse::new(outcomes.clone()).encode_to_vec()[..]).unwrap();
+        assert_eq!(response.into_outcomes(), outcomes);
     }
 }

@@ -1,6 +1,6 @@
 //! Carries the calls between transaction coordinators and the leaders of partitions.
 
-use norn_core::txn::{Marker, Testimony, Verification};
+use norn_core::txn::{Marker, TxnCoordinatorState, Verification};
 use norn_env::clock::Instant;
 use norn_protocol::{
     types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId},
@@ -15,7 +15,7 @@ impl Method for TxnCall {
     const ADDRESS: Address = Address::OfPeers;
     /// Verifications may use half of the concurrent calls that one connection allows.
     const PERMITS: Option<(&str, u64)> = Some(("verifications at other nodes", 512));
-    type Response = TxnAnswer;
+    type Response = TxnCallResponse;
 
     /// Verifications may wait for markers, so markers must not wait for the permits of verifications.
     fn takes_permit(&self) -> bool {
@@ -24,10 +24,15 @@ impl Method for TxnCall {
 }
 
 impl Question {
-    /// Asks this broker or another. The error is NETWORK_EXCEPTION if there is no answer by the deadline.
-    pub async fn ask(self, calls: &Calls, node: NodeId, deadline: Instant) -> Result<TxnAnswer, ErrorCode> {
-        let answer = calls.ask(node, TxnCall { question: Some(self) }, deadline).await;
-        answer.ok_or(ErrorCode::NetworkException)
+    /// Asks this broker or another. The error is NETWORK_EXCEPTION if there is no response by the deadline.
+    pub async fn ask(
+        self,
+        calls: &Calls,
+        node: NodeId,
+        deadline: Instant,
+    ) -> Result<TxnCallResponse, ErrorCode> {
+        let response = calls.ask(node, TxnCall { question: Some(self) }, deadline).await;
+        response.ok_or(ErrorCode::NetworkException)
     }
 }
 
@@ -164,17 +169,17 @@ pub struct FindOpen {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct TxnAnswer {
+pub struct TxnCallResponse {
     /// Kafka's error codes: one per target for a marker write, and otherwise a single one.
     #[prost(sint32, repeated, tag = "1")]
     errors: Vec<i32>,
-    /// The coordinator's epoch, in the answer to a verification.
+    /// The coordinator's epoch, in the response to a verification.
     #[prost(int32, tag = "2")]
     pub coordinator_epoch: i32,
-    /// Whether the transaction is open, in the answer to a search.
+    /// Whether the transaction is open, in the response to a search.
     #[prost(bool, tag = "3")]
     is_open: bool,
-    /// The remaining fields of a search's [`Testimony`], the coordinator's state for the producer.
+    /// The remaining fields of a search's [`TxnCoordinatorState`], the coordinator's state for the producer.
     #[prost(int32, optional, tag = "4")]
     producer_epoch: Option<i32>,
     #[prost(bool, tag = "5")]
@@ -187,30 +192,30 @@ pub struct TxnAnswer {
     begun_until: Option<i32>,
 }
 
-impl TxnAnswer {
-    pub fn new(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnAnswer {
+impl TxnCallResponse {
+    pub fn new(errors: impl IntoIterator<Item = Option<ErrorCode>>) -> TxnCallResponse {
         let errors = errors.into_iter().map(|error| error.map_or(0, |error| error.code().into())).collect();
-        TxnAnswer { errors, coordinator_epoch: LeaderEpoch::NONE.0, ..TxnAnswer::default() }
+        TxnCallResponse { errors, coordinator_epoch: LeaderEpoch::NONE.0, ..TxnCallResponse::default() }
     }
 
-    /// The answer to a search.
-    pub fn from_search(found: Result<Testimony, ErrorCode>) -> TxnAnswer {
-        let Testimony { is_open, epoch, has_own_epoch, aborted_until, begun_until } =
+    /// The response to a search.
+    pub fn from_search(found: Result<TxnCoordinatorState, ErrorCode>) -> TxnCallResponse {
+        let TxnCoordinatorState { is_open, epoch, has_own_epoch, aborted_until, begun_until } =
             found.unwrap_or_default();
-        TxnAnswer {
+        TxnCallResponse {
             is_open,
             producer_epoch: epoch.map(|epoch| epoch.0.into()),
             has_own_epoch,
             aborted_until: aborted_until.map(|epoch| epoch.0.into()),
             begun_until: begun_until.map(|epoch| epoch.0.into()),
-            ..TxnAnswer::new([found.err()])
+            ..TxnCallResponse::new([found.err()])
         }
     }
 
-    pub fn testimony(&self) -> Result<Testimony, ErrorCode> {
+    pub fn coordinator_state(&self) -> Result<TxnCoordinatorState, ErrorCode> {
         self.outcome(0)?;
         let narrow = |epoch: i32| i16::try_from(epoch).ok().map(ProducerEpoch);
-        Ok(Testimony {
+        Ok(TxnCoordinatorState {
             is_open: self.is_open,
             epoch: self.producer_epoch.and_then(narrow),
             has_own_epoch: self.has_own_epoch,

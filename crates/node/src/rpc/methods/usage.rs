@@ -23,17 +23,17 @@ pub struct UsageResponse {
     #[prost(message, repeated, tag = "3")]
     logs: Vec<PartitionValue>,
     #[prost(bool, tag = "4")]
-    founds_alone: bool,
+    bootstraps_alone: bool,
 }
 
 impl UsageResponse {
     pub fn new(report: UsageReport) -> UsageResponse {
-        let UsageReport { space, logs, founds_alone } = report;
+        let UsageReport { space, logs, bootstraps_alone } = report;
         UsageResponse {
             total_bytes: space.map(|space| space.total),
             free_bytes: space.map(|space| space.free),
             logs: logs.into_iter().map(|(id, bytes)| PartitionValue::new(id, bytes as i64)).collect(),
-            founds_alone,
+            bootstraps_alone,
         }
     }
 
@@ -41,7 +41,7 @@ impl UsageResponse {
         UsageReport {
             space: self.total_bytes.zip(self.free_bytes).map(|(total, free)| Space { total, free }),
             logs: self.logs.iter().filter_map(|log| Some((log.id()?, log.value as u64))).collect(),
-            founds_alone: self.founds_alone,
+            bootstraps_alone: self.bootstraps_alone,
         }
     }
 }

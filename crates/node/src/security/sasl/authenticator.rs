@@ -22,12 +22,12 @@ use crate::{
     security::{audit::Audit, pending::LoginSlot},
 };
 
-/// The action that a connection takes for a request. Each answer is a complete frame.
+/// The action that a connection takes for a request. Each response is a complete frame.
 pub enum Verdict {
     /// The connection passes the request to its handler.
     Serve,
-    Answer(Bytes),
-    /// The connection sends the answer, and closes.
+    Respond(Bytes),
+    /// The connection sends the response, and closes.
     Fail(Option<Bytes>),
     /// The connection closes, since its session has expired.
     Expire,
@@ -117,8 +117,8 @@ impl Authenticator {
                     }
                     step = self.login.checked(checked, clock::now() - self.began);
                 }
-                Step::Answer(answer) => return Verdict::Answer(answer),
-                Step::Accept(answer) => {
+                Step::Respond(response) => return Verdict::Respond(response),
+                Step::Accept(response) => {
                     norn_env::observe!(if is_renewal {
                         LoginOutcome::Renewed
                     } else {
@@ -126,9 +126,9 @@ impl Authenticator {
                     });
                     self.note_credential();
                     self.report_success(is_renewal);
-                    return Verdict::Answer(answer);
+                    return Verdict::Respond(response);
                 }
-                Step::Reject { failure, answer, closes } => {
+                Step::Reject { failure, response, closes } => {
                     norn_env::observe!(LoginOutcome::Rejected);
                     self.report_failure(&failure);
                     slot.into_iter().for_each(LoginSlot::fail);
@@ -137,12 +137,12 @@ impl Authenticator {
                         clock::idle_for(self.sasl.failure_delay),
                     )
                     .await;
-                    return match answer {
-                        Some(answer) if !closes => Verdict::Answer(answer),
-                        answer => Verdict::Fail(answer),
+                    return match response {
+                        Some(response) if !closes => Verdict::Respond(response),
+                        response => Verdict::Fail(response),
                     };
                 }
-                Step::Close(answer) => return Verdict::Fail(answer),
+                Step::Close(response) => return Verdict::Fail(response),
                 Step::Expire => {
                     norn_env::observe!(LoginOutcome::Expired);
                     self.listener.count_expiry();

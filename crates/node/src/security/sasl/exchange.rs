@@ -14,15 +14,15 @@ use super::{
 /// A lookup or verification that the broker must perform for the exchange.
 #[derive(Debug)]
 pub enum Check {
-    /// Whether this is the user's password. The answer is [`Checked::Verified`].
+    /// Whether this is the user's password. The response is [`Checked::Verified`].
     Password { user: String, password: Secret },
-    /// Whether the token is valid, and whose it is. The answer is [`Checked::Verified`].
+    /// Whether the token is valid, and whose it is. The response is [`Checked::Verified`].
     Token(Secret),
-    /// The user's credential. The answer is [`Checked::Credential`].
+    /// The user's credential. The response is [`Checked::Credential`].
     Credential { user: String, mechanism: ScramMechanism },
 }
 
-/// The answer to a [`Check`].
+/// The response to a [`Check`].
 #[derive(Debug)]
 pub enum Checked {
     /// The verified identity, or the failure reason for the log.
@@ -95,7 +95,7 @@ impl Exchange {
         }
     }
 
-    /// Takes the answer to the check that the exchange has asked for.
+    /// Takes the response to the check that the exchange has asked for.
     pub fn checked(self, checked: Checked) -> Outcome {
         match (self, checked) {
             (Exchange::PasswordCheck { .. }, Checked::Verified(Ok(identity))) => {

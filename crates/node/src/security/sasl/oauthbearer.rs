@@ -4,7 +4,7 @@ use norn_config::Secret;
 
 use super::scram::gs2_header;
 
-/// The server's answer to a token that it rejects. The client acknowledges it before the login fails.
+/// The server's response to a token that it rejects. The client acknowledges it before the login fails.
 pub(super) const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 
 /// The client's first message.

@@ -26,7 +26,7 @@ use super::exchange::{Check, Checked, Exchange, Failure, Identity, Outcome};
 /// The maximum number of ApiVersions requests before the login: one in an unsupported version, and its retry.
 const API_VERSIONS_MAX: u8 = 2;
 
-/// The action to take for a request. Each answer is a complete frame, including its size prefix.
+/// The action to take for a request. Each response is a complete frame, including its size prefix.
 #[derive(Debug)]
 pub enum Step {
     /// The request goes to its handler.
@@ -34,12 +34,12 @@ pub enum Step {
     /// Make this check, and pass its result to [`Login::checked`] before the next request.
     Check(Check),
     /// Send this. The login goes on.
-    Answer(Bytes),
+    Respond(Bytes),
     /// Send this. The client has logged in, or renewed its session.
     Accept(Bytes),
-    /// The login has failed. Send the answer after the delay. The connection stays open only for the client's acknowledgement.
-    Reject { failure: Failure, answer: Option<Bytes>, closes: bool },
-    /// Send the last answer of a rejected login, and close the connection.
+    /// The login has failed. Send the response after the delay. The connection stays open only for the client's acknowledgement.
+    Reject { failure: Failure, response: Option<Bytes>, closes: bool },
+    /// Send the last response of a rejected login, and close the connection.
     Close(Option<Bytes>),
     /// The session has expired: close the connection.
     Expire,
@@ -62,14 +62,14 @@ pub struct Login {
     phase: Phase,
     /// What the latest handshake has selected.
     selected: Option<Selected>,
-    /// The request that the next answer belongs to; `None` for a bare frame.
-    asked: Option<RequestInfo>,
+    /// The request that the next response belongs to; `None` for a bare frame.
+    requested: Option<RequestInfo>,
     session: Option<Session>,
 }
 
 enum Phase {
     /// No handshake has arrived yet.
-    Greeting {
+    Handshake {
         api_versions: u8,
     },
     Exchanging(Exchange),
@@ -98,9 +98,9 @@ impl Login {
     pub fn new(rules: Arc<SaslRules>) -> Login {
         Login {
             rules,
-            phase: Phase::Greeting { api_versions: 0 },
+            phase: Phase::Handshake { api_versions: 0 },
             selected: None,
-            asked: None,
+            requested: None,
             session: None,
         }
     }
@@ -119,13 +119,13 @@ impl Login {
     pub fn request(&mut self, frame: &Bytes, now: Duration) -> Step {
         match std::mem::replace(&mut self.phase, Phase::Ended) {
             Phase::Serving => self.in_session(frame, now),
-            Phase::Greeting { api_versions }
+            Phase::Handshake { api_versions }
                 if is(frame, ApiKey::ApiVersions) && api_versions < API_VERSIONS_MAX =>
             {
-                self.phase = Phase::Greeting { api_versions: api_versions + 1 };
+                self.phase = Phase::Handshake { api_versions: api_versions + 1 };
                 Step::Serve
             }
-            Phase::Greeting { .. } => self.handshake(frame),
+            Phase::Handshake { .. } => self.handshake(frame),
             Phase::Exchanging(exchange) => match self.message(frame) {
                 Ok(message) => self.exchange(exchange, &message, now),
                 Err(reason) => violation(reason),
@@ -163,7 +163,7 @@ impl Login {
     }
 
     fn handshake(&mut self, frame: &Bytes) -> Step {
-        let (asked, request) = match self.decode::<SaslHandshakeRequest>(frame, ApiKey::SaslHandshake) {
+        let (requested, request) = match self.decode::<SaslHandshakeRequest>(frame, ApiKey::SaslHandshake) {
             Ok(decoded) => decoded,
             Err(reason) => return violation(reason),
         };
@@ -176,22 +176,23 @@ impl Login {
                 "the client requested the mechanism {wanted:?}, but the listener offers {}",
                 names.join(", ")
             );
-            let answer = asked.answer(&response.with_error_code(ErrorCode::UnsupportedSaslMechanism.code()));
-            return Step::Reject { failure: Failure::new(None, reason), answer: Some(answer), closes: true };
+            let reply =
+                requested.response(&response.with_error_code(ErrorCode::UnsupportedSaslMechanism.code()));
+            return Step::Reject { failure: Failure::new(None, reason), response: Some(reply), closes: true };
         };
-        self.selected = Some(Selected { mechanism, lifetime_max, is_bare: asked.version == 0 });
+        self.selected = Some(Selected { mechanism, lifetime_max, is_bare: requested.version == 0 });
         self.phase = Phase::Exchanging(Exchange::FirstMessage(mechanism));
-        Step::Answer(asked.answer(&response))
+        Step::Respond(requested.response(&response))
     }
 
     /// The mechanism's message in a frame.
     fn message(&mut self, frame: &Bytes) -> Result<Bytes, String> {
-        self.asked = None;
+        self.requested = None;
         if self.selected.is_some_and(|selected| selected.is_bare) {
             return Ok(frame.clone());
         }
-        let (asked, request) = self.decode::<SaslAuthenticateRequest>(frame, ApiKey::SaslAuthenticate)?;
-        self.asked = Some(asked);
+        let (requested, request) = self.decode::<SaslAuthenticateRequest>(frame, ApiKey::SaslAuthenticate)?;
+        self.requested = Some(requested);
         Ok(request.auth_bytes)
     }
 
@@ -239,13 +240,13 @@ impl Login {
             }
             Outcome::Challenge(exchange, message) => {
                 self.phase = Phase::Exchanging(exchange);
-                Step::Answer(self.answer(message, None))
+                Step::Respond(self.response(message, None))
             }
             Outcome::Success(identity, message) => self.accept(identity, message, now),
             Outcome::Failure(failure) => self.reject(failure),
             Outcome::Refusal(failure, message) => {
                 self.phase = Phase::Refused(failure.message.clone());
-                Step::Reject { failure, answer: Some(self.answer(message, None)), closes: false }
+                Step::Reject { failure, response: Some(self.response(message, None)), closes: false }
             }
         }
     }
@@ -262,28 +263,28 @@ impl Login {
         let expires_at = lifetime.map(|lifetime| now.saturating_add(lifetime));
         self.session = Some(Session { user, mechanism, credential, expires_at });
         self.phase = Phase::Serving;
-        Step::Accept(self.answer(message, lifetime))
+        Step::Accept(self.response(message, lifetime))
     }
 
     fn reject(&self, failure: Failure) -> Step {
-        Step::Reject { answer: self.error(failure.message.clone()), failure, closes: true }
+        Step::Reject { response: self.error(failure.message.clone()), failure, closes: true }
     }
 
     /// The frame for a message of the mechanism.
-    fn answer(&self, message: Vec<u8>, lifetime: Option<Duration>) -> Bytes {
-        let Some(asked) = self.asked else {
+    fn response(&self, message: Vec<u8>, lifetime: Option<Duration>) -> Bytes {
+        let Some(requested) = self.requested else {
             return [&(message.len() as u32).to_be_bytes()[..], &message[..]].concat().into();
         };
         // Report at least 1 ms, because clients read 0 as a session that never expires.
         let lifetime = match lifetime {
-            Some(lifetime) if asked.version >= 1 => Some(lifetime.as_millis().max(1)),
+            Some(lifetime) if requested.version >= 1 => Some(lifetime.as_millis().max(1)),
             _ => None,
         };
         let response = SaslAuthenticateResponse::default()
             .with_error_message(None)
             .with_auth_bytes(message.into())
             .with_session_lifetime_ms(lifetime.map_or(0, |ms| i64::try_from(ms).unwrap_or(i64::MAX)));
-        asked.answer(&response)
+        requested.response(&response)
     }
 
     /// Returns the frame that reports a failed login, or `None` if the exchange uses bare frames.
@@ -291,12 +292,12 @@ impl Login {
         let response = SaslAuthenticateResponse::default()
             .with_error_code(ErrorCode::SaslAuthenticationFailed.code())
             .with_error_message(Some(StrBytes::from_string(message)));
-        Some(self.asked?.answer(&response))
+        Some(self.requested?.response(&response))
     }
 }
 
 impl RequestInfo {
-    fn answer(self, body: &impl Encodable) -> Bytes {
+    fn response(self, body: &impl Encodable) -> Bytes {
         let encoded = response::encode(self.correlation, self.key, self.version, body);
         encoded.expect("the version is supported, and no text of the client is in an error message")
     }
@@ -307,7 +308,7 @@ fn is(frame: &[u8], key: ApiKey) -> bool {
     frame.starts_with(&(key as i16).to_be_bytes())
 }
 
-/// Rejects a client that does not follow the protocol. It would not understand an answer.
+/// Rejects a client that does not follow the protocol. It would not understand a response.
 fn violation(reason: String) -> Step {
-    Step::Reject { failure: Failure::new(None, reason), answer: None, closes: true }
+    Step::Reject { failure: Failure::new(None, reason), response: None, closes: true }
 }

@@ -47,7 +47,7 @@ impl Connection {
 
     fn send(&mut self, frame: Bytes) -> Step {
         match self.login.request(&frame, self.now) {
-            Step::Check(asked) => self.login.checked(check(asked), self.now),
+            Step::Check(requested) => self.login.checked(check(requested), self.now),
             step => step,
         }
     }
@@ -64,7 +64,7 @@ impl Connection {
     }
 
     fn log_in(&mut self, mechanism: &'static str, message: &str) -> Step {
-        assert!(matches!(self.handshake(1, mechanism), Step::Answer(_)));
+        assert!(matches!(self.handshake(1, mechanism), Step::Respond(_)));
         self.say(message)
     }
 
@@ -92,14 +92,14 @@ fn check(check: Check) -> Checked {
 }
 
 fn response(step: &Step) -> SaslAuthenticateResponse {
-    let (Step::Answer(answer)
-    | Step::Accept(answer)
-    | Step::Reject { answer: Some(answer), .. }
-    | Step::Close(Some(answer))) = step
+    let (Step::Respond(response)
+    | Step::Accept(response)
+    | Step::Reject { response: Some(response), .. }
+    | Step::Close(Some(response))) = step
     else {
         panic!("{step:?}")
     };
-    decode_response::<SaslAuthenticateRequest>(2, answer.slice(4..)).unwrap().1
+    decode_response::<SaslAuthenticateRequest>(2, response.slice(4..)).unwrap().1
 }
 
 #[track_caller]
@@ -147,7 +147,7 @@ fn scrams_final_nonce_must_be_the_servers_and_may_repeat_the_clients() {
 }
 
 #[test]
-fn an_unknown_user_gets_the_answer_of_a_wrong_password() {
+fn an_unknown_user_gets_the_response_of_a_wrong_password() {
     let nonce = format!("{CLIENT_NONCE}{SERVER_NONCE}");
     let wrong = scram_login("user", "pen", &nonce).0;
     let unknown = scram_login("unknown", "pencil", &nonce).0;
@@ -192,7 +192,7 @@ fn a_session_of_bare_frames_expires_and_cannot_be_renewed_by_them() {
     let mut connection = Connection::new(Some(SECOND));
     connection.handshake(0, "PLAIN");
     let accepted = connection.send(Bytes::from_static(b"\0user\0pencil"));
-    assert!(matches!(accepted, Step::Accept(answer) if answer[..] == [0; 4]));
+    assert!(matches!(accepted, Step::Accept(response) if response[..] == [0; 4]));
     assert!(matches!(connection.handshake(0, "PLAIN"), Step::Serve));
     connection.now = SECOND;
     assert!(matches!(connection.metadata(), Step::Expire));
@@ -261,7 +261,7 @@ proptest! {
                     valid_until = Some(connection.now + 2 * SECOND);
                 }
                 Step::Serve => prop_assert!(valid_until.is_some_and(|end| connection.now < end) && !has_failed),
-                Step::Answer(_) => {}
+                Step::Respond(_) => {}
                 _ => has_failed = true,
             }
         }

@@ -139,7 +139,7 @@ impl NodeTls {
 
     /// Returns the TLS problems that health checks report.
     pub fn health_issues(&self) -> Vec<String> {
-        self.all_keys().flat_map(ReloadingTls::troubles).collect()
+        self.all_keys().flat_map(ReloadingTls::health_issues).collect()
     }
 }
 

@@ -77,7 +77,7 @@ impl PeerTransport {
         self.secured.as_ref().is_none_or(|secured| secured.rules.is_optional)
     }
 
-    /// Extends the `timeout` for a new plaintext connection and its first answer if TLS is used. The handshake doubles the round trips.
+    /// Extends the `timeout` for a new plaintext connection and its first response if TLS is used. The handshake doubles the round trips.
     pub fn with_handshake(&self, timeout: Duration) -> Duration {
         timeout * if self.has_tls() { 2 } else { 1 }
     }

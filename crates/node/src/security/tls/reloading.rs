@@ -12,10 +12,10 @@ use norn_config::{
     PeerRules, TlsSettings,
 };
 use norn_env::clock::{self, Duration};
-use norn_env::duty::Duty;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::task;
 use norn_env::tls::{CertificateDer, ServerTls};
+use norn_env::watched_task::WatchedTask;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
@@ -162,9 +162,9 @@ impl ReloadingTls {
 
     /// Reloads the files whenever they change. Runs until it is dropped.
     pub async fn keep_current(self) {
-        let duty = Duty::new("key reloads");
+        let watched_task = WatchedTask::new("key reloads");
         loop {
-            duty.due_in(self.source.settings.reload_interval);
+            watched_task.due_in(self.source.settings.reload_interval);
             self.log_expiry();
             let pause = clock::idle_for(self.source.settings.reload_interval);
             task::idle(|| "the next read of the keys".into(), pause).await;
@@ -244,7 +244,7 @@ impl ReloadingTls {
     }
 
     /// Returns the problems that health checks report: an expired certificate, and files that cannot be used.
-    pub fn troubles(&self) -> Vec<String> {
+    pub fn health_issues(&self) -> Vec<String> {
         let listener = &self.source.listener;
         let failure = self.state().failure.clone();
         let expired = (self.expiry() == Expiry::Past).then(|| self.expiry_text("expired"));

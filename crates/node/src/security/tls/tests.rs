@@ -155,15 +155,15 @@ fn invalid_files_leave_the_former_keys_in_use() {
         for (change, cause) in changes {
             change();
             keys.reload().await;
-            let troubles = keys.troubles().concat();
-            assert!(troubles.contains(cause) && troubles.contains(path.to_str().unwrap()), "{troubles}");
+            let issues = keys.health_issues().concat();
+            assert!(issues.contains(cause) && issues.contains(path.to_str().unwrap()), "{issues}");
             assert_eq!(keys.reloads(), (0, true));
             assert!(dial(&node, &node).await.unwrap());
         }
         authority.issue("node", "node", "127.0.0.1", 3000);
         keys.reload().await;
         keys.reload().await;
-        assert_eq!((keys.reloads(), keys.troubles()), ((1, false), vec![]));
+        assert_eq!((keys.reloads(), keys.health_issues()), ((1, false), vec![]));
     });
 }
 

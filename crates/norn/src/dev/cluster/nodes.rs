@@ -53,7 +53,7 @@ struct Shared {
 #[derive(Clone)]
 struct Process {
     child: Child,
-    is_asked_to_end: bool,
+    is_end_requested: bool,
 }
 
 impl Nodes {
@@ -116,16 +116,16 @@ impl Nodes {
     /// Starts a node that is new, or was stopped or killed. Returns before the node is ready.
     pub async fn start(&self, id: i32) -> Result<(), NodeError> {
         // A stop that was cancelled may have left the former process running.
-        if self.process(id).is_some_and(|process| process.is_asked_to_end) {
+        if self.process(id).is_some_and(|process| process.is_end_requested) {
             self.kill(id).await?;
         }
-        if self.process(id).is_some_and(|process| !process.is_asked_to_end) {
+        if self.process(id).is_some_and(|process| !process.is_end_requested) {
             return Ok(());
         }
 
         let launched = self.0.launcher.launch(self.addresses(id), &self.0.addresses);
         let child = launched.map_err(|source| NodeError::Spawn { id, source })?;
-        self.0.processes.lock().insert(id, Process { child, is_asked_to_end: false });
+        self.0.processes.lock().insert(id, Process { child, is_end_requested: false });
         Ok(())
     }
 
@@ -166,10 +166,10 @@ impl Nodes {
     }
 
     /// Returns once a node has ended that was neither stopped nor killed through this handle.
-    pub async fn unasked_exit(&self) -> NodeError {
+    pub async fn unrequested_exit(&self) -> NodeError {
         loop {
             for id in self.ids() {
-                let needed = self.process(id).filter(|process| !process.is_asked_to_end);
+                let needed = self.process(id).filter(|process| !process.is_end_requested);
                 if let Some(status) = needed.and_then(|process| process.child.status()) {
                     return NodeError::Died { id, status, log: self.0.launcher.log_end(id) };
                 }
@@ -204,7 +204,7 @@ impl Nodes {
     fn expect_exit(&self, id: i32) -> Option<Child> {
         let mut processes = self.0.processes.lock();
         let process = processes.get_mut(&id).filter(|process| process.child.status().is_none())?;
-        process.is_asked_to_end = true;
+        process.is_end_requested = true;
         Some(process.child.clone())
     }
 }

@@ -35,7 +35,7 @@ pub struct FaultArgs {
 
 /// The fields of a fault or of a refusal that the command prints.
 #[derive(Default, Deserialize)]
-struct Answer {
+struct ControlResponse {
     id: Option<FaultId>,
     state: Option<State>,
     effect: Option<String>,
@@ -61,17 +61,19 @@ pub async fn request_fault(args: FaultArgs) -> Result<String, Failed> {
         ))
     })?;
 
-    match serde_json::from_slice::<Answer>(&body).unwrap_or_default() {
-        Answer { error: Some(error), .. } => Err(Failed::because(printable(&error))),
-        Answer { id: None, .. } => Err(Failed::because(format!("{url} is not the control port of norn dev"))),
-        Answer { id: Some(id), .. } if args.wait.is_none() => Ok(format!("fault {id} is armed\n")),
-        Answer { id: Some(id), effect: Some(effect), .. } => {
+    match serde_json::from_slice::<ControlResponse>(&body).unwrap_or_default() {
+        ControlResponse { error: Some(error), .. } => Err(Failed::because(printable(&error))),
+        ControlResponse { id: None, .. } => {
+            Err(Failed::because(format!("{url} is not the control port of norn dev")))
+        }
+        ControlResponse { id: Some(id), .. } if args.wait.is_none() => Ok(format!("fault {id} is armed\n")),
+        ControlResponse { id: Some(id), effect: Some(effect), .. } => {
             Ok(format!("fault {id} has struck: {}\n", printable(&effect)))
         }
-        Answer { id: Some(id), state: Some(State::Cancelled), .. } => {
+        ControlResponse { id: Some(id), state: Some(State::Cancelled), .. } => {
             Err(Failed::because(format!("fault {id} was disarmed before it struck")))
         }
-        Answer { id: Some(id), .. } => Err(Failed::because(format!(
+        ControlResponse { id: Some(id), .. } => Err(Failed::because(format!(
             "fault {id} has not struck within {seconds} s, and may still strike"
         ))),
     }

@@ -17,7 +17,7 @@ use tower_service::Service;
 
 pub use self::command::{request_fault, FaultArgs};
 use super::cluster::Nodes;
-use super::faults::Board;
+use super::faults::SharedSchedule;
 use super::relay;
 use super::report::Reporter;
 
@@ -33,21 +33,22 @@ pub async fn serve(
     listener: Listener,
     advertised_host: String,
     nodes: Nodes,
-    board: Board,
+    shared_schedule: SharedSchedule,
     reporter: Reporter,
 ) {
     // A fault must not be injected into a cluster that is still starting.
     nodes.until_clients_admitted().await;
-    let router = routes::router(Arc::new(routes::Control { advertised_host, nodes, board, reporter }));
+    let router =
+        routes::router(Arc::new(routes::Control { advertised_host, nodes, shared_schedule, reporter }));
     let mut connections = Tasks::new();
     loop {
         let stream = relay::accept(&listener, &mut connections).await;
-        connections.spawn("control connection", answer(stream, router.clone()));
+        connections.spawn("control connection", respond(stream, router.clone()));
     }
 }
 
 /// A connection has one request, so one deadline covers it.
-async fn answer(stream: Stream, router: Router) {
+async fn respond(stream: Stream, router: Router) {
     let deadline = clock::now() + Duration::from_secs(WAIT_SECONDS_MAX) + EXCHANGE_TIMEOUT;
     let service = service_fn(move |request: Request<Incoming>| router.clone().call(request));
     let io = TokioIo::new(stream.into_io());

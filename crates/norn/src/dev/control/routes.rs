@@ -15,7 +15,7 @@ use serde_json::{json, Value};
 
 use super::{guard, REQUEST_BYTES_MAX, WAIT_SECONDS_MAX};
 use crate::dev::cluster::Nodes;
-use crate::dev::faults::{self, Board, FaultId, Schedule, Spec, SpecError, FAULTS_MAX};
+use crate::dev::faults::{self, FaultId, Schedule, SharedSchedule, Spec, SpecError, FAULTS_MAX};
 use crate::dev::report::Reporter;
 
 const ROUTES: &str = "POST /faults, GET /faults, GET /faults/ID, DELETE /faults/ID, GET /cluster, GET /checkpoint or GET /report";
@@ -28,7 +28,7 @@ type IdInPath = Result<Path<FaultId>, PathRejection>;
 pub struct Control {
     pub advertised_host: String,
     pub nodes: Nodes,
-    pub board: Board,
+    pub shared_schedule: SharedSchedule,
     pub reporter: Reporter,
 }
 
@@ -109,18 +109,18 @@ async fn refuse_pages(
 }
 
 async fn list(control: State<Arc<Control>>) -> Response {
-    respond(&control.board.read(|schedule| json!(schedule.faults())))
+    respond(&control.shared_schedule.read(|schedule| json!(schedule.faults())))
 }
 
 async fn arm(control: State<Arc<Control>>, uri: Uri, body: bytes::Bytes) -> Result<Response, Refusal> {
     let wait = Wait::in_query(&uri)?;
     let spec = serde_json::from_slice::<Spec>(&body)?.validated(&control.nodes.ids())?;
-    if spec.fault.is_crash() && !control.board.read(|schedule| schedule.has_app) {
+    if spec.fault.is_crash() && !control.shared_schedule.read(|schedule| schedule.has_app) {
         return Err(SpecError::NoApp(spec.fault).into());
     }
 
     let mut armed = None;
-    control.board.update(|schedule| armed = schedule.arm(spec));
+    control.shared_schedule.update(|schedule| armed = schedule.arm(spec));
     let id = armed.ok_or(Refusal::Closed)?;
     Ok(control.describe(id, wait).await)
 }
@@ -134,7 +134,7 @@ async fn show(control: State<Arc<Control>>, id: IdInPath, uri: Uri) -> Result<Re
 async fn lift(control: State<Arc<Control>>, id: IdInPath, uri: Uri) -> Result<Response, Refusal> {
     let wait = Wait::in_query(&uri)?;
     let id = control.find(id)?;
-    control.board.update(|schedule| schedule.lift(id));
+    control.shared_schedule.update(|schedule| schedule.lift(id));
     Ok(control.describe(id, wait).await)
 }
 
@@ -154,12 +154,13 @@ async fn report(control: State<Arc<Control>>, uri: Uri) -> Result<Response, Refu
     let since = checkpoint_in_query(&uri, control.reporter.checkpoint())?;
 
     // The logs of a cluster in the middle of a failover could lack records that are not lost.
-    control.board.wait(HEALING_WAIT, |schedule| active_fault(schedule).is_none()).await;
-    if let Some(id) = control.board.read(active_fault) {
+    control.shared_schedule.wait(HEALING_WAIT, |schedule| active_fault(schedule).is_none()).await;
+    if let Some(id) = control.shared_schedule.read(active_fault) {
         return Err(Refusal::ActiveFault(id));
     }
 
-    let is_app_running = control.board.read(|schedule| schedule.has_app && !schedule.has_app_finished);
+    let is_app_running =
+        control.shared_schedule.read(|schedule| schedule.has_app && !schedule.has_app_finished);
     let mut report = control.reporter.since(since).await;
     if is_app_running {
         report.doubt_pending_work();
@@ -193,7 +194,7 @@ fn respond(body: &Value) -> Response {
 
 impl Control {
     fn find(&self, id: IdInPath) -> Result<FaultId, Refusal> {
-        let ids = 1..=self.board.read(|schedule| schedule.faults().len());
+        let ids = 1..=self.shared_schedule.read(|schedule| schedule.faults().len());
         match id {
             Ok(Path(id)) if ids.contains(&id) => Ok(id),
             _ => Err(Refusal::UnknownFault),
@@ -202,8 +203,8 @@ impl Control {
 
     async fn describe(&self, id: FaultId, wait: Wait) -> Response {
         let Wait { limit, until } = wait;
-        self.board.wait(limit, move |schedule| schedule.fault(id).state >= until).await;
-        respond(&self.board.read(|schedule| json!(schedule.fault(id))))
+        self.shared_schedule.wait(limit, move |schedule| schedule.fault(id).state >= until).await;
+        respond(&self.shared_schedule.read(|schedule| json!(schedule.fault(id))))
     }
 }
 

@@ -5,8 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::members::Member;
+use super::observed_request::{Content, ObservedRequest};
 use super::rotation::Subject;
-use super::sighting::{Content, Sighting};
 use super::spec::{Api, Kind, Spec};
 use crate::output::printable;
 
@@ -64,7 +64,7 @@ pub struct Fault {
     pub error: Option<String>,
     /// The request that triggered the fault.
     #[serde(skip)]
-    pub target: Sighting,
+    pub target: ObservedRequest,
     #[serde(skip)]
     pub member: Option<Member>,
     /// Whether the relays apply the fault.
@@ -84,53 +84,53 @@ impl Fault {
         matches!(self.state, State::Striking | State::Struck)
     }
 
-    pub(super) fn counts(&self, sighting: &Sighting, moment: Moment) -> bool {
+    pub(super) fn counts(&self, observed: &ObservedRequest, moment: Moment) -> bool {
         let spec = &self.spec;
         let needs_success = spec.fault.loses_response() || spec.request == Some(Api::Fetch);
         let suits = match spec.fault {
-            Kind::FailTransaction => sighting.transactional_id().is_some(),
-            Kind::TooFewReplicas => sighting.acks().is_none_or(|acks| acks == ACKS_ALL),
-            kind if kind.is_crash() => sighting.app_pid.is_some(),
+            Kind::FailTransaction => observed.transactional_id().is_some(),
+            Kind::TooFewReplicas => observed.acks().is_none_or(|acks| acks == ACKS_ALL),
+            kind if kind.is_crash() => observed.app_pid.is_some(),
             _ => true,
         };
         let is_of_subject = match &self.origin {
-            Origin::Rotating(subject) => subject.may_have_sent(sighting),
+            Origin::Rotating(subject) => subject.may_have_sent(observed),
             Origin::Requested | Origin::Drawn => true,
         };
         self.state == State::Armed
             && is_of_subject
             && spec.request.is_some()
-            && spec.request == sighting.api
+            && spec.request == observed.api
             && needs_success == (moment == Moment::Success)
             && suits
-            && spec.covers(sighting.node)
-            && spec.client.as_ref().is_none_or(|client| *client == sighting.client)
-            && spec.producers.is_none_or(|producers| sighting.is_from_any(producers))
+            && spec.covers(observed.node)
+            && spec.client.as_ref().is_none_or(|client| *client == observed.client)
+            && spec.producers.is_none_or(|producers| observed.is_from_any(producers))
     }
 
-    pub(super) fn is_aimed_at(&self, sighting: &Sighting) -> bool {
-        self.member.as_ref().is_some_and(|member| sighting.is_from(member))
+    pub(super) fn is_aimed_at(&self, observed: &ObservedRequest) -> bool {
+        self.member.as_ref().is_some_and(|member| observed.is_from(member))
     }
 
-    pub(super) fn withholds_records(&self, sighting: &Sighting) -> bool {
-        let may_repeat = self.last_records == LastRecords::Repeating && sighting.node == self.target.node;
-        self.spec.fault.is_of_group() && self.is_aimed_at(sighting) && !may_repeat
+    pub(super) fn withholds_records(&self, observed: &ObservedRequest) -> bool {
+        let may_repeat = self.last_records == LastRecords::Repeating && observed.node == self.target.node;
+        self.spec.fault.is_of_group() && self.is_aimed_at(observed) && !may_repeat
     }
 
     pub(super) fn advance_last_records(
         &mut self,
-        sighting: &Sighting,
+        observed: &ObservedRequest,
         moment: Moment,
         verdict: &mut Verdict,
     ) {
-        match (self.last_records, sighting.api, moment) {
+        match (self.last_records, observed.api, moment) {
             (LastRecords::AwaitHeartbeat, Some(Api::Heartbeat), Moment::Request) => {
                 self.last_records = LastRecords::AwaitFetch;
                 verdict.awaited.push(self.id);
             }
             (LastRecords::AwaitFetch, Some(Api::Fetch), Moment::Success) => {
                 self.last_records = LastRecords::Sent;
-                self.target.node = sighting.node;
+                self.target.node = observed.node;
                 verdict.shortens_fetch = true;
             }
             _ => return,
@@ -138,18 +138,18 @@ impl Fault {
         verdict.has_news = true;
     }
 
-    pub(super) fn reaches_client_with(&self, sighting: &Sighting, moment: Moment) -> bool {
-        match (&sighting.content, self.spec.fault) {
+    pub(super) fn reaches_client_with(&self, observed: &ObservedRequest, moment: Moment) -> bool {
+        match (&observed.content, self.spec.fault) {
             (Content::Records { .. }, Kind::KillLeader) => {
                 moment == Moment::Success
-                    && sighting.node == self.target.node
-                    && sighting.acks() == self.target.acks()
+                    && observed.node == self.target.node
+                    && observed.acks() == self.target.acks()
             }
             (Content::TransactionEnd { transactional_id }, Kind::FailTransaction) => {
                 moment == Moment::Request && self.target.transactional_id() == Some(transactional_id.as_str())
             }
             (Content::MembershipChange { group, .. }, _) => {
-                self.member.as_ref().is_some_and(|member| member.is_of(group, &sighting.client))
+                self.member.as_ref().is_some_and(|member| member.is_of(group, &observed.client))
             }
             _ => false,
         }

@@ -82,7 +82,7 @@ pub async fn rebalance(injection: &Injection) -> Result<(), FaultError> {
 /// Lets repeated records arrive first. A test that ends once it has seen each record would otherwise meet them only by chance.
 async fn repeat_last_records(injection: &Injection) {
     if injection.fault.spec.request == Some(Api::Fetch) {
-        injection.board.update(|schedule| schedule.repeat_last_records(injection.fault.id));
+        injection.shared_schedule.update(|schedule| schedule.repeat_last_records(injection.fault.id));
         injection.pause(REPEAT_PERIOD).await;
     }
 }
@@ -99,7 +99,7 @@ async fn member_at_work(injection: &Injection) -> &Member {
 }
 
 async fn until_step(injection: &Injection, step: LastRecords, limit: Duration) {
-    let reached = injection.board.wait(limit, |schedule| {
+    let reached = injection.shared_schedule.wait(limit, |schedule| {
         let fault = schedule.fault(injection.fault.id);
         fault.last_records >= step || fault.has_reached_client || !fault.is_in_force
     });
@@ -113,7 +113,7 @@ async fn visit_classic_group(
 ) -> Result<(), FaultError> {
     let mut join = group.classic_join().await?;
     join.session_timeout_ms =
-        injection.board.read(|schedule| schedule.session_timeout_ms).unwrap_or(GUEST_TIMEOUT_MS);
+        injection.shared_schedule.read(|schedule| schedule.session_timeout_ms).unwrap_or(GUEST_TIMEOUT_MS);
     join.member_id = group.call(&join, |response| response.error_code).await?.member_id;
 
     let is_cooperative = join.protocols.iter().any(|protocol| protocol.name.as_str() == COOPERATIVE_ASSIGNOR);
@@ -275,8 +275,8 @@ impl Group {
     ) -> Result<R::Response, ClientError> {
         let deadline = clock::now() + COORDINATOR_TIMEOUT;
         loop {
-            let answer = Box::pin(self.call_once(request)).await;
-            match answer.and_then(|response| self.check(error_code(&response)).map(|()| response)) {
+            let reply = Box::pin(self.call_once(request)).await;
+            match reply.and_then(|response| self.check(error_code(&response)).map(|()| response)) {
                 Err(error) if error.is_transient() && clock::now() < deadline => {}
                 outcome => return outcome,
             }

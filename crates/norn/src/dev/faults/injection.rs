@@ -4,7 +4,7 @@ use norn_env::clock::{self, Duration};
 use norn_env::select;
 use norn_env::task::Tasks;
 
-use super::{groups, leaders, processes, spacing, Board, Fault, FaultError, Kind};
+use super::{groups, leaders, processes, spacing, Fault, FaultError, Kind, SharedSchedule};
 use crate::dev::cluster::Nodes;
 use crate::dev::process::app_tree;
 
@@ -16,18 +16,21 @@ const ABORT_TIMEOUT: Duration = Duration::from_secs(60);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Owns the tasks of the faults, until it is dropped.
-pub async fn run(board: Board, nodes: Nodes) {
+pub async fn run(shared_schedule: SharedSchedule, nodes: Nodes) {
     let mut injections = Tasks::<()>::new();
     let mut started = 0;
     loop {
         select! {
             Some(_) = injections.join_next(), if !injections.is_empty() => continue,
-            () = board.until(move |schedule| schedule.due().len() > started) => {}
+            () = shared_schedule.until(move |schedule| schedule.due().len() > started) => {}
         }
-        let fault = board.read(|schedule| schedule.fault(schedule.due()[started]).clone());
+        let fault = shared_schedule.read(|schedule| schedule.fault(schedule.due()[started]).clone());
         started += 1;
         let name = format!("fault {}", fault.id);
-        injections.spawn(name, Injection { fault, nodes: nodes.clone(), board: board.clone() }.run());
+        injections.spawn(
+            name,
+            Injection { fault, nodes: nodes.clone(), shared_schedule: shared_schedule.clone() }.run(),
+        );
     }
 }
 
@@ -35,7 +38,7 @@ pub struct Injection {
     /// The fault as it was when it became due.
     pub fault: Fault,
     pub nodes: Nodes,
-    pub board: Board,
+    pub shared_schedule: SharedSchedule,
 }
 
 impl Injection {
@@ -43,7 +46,8 @@ impl Injection {
         let deadline = clock::now() + self.fault.spec.duration() + INJECTION_TIMEOUT;
         let outcome = clock::timeout_at(deadline, Box::pin(self.execute())).await;
         let error = outcome.unwrap_or(Err(FaultError::TimedOut)).err();
-        self.board.update(|schedule| schedule.ended(self.fault.id, error.map(|error| error.to_string())));
+        self.shared_schedule
+            .update(|schedule| schedule.ended(self.fault.id, error.map(|error| error.to_string())));
     }
 
     async fn execute(&self) -> Result<(), FaultError> {
@@ -85,7 +89,7 @@ impl Injection {
 
     /// Publishes the effect, which also releases a request that waits for the fault.
     pub fn struck(&self, effect: String) {
-        self.board.update(|schedule| schedule.struck(self.fault.id, effect));
+        self.shared_schedule.update(|schedule| schedule.struck(self.fault.id, effect));
     }
 
     /// Publishes the effect, and waits for the fault's duration.
@@ -97,12 +101,12 @@ impl Injection {
     /// Waits, unless the fault is lifted.
     pub async fn pause(&self, duration: Duration) {
         let id = self.fault.id;
-        self.board.wait(duration, move |schedule| !schedule.fault(id).is_in_force).await;
+        self.shared_schedule.wait(duration, move |schedule| !schedule.fault(id).is_in_force).await;
     }
 
     pub async fn until_client_is_reached(&self, limit: Duration) {
         let id = self.fault.id;
-        let reached = self.board.wait(limit, move |schedule| {
+        let reached = self.shared_schedule.wait(limit, move |schedule| {
             let fault = schedule.fault(id);
             fault.has_reached_client || !fault.is_in_force
         });

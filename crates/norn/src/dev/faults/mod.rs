@@ -3,17 +3,17 @@
 //! A seed or the control port arms a fault in the schedule. The relays report requests to the schedule until the fault is due.
 //! A task then executes it, with signals and with ordinary requests: the nodes have no hook for faults.
 
-mod board;
 mod fault;
 mod groups;
 mod injection;
 mod leaders;
 mod members;
+mod observed_request;
 mod plan;
 mod processes;
 mod rotation;
 mod schedule;
-mod sighting;
+mod shared_schedule;
 mod spacing;
 mod spec;
 #[cfg(test)]
@@ -23,14 +23,14 @@ use norn_env::clock::{self, Duration};
 use norn_env::net::Listener;
 use norn_env::task::Tasks;
 
-pub use self::board::Board;
 pub use self::fault::{Fault, FaultId, Moment, State, Verdict};
 pub use self::groups::remove_members;
 pub use self::members::Member;
+pub use self::observed_request::{Content, ObservedRequest};
 pub use self::plan::Choice;
 pub use self::processes::FAILOVER_NODES_MIN;
 pub use self::schedule::{AppExit, Rejection, Schedule, FAULTS_MAX};
-pub use self::sighting::{Content, Sighting};
+pub use self::shared_schedule::SharedSchedule;
 pub use self::spec::{Api, Kind, Spec, SpecError, MILLIS_MAX};
 use super::cluster::{NodeError, Nodes};
 use super::report::Reporter;
@@ -74,7 +74,7 @@ pub struct NodeListeners {
 
 /// Owns the relays, the control port and the tasks of faults. Dropping it ends them.
 pub struct Faults {
-    board: Board,
+    shared_schedule: SharedSchedule,
     nodes: Nodes,
     _tasks: Tasks<()>,
 }
@@ -82,14 +82,19 @@ pub struct Faults {
 impl Faults {
     /// Call this before the nodes start, since they find each other through the relays.
     pub fn start(listeners: Listeners, nodes: Nodes, schedule: Schedule, reporter: Reporter) -> Faults {
-        let board = Board::new(schedule);
+        let shared_schedule = SharedSchedule::new(schedule);
 
         let transactions = relay::Transactions::default();
         let mut tasks = Tasks::new();
         for ports in listeners.relays {
             let name = format!("relays of node {}", ports.id);
-            let relays =
-                relay::serve(ports, nodes.clone(), board.clone(), reporter.clone(), transactions.clone());
+            let relays = relay::serve(
+                ports,
+                nodes.clone(),
+                shared_schedule.clone(),
+                reporter.clone(),
+                transactions.clone(),
+            );
             tasks.spawn(name, relays);
         }
         tasks.spawn(
@@ -98,22 +103,22 @@ impl Faults {
                 listeners.control,
                 listeners.advertised_host,
                 nodes.clone(),
-                board.clone(),
+                shared_schedule.clone(),
                 reporter,
             ),
         );
-        tasks.spawn("faults", injection::run(board.clone(), nodes.clone()));
-        Faults { board, nodes, _tasks: tasks }
+        tasks.spawn("faults", injection::run(shared_schedule.clone(), nodes.clone()));
+        Faults { shared_schedule, nodes, _tasks: tasks }
     }
 
-    pub fn board(&self) -> Board {
-        self.board.clone()
+    pub fn shared_schedule(&self) -> SharedSchedule {
+        self.shared_schedule.clone()
     }
 
     /// Ends all faults, and waits for a healthy cluster.
     pub async fn finish(&mut self) -> Result<(), FaultError> {
-        self.board.update(Schedule::end);
-        self.board
+        self.shared_schedule.update(Schedule::end);
+        self.shared_schedule
             .wait(injection::INJECTION_TIMEOUT, |schedule| !schedule.faults().iter().any(Fault::is_active))
             .await;
         self.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?;
@@ -122,7 +127,7 @@ impl Faults {
 
     /// The faults that have struck, in that order.
     pub fn struck(&self) -> Vec<Fault> {
-        self.board.read(|schedule| {
+        self.shared_schedule.read(|schedule| {
             let due = schedule.due().iter().map(|id| schedule.fault(*id));
             due.filter(|fault| fault.effect.is_some()).cloned().collect()
         })
@@ -130,7 +135,7 @@ impl Faults {
 
     /// The faults that could not be injected, and the requested ones that never became due.
     pub fn missed(&self) -> Vec<Fault> {
-        self.board.read(|schedule| {
+        self.shared_schedule.read(|schedule| {
             let missed =
                 schedule.faults().iter().filter(|fault| fault.effect.is_none() && fault.error.is_some());
             missed.cloned().collect()

@@ -20,7 +20,7 @@ pub const FAILOVER_NODES_MIN: usize = 3;
 pub async fn restart(injection: &Injection) -> Result<(), FaultError> {
     let node = injection.fault.target.node;
     injection.nodes.stop(node).await?;
-    injection.board.update(|schedule| schedule.stopped_node = Some(node));
+    injection.shared_schedule.update(|schedule| schedule.stopped_node = Some(node));
     persist_outage(injection, format!("node {node} was restarted")).await;
     start_again(injection).await
 }
@@ -43,7 +43,7 @@ pub async fn kill_leader(injection: &Injection) -> Result<(), FaultError> {
 async fn kill_with_effect(injection: &Injection, effect: String) -> Result<(), FaultError> {
     let node = injection.fault.target.node;
     // The controller dials a node as soon as its connection ends, and fences it at once only if that is refused.
-    injection.board.update(|schedule| schedule.stopped_node = Some(node));
+    injection.shared_schedule.update(|schedule| schedule.stopped_node = Some(node));
     injection.nodes.kill(node).await?;
     persist_outage(injection, effect).await;
 
@@ -66,7 +66,7 @@ async fn until_fenced(nodes: &Nodes, node: i32) -> Result<(), ClientError> {
 }
 
 async fn start_again(injection: &Injection) -> Result<(), FaultError> {
-    injection.board.update(|schedule| schedule.stopped_node = None);
+    injection.shared_schedule.update(|schedule| schedule.stopped_node = None);
     injection.nodes.start(injection.fault.target.node).await?;
     Ok(injection.nodes.until_healthy(clock::now() + HEALING_TIMEOUT).await?)
 }

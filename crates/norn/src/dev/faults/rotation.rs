@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::sighting::{Content, Sighting};
+use super::observed_request::{Content, ObservedRequest};
 use super::spec::{Api, Kind, Producers, Spec};
 
 /// The most subjects of each of the two faults. This bounds the time that a seed adds to a suite.
@@ -50,19 +50,19 @@ pub enum Subject {
 }
 
 impl Subject {
-    pub fn may_have_sent(&self, sighting: &Sighting) -> bool {
-        match (self, &sighting.content) {
+    pub fn may_have_sent(&self, observed: &ObservedRequest) -> bool {
+        match (self, &observed.content) {
             // The fault's own filter selects the group.
             (Subject::Group(_), _) => true,
             (Subject::Transactions { id, .. }, Content::TransactionEnd { transactional_id }) => {
                 id == transactional_id
             }
-            (Subject::Transactions { id, .. }, _) => sighting.transactional_id() == Some(id.as_str()),
+            (Subject::Transactions { id, .. }, _) => observed.transactional_id() == Some(id.as_str()),
             (Subject::Producer { client, topic }, Content::Records { first_topic, .. }) => {
-                *client == sighting.client && topic == first_topic
+                *client == observed.client && topic == first_topic
             }
             (Subject::Producer { .. }, _) => false,
-            (Subject::ProducersOtherThan(producers), _) => !sighting.is_from_any(*producers),
+            (Subject::ProducersOtherThan(producers), _) => !observed.is_from_any(*producers),
         }
     }
 }
@@ -100,11 +100,11 @@ impl Rotation {
     }
 
     /// The sender of the request, if the fault is yet to be armed for that sender.
-    pub fn newcomer(&self, sighting: &Sighting) -> Option<Subject> {
+    pub fn newcomer(&self, observed: &ObservedRequest) -> Option<Subject> {
         if self.subjects.len() >= SUBJECTS_MAX {
             return None;
         }
-        self.subject_of(sighting).filter(|subject| !self.knows(subject))
+        self.subject_of(observed).filter(|subject| !self.knows(subject))
     }
 
     fn knows(&self, subject: &Subject) -> bool {
@@ -114,15 +114,15 @@ impl Rotation {
         self.subjects.iter().any(has_id) || self.replacements.contains(id)
     }
 
-    fn subject_of(&self, sighting: &Sighting) -> Option<Subject> {
+    fn subject_of(&self, observed: &ObservedRequest) -> Option<Subject> {
         if matches!(self.spec.request, Some(Api::Fetch | Api::OffsetCommit)) {
-            return sighting.group().map(|group| Subject::Group(group.to_owned()));
+            return observed.group().map(|group| Subject::Group(group.to_owned()));
         }
-        let Content::Records { first_topic, transactional_id, .. } = &sighting.content else { return None };
+        let Content::Records { first_topic, transactional_id, .. } = &observed.content else { return None };
         match self.spec.producers {
             None => Some(Subject::Transactions { id: transactional_id.clone()?, topic: first_topic.clone() }),
-            Some(producers) if sighting.is_from_any(producers) => {
-                Some(Subject::Producer { client: sighting.client.clone(), topic: first_topic.clone() })
+            Some(producers) if observed.is_from_any(producers) => {
+                Some(Subject::Producer { client: observed.client.clone(), topic: first_topic.clone() })
             }
             Some(producers) if self.subjects.is_empty() => Some(Subject::ProducersOtherThan(producers)),
             Some(_) => None,

@@ -4,9 +4,9 @@ use norn_env::clock::Duration;
 
 use super::fault::{Fault, FaultId, LastRecords, Moment, Origin, State, Verdict, ACKS_ALL};
 use super::members::{Member, Members};
+use super::observed_request::{Content, ObservedRequest};
 use super::plan::{self, Choice};
 use super::rotation::Rotation;
-use super::sighting::{Content, Sighting};
 use super::spec::{Api, Kind, Spec};
 
 /// The most faults of one cluster. Each request is compared with all of them.
@@ -94,7 +94,7 @@ impl Schedule {
         let id = self.faults.len() + 1;
         self.faults.push(Fault {
             id,
-            target: Sighting { node: spec.node.unwrap_or(FIRST_NODE), ..Sighting::default() },
+            target: ObservedRequest { node: spec.node.unwrap_or(FIRST_NODE), ..ObservedRequest::default() },
             last_records: if spec.sudden { LastRecords::AwaitHeartbeat } else { LastRecords::Sent },
             spec,
             origin,
@@ -110,9 +110,9 @@ impl Schedule {
         Some(id)
     }
 
-    fn arm_rotating(&mut self, sighting: &Sighting) {
+    fn arm_rotating(&mut self, observed: &ObservedRequest) {
         for index in 0..self.rotations.len() {
-            let Some(subject) = self.rotations[index].newcomer(sighting) else { continue };
+            let Some(subject) = self.rotations[index].newcomer(observed) else { continue };
             if let Some(spec) = self.rotations[index].admit(&subject) {
                 self.add(spec, Origin::Rotating(subject));
             }
@@ -120,29 +120,29 @@ impl Schedule {
     }
 
     /// Whether a producer's first request should wait for the cluster to heal. A short test would otherwise pass its own fault.
-    pub fn defers(&self, sighting: &Sighting) -> bool {
+    pub fn defers(&self, observed: &ObservedRequest) -> bool {
         self.rotations.iter().any(|rotation| {
             let kind = rotation.spec.fault;
-            kind.is_of_cluster() && self.is_excluded(kind, None) && rotation.newcomer(sighting).is_some()
+            kind.is_of_cluster() && self.is_excluded(kind, None) && rotation.newcomer(observed).is_some()
         })
     }
 
     /// Counts a request or its response.
-    pub fn observe(&mut self, sighting: &Sighting, moment: Moment) -> Verdict {
-        match (&sighting.content, moment) {
+    pub fn observe(&mut self, observed: &ObservedRequest, moment: Moment) -> Verdict {
+        match (&observed.content, moment) {
             (Content::Membership(member), Moment::Request) => {
                 self.members.insert(member.clone());
-                if sighting.app_pid.is_some() {
+                if observed.app_pid.is_some() {
                     self.app_members.insert(member.clone());
                 }
             }
             (Content::MembershipChange { group, session_timeout_ms }, Moment::Request) => {
-                self.members.remove(group, &sighting.client);
+                self.members.remove(group, &observed.client);
                 self.session_timeout_ms = session_timeout_ms.or(self.session_timeout_ms);
             }
             _ => {}
         }
-        self.arm_rotating(sighting);
+        self.arm_rotating(observed);
 
         // A rotating fault comes first, since a drawn one could take the only response of a short test.
         let mut ids: Vec<FaultId> = (1..=self.faults.len()).collect();
@@ -151,33 +151,33 @@ impl Schedule {
         let mut verdict = Verdict::default();
         for id in ids {
             let fault = self.fault_mut(id);
-            if fault.is_in_force && fault.reaches_client_with(sighting, moment) {
+            if fault.is_in_force && fault.reaches_client_with(observed, moment) {
                 fault.has_reached_client = true;
                 verdict.has_news = true;
             }
-            if fault.is_in_force && fault.is_aimed_at(sighting) {
-                fault.advance_last_records(sighting, moment, &mut verdict);
+            if fault.is_in_force && fault.is_aimed_at(observed) {
+                fault.advance_last_records(observed, moment, &mut verdict);
             }
-            if fault.counts(sighting, moment) {
-                self.count(id, sighting, &mut verdict);
+            if fault.counts(observed, moment) {
+                self.count(id, observed, &mut verdict);
             }
         }
         verdict
     }
 
-    fn count(&mut self, id: FaultId, sighting: &Sighting, verdict: &mut Verdict) {
+    fn count(&mut self, id: FaultId, observed: &ObservedRequest, verdict: &mut Verdict) {
         let spec = &self.fault(id).spec;
         let kind = spec.fault;
         // The relays may still have requests of a process that was killed.
-        if kind.is_crash() && sighting.app_pid != self.app_pid {
+        if kind.is_crash() && observed.app_pid != self.app_pid {
             return;
         }
         let is_selected = |member: &Member| spec.group.as_ref().is_none_or(|group| *group == member.group);
         let member =
-            self.members.iter().find(|member| sighting.is_from(member) && is_selected(member)).cloned();
+            self.members.iter().find(|member| observed.is_from(member) && is_selected(member)).cloned();
         // A consumer that assigns its own partitions commits without being a member.
         let needs_member =
-            kind.is_of_group() || (spec.group.is_some() && spec.group.as_deref() != sighting.group());
+            kind.is_of_group() || (spec.group.is_some() && spec.group.as_deref() != observed.group());
         if needs_member && member.is_none() {
             return;
         }
@@ -191,7 +191,7 @@ impl Schedule {
             return;
         }
 
-        fault.target = sighting.clone();
+        fault.target = observed.clone();
         fault.member = member;
         if fault.holds_request() {
             verdict.awaited.push(id);
@@ -200,7 +200,7 @@ impl Schedule {
         verdict.loses_response |= kind.loses_response();
         verdict.drops_request |= kind == Kind::Crash;
         verdict.empties_fetch |= fault.spec.sudden;
-        verdict.shortens_fetch |= kind.is_of_group() && sighting.api == Some(Api::Fetch);
+        verdict.shortens_fetch |= kind.is_of_group() && observed.api == Some(Api::Fetch);
         self.begin(id);
     }
 
@@ -323,15 +323,15 @@ impl Schedule {
     }
 
     /// Whether a fault depends on the response to this request. Otherwise the relay need not decode it.
-    pub fn awaits_success(&self, sighting: &Sighting) -> bool {
+    pub fn awaits_success(&self, observed: &ObservedRequest) -> bool {
         self.holds_replication()
-            || self.owes_last_records(sighting)
-            || self.faults.iter().any(|fault| fault.counts(sighting, Moment::Success))
+            || self.owes_last_records(observed)
+            || self.faults.iter().any(|fault| fault.counts(observed, Moment::Success))
     }
 
-    fn owes_last_records(&self, sighting: &Sighting) -> bool {
+    fn owes_last_records(&self, observed: &ObservedRequest) -> bool {
         self.in_force()
-            .any(|fault| fault.last_records == LastRecords::AwaitFetch && fault.is_aimed_at(sighting))
+            .any(|fault| fault.last_records == LastRecords::AwaitFetch && fault.is_aimed_at(observed))
     }
 
     /// Lasts until the leader is dead, even if the fault is lifted: an application may end right after its acknowledgement.
@@ -340,22 +340,22 @@ impl Schedule {
     }
 
     /// Whether a fetch returns no records, since its member could finish its work before it hears of its group's fault.
-    pub fn withholds_records(&self, sighting: &Sighting) -> bool {
-        sighting.api == Some(Api::Fetch)
-            && self.in_force().any(|fault| fault.withholds_records(sighting))
-            && !self.owes_last_records(sighting)
+    pub fn withholds_records(&self, observed: &ObservedRequest) -> bool {
+        observed.api == Some(Api::Fetch)
+            && self.in_force().any(|fault| fault.withholds_records(observed))
+            && !self.owes_last_records(observed)
     }
 
-    pub fn rejection(&self, sighting: &Sighting) -> Option<Rejection> {
-        if sighting.acks() != Some(ACKS_ALL) {
+    pub fn rejection(&self, observed: &ObservedRequest) -> Option<Rejection> {
+        if observed.acks() != Some(ACKS_ALL) {
             return None;
         }
         self.in_force().find_map(|fault| match fault.spec.fault {
             Kind::FailTransaction if fault.has_reached_client => None,
-            Kind::FailTransaction if fault.target.transactional_id() == sighting.transactional_id() => {
+            Kind::FailTransaction if fault.target.transactional_id() == observed.transactional_id() => {
                 Some(Rejection::FailedTransaction)
             }
-            Kind::TooFewReplicas if fault.spec.covers(sighting.node) => Some(Rejection::TooFewReplicas),
+            Kind::TooFewReplicas if fault.spec.covers(observed.node) => Some(Rejection::TooFewReplicas),
             _ => None,
         })
     }

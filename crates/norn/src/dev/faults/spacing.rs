@@ -17,9 +17,10 @@ const FAILOVER_PERIOD: Duration = Duration::from_secs(5);
 /// Suspends the delays if the fault could undo an earlier change of leaders. They resume when the fault ends, at the latest.
 pub async fn let_clients_catch_up(injection: &Injection) {
     let has_other_nodes = injection.nodes.ids().len() > 1;
-    if has_other_nodes && injection.board.read(|schedule| schedule.may_move_leaders_back(injection.fault.id))
+    if has_other_nodes
+        && injection.shared_schedule.read(|schedule| schedule.may_move_leaders_back(injection.fault.id))
     {
-        injection.board.update(|schedule| schedule.suspends_delays = true);
+        injection.shared_schedule.update(|schedule| schedule.suspends_delays = true);
         injection.pause(CATCH_UP_PERIOD).await;
     }
 }
@@ -30,9 +31,10 @@ pub async fn persist_outage(injection: &Injection, effect: String) {
     injection.struck(effect);
     injection.pause(duration.min(FAILOVER_PERIOD)).await;
 
-    let is_in_force = injection.board.read(|schedule| schedule.fault(injection.fault.id).is_in_force);
+    let is_in_force =
+        injection.shared_schedule.read(|schedule| schedule.fault(injection.fault.id).is_in_force);
     if is_in_force && duration > FAILOVER_PERIOD {
-        injection.board.update(|schedule| schedule.suspends_delays = false);
+        injection.shared_schedule.update(|schedule| schedule.suspends_delays = false);
         injection.pause(duration.saturating_sub(FAILOVER_PERIOD)).await;
     }
 }
@@ -41,7 +43,7 @@ pub async fn persist_outage(injection: &Injection, effect: String) {
 pub async fn persist_delay(injection: &Injection, effect: String) {
     let id = injection.fault.id;
     let resumed = injection
-        .board
+        .shared_schedule
         .wait(HEALING_TIMEOUT, move |schedule| !schedule.suspends_delays || !schedule.fault(id).is_in_force);
     resumed.await;
     injection.persist(effect).await;

@@ -4,11 +4,11 @@ use norn_env::seeded::Stream;
 
 use super::*;
 
-fn request(api: Api, content: Content) -> Sighting {
-    Sighting { node: 1, client: "app".to_owned(), api: Some(api), content, app_pid: None }
+fn request(api: Api, content: Content) -> ObservedRequest {
+    ObservedRequest { node: 1, client: "app".to_owned(), api: Some(api), content, app_pid: None }
 }
 
-fn records(acks: i16, transactional_id: Option<&str>) -> Sighting {
+fn records(acks: i16, transactional_id: Option<&str>) -> ObservedRequest {
     let transactional_id = transactional_id.map(str::to_owned);
     request(
         Api::Produce,
@@ -21,17 +21,17 @@ fn records(acks: i16, transactional_id: Option<&str>) -> Sighting {
     )
 }
 
-fn heartbeat() -> Sighting {
+fn heartbeat() -> ObservedRequest {
     heartbeat_in("g")
 }
 
-fn heartbeat_in(group: &str) -> Sighting {
+fn heartbeat_in(group: &str) -> ObservedRequest {
     let member =
         Member { group: group.to_owned(), id: "m".to_owned(), client: "app".to_owned(), is_classic: true };
     request(Api::Heartbeat, Content::Membership(member))
 }
 
-fn fetch() -> Sighting {
+fn fetch() -> ObservedRequest {
     request(Api::Fetch, Content::Other)
 }
 
@@ -43,9 +43,9 @@ fn armed(specs: impl IntoIterator<Item = Spec>) -> Schedule {
     schedule
 }
 
-fn exchange(schedule: &mut Schedule, sighting: &Sighting) {
-    schedule.observe(sighting, Moment::Request);
-    schedule.observe(sighting, Moment::Success);
+fn exchange(schedule: &mut Schedule, observed: &ObservedRequest) {
+    schedule.observe(observed, Moment::Request);
+    schedule.observe(observed, Moment::Success);
 }
 
 #[test]
@@ -65,7 +65,7 @@ fn a_seed_has_the_same_valid_faults_each_time_for_any_number_of_nodes() {
 #[test]
 fn any_twenty_seeds_inject_a_fault_into_an_application_with_a_single_request() {
     let commit = commit();
-    for (sighting, kind) in [
+    for (observed, kind) in [
         (records(-1, None), Kind::LoseResponse),
         (records(1, None), Kind::KillLeader),
         (records(-1, Some("t")), Kind::FailTransaction),
@@ -79,7 +79,7 @@ fn any_twenty_seeds_inject_a_fault_into_an_application_with_a_single_request() {
         let injects = |seed| {
             let mut schedule = Schedule::of_seed(seed, 3, &Choice::default());
             schedule.observe(&heartbeat(), Moment::Request);
-            exchange(&mut schedule, &sighting);
+            exchange(&mut schedule, &observed);
             schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault == kind)
         };
         let injected: Vec<bool> = (0..100).map(injects).collect();
@@ -89,12 +89,12 @@ fn any_twenty_seeds_inject_a_fault_into_an_application_with_a_single_request() {
 
 #[test]
 fn no_fault_is_injected_early_or_beside_one_that_it_excludes() {
-    let sightings = [records(1, None), records(-1, Some("t")), heartbeat(), fetch()];
+    let observations = [records(1, None), records(-1, Some("t")), heartbeat(), fetch()];
     for seed in 0..50 {
         let rng = Stream::detached(seed, "requests");
         let mut schedule = armed((seed..seed + 3).flat_map(|seed| plan::of_seed(seed, 3)));
         for _ in 0..100 {
-            exchange(&mut schedule, rng.pick(&sightings));
+            exchange(&mut schedule, rng.pick(&observations));
             let active: Vec<Fault> =
                 schedule.faults().iter().filter(|fault| fault.is_active()).cloned().collect();
             for (index, fault) in active.iter().enumerate() {
@@ -144,7 +144,7 @@ fn a_rebalance_withholds_records_only_from_its_member() {
     exchange(&mut schedule, &heartbeat());
     assert!(schedule.observe(&fetch(), Moment::Success).shortens_fetch);
     assert!(schedule.withholds_records(&fetch()));
-    assert!(!schedule.withholds_records(&Sighting { client: "other".to_owned(), ..fetch() }));
+    assert!(!schedule.withholds_records(&ObservedRequest { client: "other".to_owned(), ..fetch() }));
 }
 
 #[test]
@@ -202,10 +202,10 @@ fn with_rotating_faults_only(seed: u64) -> Schedule {
 
 /// Returns the number of transactions that have failed so far.
 fn write_in_transaction(schedule: &mut Schedule, id: &str, topic: &str) -> usize {
-    let mut sighting = records(-1, Some(id));
-    let Content::Records { first_topic, .. } = &mut sighting.content else { unreachable!() };
+    let mut observed = records(-1, Some(id));
+    let Content::Records { first_topic, .. } = &mut observed.content else { unreachable!() };
     *first_topic = topic.to_owned();
-    exchange(schedule, &sighting);
+    exchange(schedule, &observed);
     due_count(schedule, Kind::FailTransaction)
 }
 
@@ -282,7 +282,7 @@ fn the_node_of_the_last_records_is_the_first_to_send_again() {
     exchange(&mut schedule, &fetch());
     schedule.repeat_last_records(1);
     assert!(!schedule.withholds_records(&fetch()));
-    assert!(schedule.withholds_records(&Sighting { node: 2, ..fetch() }));
+    assert!(schedule.withholds_records(&ObservedRequest { node: 2, ..fetch() }));
 }
 
 fn specs(schedule: &Schedule) -> Vec<Spec> {
@@ -313,8 +313,8 @@ fn crashes_and_an_outage_are_valid_and_leave_the_other_faults_of_a_seed_alone() 
 fn an_excluded_kind_is_never_armed_and_the_other_faults_stay() {
     let armed_by = |seed, choice: &Choice| {
         let mut schedule = Schedule::of_seed(seed, 3, choice);
-        for sighting in [records(1, None), records(-1, Some("t")), heartbeat()] {
-            exchange(&mut schedule, &sighting);
+        for observed in [records(1, None), records(-1, Some("t")), heartbeat()] {
+            exchange(&mut schedule, &observed);
         }
         specs(&schedule)
     };
@@ -334,11 +334,11 @@ fn an_excluded_kind_is_never_armed_and_the_other_faults_stay() {
     }
 }
 
-fn of_app(pid: i32, sighting: Sighting) -> Sighting {
-    Sighting { app_pid: Some(pid), ..sighting }
+fn of_app(pid: i32, observed: ObservedRequest) -> ObservedRequest {
+    ObservedRequest { app_pid: Some(pid), ..observed }
 }
 
-fn commit() -> Sighting {
+fn commit() -> ObservedRequest {
     request(Api::OffsetCommit, Content::Commit { group: "g".to_owned(), member_id: "m".to_owned() })
 }
 

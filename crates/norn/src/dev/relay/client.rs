@@ -18,7 +18,9 @@ use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
 use super::transactions::Transactions;
 use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
-use crate::dev::faults::{Api, Board, Kind, Moment, Rejection, Schedule, Sighting, State, Verdict};
+use crate::dev::faults::{
+    Api, Kind, Moment, ObservedRequest, Rejection, Schedule, SharedSchedule, State, Verdict,
+};
 use crate::dev::process::app_tree;
 use crate::dev::report::{Pending, Reporter, Source};
 
@@ -40,7 +42,7 @@ pub struct ClientRelay {
     pub node: i32,
     /// The node's own port.
     pub address: SocketAddr,
-    pub board: Board,
+    pub shared_schedule: SharedSchedule,
     pub reporter: Reporter,
     pub transactions: Transactions,
     /// The first process of `--app`, if that application has opened this connection.
@@ -84,7 +86,7 @@ impl ClientRelay {
     }
 
     async fn app_behind(&self, client: SocketAddr, relay: SocketAddr) -> Option<i32> {
-        let pid = self.board.read(Schedule::app_pid)?;
+        let pid = self.shared_schedule.read(Schedule::app_pid)?;
         let is_owner = move || app_tree::has_connection(pid, client.port(), relay.port());
         task::blocking("dev-connection-owner", is_owner).await.then_some(pid)
     }
@@ -92,7 +94,8 @@ impl ClientRelay {
     /// Waits for a node that is starting. Some clients take a connection that closes at once for the sign of an old broker.
     async fn connect(&self) -> Option<Stream> {
         let deadline = clock::now() + CONNECT_TIMEOUT;
-        while clock::now() < deadline && self.board.read(|schedule| schedule.stopped_node != Some(self.node))
+        while clock::now() < deadline
+            && self.shared_schedule.read(|schedule| schedule.stopped_node != Some(self.node))
         {
             if let Ok(stream) = Stream::connect(self.address, deadline).await {
                 return Some(stream);
@@ -134,7 +137,7 @@ impl ClientRelay {
                 break;
             }
             let is_for_node = exchange.rejection.is_none();
-            if exchange.sighting.acks() != Some(0) {
+            if exchange.observed.acks() != Some(0) {
                 slot.send(exchange);
             }
             if is_for_node && frames::write(&mut to_node, frame).await.is_err() {
@@ -149,7 +152,7 @@ impl ClientRelay {
         let mut exchange = Exchange {
             pending,
             received_at,
-            sighting: Sighting::default(),
+            observed: ObservedRequest::default(),
             format: None,
             rejection: None,
             fails_after_append: false,
@@ -160,23 +163,23 @@ impl ClientRelay {
         let Ok(head) = RequestHead::parse(frame.clone()) else { return exchange };
         history.is_librdkafka |= requests::names_librdkafka(&head);
         exchange.key = ApiKey::try_from(head.key).ok();
-        let Some(mut sighting) = requests::sighting(self.node, &head) else { return exchange };
-        sighting.app_pid = self.app_pid;
+        let Some(mut observed) = requests::observed(self.node, &head) else { return exchange };
+        observed.app_pid = self.app_pid;
 
-        if let Some(id) = sighting.transactional_id() {
+        if let Some(id) = observed.transactional_id() {
             exchange.in_flight = Some(self.transactions.track(id));
             exchange.transactional_id = Some(id.to_owned());
         } else {
             exchange.transactional_id = requests::committing_transaction(&head);
         }
 
-        if self.board.read(|schedule| schedule.defers(&sighting)) {
-            self.board.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&sighting)).await;
+        if self.shared_schedule.read(|schedule| schedule.defers(&observed)) {
+            self.shared_schedule.wait(HOLD_TIMEOUT, |schedule| !schedule.defers(&observed)).await;
         }
-        let verdict = self.observe(&sighting, Moment::Request, received_at + HOLD_TIMEOUT).await;
+        let verdict = self.observe(&observed, Moment::Request, received_at + HOLD_TIMEOUT).await;
         history.has_crashed = verdict.drops_request;
-        if sighting.api == Some(Api::Produce) {
-            let mut of_fault = self.board.read(|schedule| schedule.rejection(&sighting));
+        if observed.api == Some(Api::Produce) {
+            let mut of_fault = self.shared_schedule.read(|schedule| schedule.rejection(&observed));
             if of_fault == Some(Rejection::FailedTransaction)
                 && history.is_librdkafka
                 && !responses::knows_abortable(&head)
@@ -188,15 +191,16 @@ impl ClientRelay {
             exchange.rejection = rejection.and_then(|rejection| responses::rejected(&head, rejection));
         }
         exchange.format = Format::of(&head);
-        exchange.sighting = sighting;
+        exchange.observed = observed;
         exchange
     }
 
     /// Counts a message, and waits for the faults that must take effect before it passes.
-    async fn observe(&self, sighting: &Sighting, moment: Moment, deadline: Instant) -> Verdict {
-        let verdict = self.board.observe(sighting, moment);
+    async fn observe(&self, observed: &ObservedRequest, moment: Moment, deadline: Instant) -> Verdict {
+        let verdict = self.shared_schedule.observe(observed, moment);
         for &id in &verdict.awaited {
-            let struck = self.board.until(move |schedule| schedule.fault(id).state >= State::Struck);
+            let struck =
+                self.shared_schedule.until(move |schedule| schedule.fault(id).state >= State::Struck);
             let _either = clock::wait_until(deadline, struck).await;
         }
         verdict
@@ -251,8 +255,8 @@ impl ClientRelay {
     /// librdkafka 2.16 waits for a group coordinator that it has discarded, until any connection opens or closes (its issue 5511).
     /// The loss of this connection, unlike that of its others, never makes it discard its brokers again.
     async fn until_stalled(&self) {
-        self.board.until(|schedule| !schedule.due().is_empty()).await;
-        let healed = self.board.wait(HOLD_TIMEOUT, |schedule| {
+        self.shared_schedule.until(|schedule| !schedule.due().is_empty()).await;
+        let healed = self.shared_schedule.wait(HOLD_TIMEOUT, |schedule| {
             !schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault.is_of_cluster())
         });
         healed.await;
@@ -263,7 +267,7 @@ impl ClientRelay {
     ///
     /// The responses behind it cannot overtake it. If one of them causes a retry, all are lost, and the client repeats their requests.
     async fn hold_if_failed(&self, mut first: Delivery, unanswered: &mut Unanswered) -> Vec<Delivery> {
-        if self.board.read(|schedule| schedule.due().is_empty()) {
+        if self.shared_schedule.read(|schedule| schedule.due().is_empty()) {
             return vec![first];
         }
         let Some(id) = first.failed_transaction() else { return vec![first] };
@@ -290,7 +294,9 @@ impl ClientRelay {
     async fn prepare(&self, mut exchange: Exchange, unanswered: &mut Unanswered) -> Option<Delivery> {
         let frame = unanswered.response(&mut exchange).await?;
         let mut delivery = self.apply_faults(exchange, frame).await;
-        if let Some(delay) = self.board.read(|schedule| schedule.delay(Kind::SlowResponses, self.node)) {
+        if let Some(delay) =
+            self.shared_schedule.read(|schedule| schedule.delay(Kind::SlowResponses, self.node))
+        {
             self.delay(Kind::SlowResponses, delivery.exchange.received_at + delay).await;
         }
         // Two responses that are held back must not wait for each other.
@@ -301,19 +307,19 @@ impl ClientRelay {
     async fn apply_faults(&self, exchange: Exchange, frame: Bytes) -> Delivery {
         let mut delivery = Delivery { exchange, frame, is_lost: false, throttle: None };
         let Some(format) = delivery.exchange.format else { return delivery };
-        let sighting = &delivery.exchange.sighting;
+        let observed = &delivery.exchange.observed;
         if delivery.exchange.fails_after_append {
             delivery.frame = format.failed_after_append(delivery.frame);
         }
 
-        if self.board.read(|schedule| schedule.withholds_records(sighting)) {
+        if self.shared_schedule.read(|schedule| schedule.withholds_records(observed)) {
             // A delay of the whole response would also block the heartbeats of a client with one connection.
             delivery.frame = format.shortened(delivery.frame, Kept::Nothing);
             clock::idle_for(EMPTY_FETCH_DELAY).await;
-        } else if self.board.read(|schedule| schedule.awaits_success(sighting))
+        } else if self.shared_schedule.read(|schedule| schedule.awaits_success(observed))
             && format.is_success(&delivery.frame)
         {
-            let verdict = self.observe(sighting, Moment::Success, clock::now() + HOLD_TIMEOUT).await;
+            let verdict = self.observe(observed, Moment::Success, clock::now() + HOLD_TIMEOUT).await;
             delivery.is_lost = verdict.loses_response;
             if verdict.empties_fetch {
                 delivery.frame = format.shortened(delivery.frame, Kept::Nothing);
@@ -322,8 +328,9 @@ impl ClientRelay {
             }
         }
 
-        if matches!(sighting.api, Some(Api::Produce | Api::Fetch)) {
-            delivery.throttle = self.board.read(|schedule| schedule.delay(Kind::Throttle, self.node));
+        if matches!(observed.api, Some(Api::Produce | Api::Fetch)) {
+            delivery.throttle =
+                self.shared_schedule.read(|schedule| schedule.delay(Kind::Throttle, self.node));
         }
         if let Some(time) = delivery.throttle {
             delivery.frame = format.throttled(delivery.frame, time);
@@ -334,7 +341,7 @@ impl ClientRelay {
     /// Waits until `end`, or until the fault has healed.
     async fn delay(&self, kind: Kind, end: Instant) {
         let node = self.node;
-        let healed = self.board.until(move |schedule| schedule.delay(kind, node).is_none());
+        let healed = self.shared_schedule.until(move |schedule| schedule.delay(kind, node).is_none());
         let _either = clock::wait_until(end, healed).await;
     }
 }

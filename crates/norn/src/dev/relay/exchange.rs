@@ -9,14 +9,14 @@ use tokio::sync::mpsc;
 use super::frames::Frames;
 use super::responses::Format;
 use super::transactions::InFlight;
-use crate::dev::faults::Sighting;
+use crate::dev::faults::ObservedRequest;
 use crate::dev::report::Pending;
 
 /// A request that awaits its response.
 pub struct Exchange {
     pub pending: Pending,
     pub received_at: Instant,
-    pub sighting: Sighting,
+    pub observed: ObservedRequest,
     pub format: Option<Format>,
     /// The relay's own response to a request that the node does not get.
     pub rejection: Option<Bytes>,

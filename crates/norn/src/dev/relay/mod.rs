@@ -23,7 +23,7 @@ use norn_env::task::Tasks;
 use self::client::ClientRelay;
 pub use self::transactions::Transactions;
 use super::cluster::Nodes;
-use super::faults::{Board, NodeListeners};
+use super::faults::{NodeListeners, SharedSchedule};
 use super::report::Reporter;
 use crate::output::warn;
 
@@ -38,7 +38,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub async fn serve(
     listeners: NodeListeners,
     nodes: Nodes,
-    board: Board,
+    shared_schedule: SharedSchedule,
     reporter: Reporter,
     transactions: Transactions,
 ) {
@@ -46,37 +46,43 @@ pub async fn serve(
     let relay = ClientRelay {
         node,
         address: nodes.client_address(node),
-        board: board.clone(),
+        shared_schedule: shared_schedule.clone(),
         reporter,
         transactions,
         app_pid: None,
     };
-    let serving = listen(listeners.client, node, &board, move |stream| relay.clone().serve(stream));
+    let serving = listen(listeners.client, node, &shared_schedule, move |stream| relay.clone().serve(stream));
     let clients = async {
         nodes.until_clients_admitted().await;
         serving.await;
     };
 
     let address = nodes.peer_address(node);
-    let peers = listen(listeners.peer, node, &board, |stream| peer::serve(stream, address, board.clone()));
+    let peers = listen(listeners.peer, node, &shared_schedule, |stream| {
+        peer::serve(stream, address, shared_schedule.clone())
+    });
     join(clients, peers).await;
 }
 
-async fn listen<F>(mut listener: Listener, node: i32, board: &Board, serve: impl Fn(Stream) -> F)
-where
+async fn listen<F>(
+    mut listener: Listener,
+    node: i32,
+    shared_schedule: &SharedSchedule,
+    serve: impl Fn(Stream) -> F,
+) where
     F: Future<Output = ()> + Send + 'static,
 {
     let mut connections = Tasks::new();
     loop {
         let accepted = select! {
-            () = board.until(move |schedule| schedule.stopped_node == Some(node)) => None,
+            () = shared_schedule.until(move |schedule| schedule.stopped_node == Some(node)) => None,
             stream = accept(&listener, &mut connections) => Some(stream),
         };
         if let Some(stream) = accepted {
             connections.spawn("relayed connection", serve(stream));
             continue;
         }
-        match refuse_while_stopped(listener, node, board).await {
+        match refuse_while_stopped(listener, node, shared_schedule).await {
             Ok(reopened) => listener = reopened,
             Err(error) => {
                 warn(&format!(
@@ -103,11 +109,15 @@ pub async fn accept(listener: &Listener, connections: &mut Tasks<()>) -> Stream 
     }
 }
 
-async fn refuse_while_stopped(listener: Listener, node: i32, board: &Board) -> io::Result<Listener> {
+async fn refuse_while_stopped(
+    listener: Listener,
+    node: i32,
+    shared_schedule: &SharedSchedule,
+) -> io::Result<Listener> {
     let address = listener.local_addr();
     drop(listener);
     // The reservation keeps the system from giving the port to another process.
     let reserved = Port::bind(address);
-    board.until(move |schedule| schedule.stopped_node != Some(node)).await;
+    shared_schedule.until(move |schedule| schedule.stopped_node != Some(node)).await;
     reserved.or_else(|_| Port::bind(address))?.listen()
 }

@@ -10,18 +10,18 @@ use norn_env::net::{ReadHalf, Stream, WriteHalf};
 use norn_env::{clock, select};
 
 use super::CONNECT_TIMEOUT;
-use crate::dev::faults::Board;
+use crate::dev::faults::SharedSchedule;
 
 /// The first bytes of a connection for records. The quorum has other connections, which no fault holds back.
 const REPLICATION: &[u8] = b"REPL";
 const BUFFER_BYTES: usize = 64 << 10;
 
-pub async fn serve(peer: Stream, address: SocketAddr, board: Board) {
+pub async fn serve(peer: Stream, address: SocketAddr, shared_schedule: SharedSchedule) {
     // Both nodes learn of an error by the end of their connections.
-    let _closed = relay(peer, address, board).await;
+    let _closed = relay(peer, address, shared_schedule).await;
 }
 
-async fn relay(peer: Stream, address: SocketAddr, board: Board) -> io::Result<()> {
+async fn relay(peer: Stream, address: SocketAddr, shared_schedule: SharedSchedule) -> io::Result<()> {
     let deadline = clock::now() + CONNECT_TIMEOUT;
     let (mut from_node, mut to_node) = Stream::connect(address, deadline).await?.split();
     let (mut from_peer, mut to_peer) = peer.split();
@@ -37,11 +37,11 @@ async fn relay(peer: Stream, address: SocketAddr, board: Board) -> io::Result<()
     let inbound = copy(first, &mut from_peer, &mut to_node);
     let outbound = copy(BytesMut::new(), &mut from_node, &mut to_peer);
     select! {
-        () = board.until(|schedule| schedule.holds_replication()), if is_replication => {}
+        () = shared_schedule.until(|schedule| schedule.holds_replication()), if is_replication => {}
         copied = try_join(inbound, outbound) => return copied.map(drop),
     }
     // The unread bytes go with the connection. The leaders that survive connect again, and repeat theirs.
-    board.until(|schedule| !schedule.holds_replication()).await;
+    shared_schedule.until(|schedule| !schedule.holds_replication()).await;
     Ok(())
 }
 

@@ -10,10 +10,10 @@ use norn_protocol::produce::{ProduceRequest, TopicRef};
 use norn_protocol::request::RequestHead;
 use norn_protocol::{ApiKey, StrBytes};
 
-use crate::dev::faults::{Api, Content, Member, Sighting};
+use crate::dev::faults::{Api, Content, Member, ObservedRequest};
 
 /// Returns `None` for a request that concerns no fault.
-pub fn sighting(node: i32, head: &RequestHead) -> Option<Sighting> {
+pub fn observed(node: i32, head: &RequestHead) -> Option<ObservedRequest> {
     let key = ApiKey::try_from(head.key).ok()?;
     let client = head.client_id.as_deref().unwrap_or_default();
     let content = content(key, head, client)?;
@@ -25,7 +25,7 @@ pub fn sighting(node: i32, head: &RequestHead) -> Option<Sighting> {
         (ApiKey::Heartbeat | ApiKey::ConsumerGroupHeartbeat, Content::Membership(_)) => Some(Api::Heartbeat),
         _ => None,
     };
-    Some(Sighting { node, client: client.to_owned(), api, content, app_pid: None })
+    Some(ObservedRequest { node, client: client.to_owned(), api, content, app_pid: None })
 }
 
 /// The transactional id of a TxnOffsetCommit.

@@ -182,11 +182,11 @@ pub fn rejected(head: &RequestHead, rejection: Rejection) -> Option<Bytes> {
         let (name, id) = topic.topic.name_or_id();
         let partitions =
             topic.partitions.iter().map(|partition| failure(error).with_index(partition.index.0));
-        let answer = TopicProduceResponse::default()
+        let reply = TopicProduceResponse::default()
             .with_name(topic_name(name.unwrap_or_default()))
             .with_topic_id(id.0)
             .with_partition_responses(partitions.collect());
-        response.responses.push(answer);
+        response.responses.push(reply);
     }
     Format::of(head)?.encode(&response)
 }

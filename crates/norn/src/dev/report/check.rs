@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::coverage::Omission;
 use super::evidence::Incidents;
 use super::findings::{Report, Violations};
-use super::ledger::Ledger;
 use super::log::{self, Log, Logs, Reading, Topic};
 use super::moment::{Moment, Window};
+use super::recording::Recording;
 use super::traffic::History;
 use super::{consumers, order, producers, records};
 
@@ -23,8 +23,8 @@ pub struct Plan {
 
 impl Plan {
     /// Returns `None` if the topic has no write or commit in the window.
-    pub fn new(ledger: &Ledger, topic: &Topic, window: Window) -> Option<Plan> {
-        let history = ledger.history(topic);
+    pub fn new(recording: &Recording, topic: &Topic, window: Window) -> Option<Plan> {
+        let history = recording.history(topic);
         if !history.has_changes_since(window.since) {
             return None;
         }
@@ -33,8 +33,8 @@ impl Plan {
         let sent: usize = attempts.iter().map(|attempt| attempt.records.len()).sum();
         Some(Plan {
             until: window.until,
-            logs: ledger.empty_logs(topic),
-            groups: if ledger.has_gaps { BTreeSet::new() } else { history.committing_groups(window) },
+            logs: recording.empty_logs(topic),
+            groups: if recording.has_gaps { BTreeSet::new() } else { history.committing_groups(window) },
             has_unacknowledged_writes: attempts
                 .iter()
                 .any(|attempt| attempt.acks == 0 && attempt.sent_at >= window.since),
@@ -52,7 +52,7 @@ impl Plan {
 
 /// The input of the rules.
 pub struct Check<'a> {
-    pub ledger: &'a Ledger,
+    pub recording: &'a Recording,
     pub incidents: &'a Incidents,
     pub topic: &'a Topic,
     pub history: History<'a>,
@@ -74,7 +74,7 @@ impl Check<'_> {
         let mut violations = Violations::default();
         producers::check(self, &attempts, &sends, &mut violations);
         order::check(self, &sends, &mut violations);
-        if !self.ledger.has_gaps {
+        if !self.recording.has_gaps {
             consumers::check(self, &mut violations, report);
         }
         report.add_violations(name, violations);
@@ -112,13 +112,13 @@ impl Check<'_> {
 
 /// Checks the topics that were read before their deletion.
 pub fn deleted_topics(
-    ledger: &Ledger,
+    recording: &Recording,
     incidents: &Incidents,
     listed: &[Topic],
     since: Moment,
     report: &mut Report,
 ) {
-    for preserved in ledger.deleted_topics(listed) {
+    for preserved in recording.deleted_topics(listed) {
         let history = preserved.history();
         if !history.has_changes_since(since) {
             continue;
@@ -128,6 +128,6 @@ pub fn deleted_topics(
             continue;
         };
         let window = Window { since, until: reading.until };
-        Check { ledger, incidents, topic: &preserved.topic, history, reading, window }.run(report);
+        Check { recording, incidents, topic: &preserved.topic, history, reading, window }.run(report);
     }
 }

@@ -17,7 +17,7 @@ use super::ranges::Ranges;
 use super::traffic::{Commit, CommitKind, Start, Traffic};
 
 pub fn check(check: &Check<'_>, violations: &mut Violations, report: &mut Report) {
-    assert!(!check.ledger.has_gaps, "an unrecorded fetch would look like skipped records");
+    assert!(!check.recording.has_gaps, "an unrecorded fetch would look like skipped records");
     let mut names = check.history.committing_groups(check.window);
     names.retain(|name| check.reading.committed.contains_key(name));
 
@@ -121,7 +121,7 @@ impl<'a> Group<'a> {
             fetches: Vec::new(),
         };
         for (client, deliveries) in traffic.iter().flat_map(|traffic| &traffic.deliveries) {
-            let groups = check.ledger.groups_of.get(client);
+            let groups = check.recording.groups_of.get(client);
             if groups.is_some_and(|groups| !groups.contains_key(name)) {
                 continue;
             }
@@ -207,7 +207,7 @@ impl<'a> Group<'a> {
     fn commits(&self) -> Vec<Commit> {
         let recorded = self.traffic.iter().filter_map(|traffic| traffic.commits.get(self.name)).flatten();
         let mut commits: Vec<Commit> = recorded.cloned().collect();
-        if let Some(group) = self.check.ledger.groups.get(self.name) {
+        if let Some(group) = self.check.recording.groups.get(self.name) {
             let deletion = |sent_at: &Moment| Commit { sent_at: *sent_at, offset: -1, kind: CommitKind::Own };
             commits.extend(group.deletions.iter().map(deletion));
         }
@@ -276,7 +276,7 @@ impl<'a> Group<'a> {
         };
 
         let named_at =
-            |fetch: &Fetch<'_>| self.check.ledger.groups_of.get(fetch.client)?.get(self.name).copied();
+            |fetch: &Fetch<'_>| self.check.recording.groups_of.get(fetch.client)?.get(self.name).copied();
         let first_possible =
             earlier.iter().find(|fetch| named_at(fetch).is_some_and(|at| at < fetch.start.sent_at));
         let possible = first_possible.map_or(certain, |fetch| fetch.start.offset);
@@ -327,7 +327,7 @@ impl<'a> Senders<'a> {
         }
         Senders {
             received: &group.received,
-            has_members: group.check.ledger.groups.get(group.name).is_some_and(|known| known.has_members),
+            has_members: group.check.recording.groups.get(group.name).is_some_and(|known| known.has_members),
             fetched_at,
             of_consumers: group.fetches.iter().map(|fetch| fetch.start.source).collect(),
         }

@@ -1,4 +1,4 @@
-//! Reads a request with its response, and enters their facts into the ledger. Pure.
+//! Reads a request with its response, and enters their facts into the recording. Pure.
 //!
 //! Requests go through the broker's own checked decoders. A malformed one is ignored, because no node executes it.
 
@@ -19,9 +19,9 @@ use norn_protocol::{ApiKey, ErrorCode};
 use uuid::Uuid;
 
 use super::coverage::Omission;
-use super::ledger::Ledger;
 use super::log::{records_of, Fingerprint};
 use super::moment::{Moment, Window};
+use super::recording::Recording;
 use super::traffic::{Attempt, BatchId, Commit, CommitKind, Outcome, Start, TopicKey};
 use super::transactions::{Decision, Ending, GroupPartition};
 
@@ -60,7 +60,7 @@ impl From<RequestError> for Undecodable {
 }
 
 type Decoded<T = ()> = Result<T, Undecodable>;
-type Handler = fn(&Call, &mut Ledger) -> Decoded;
+type Handler = fn(&Call, &mut Recording) -> Decoded;
 
 /// An exchange whose request header has been read.
 struct Call {
@@ -118,29 +118,29 @@ pub fn recorded_api(request: &[u8]) -> Option<ApiKey> {
     ApiKey::try_from(key).ok().filter(|api| handler(*api).is_some())
 }
 
-pub fn enter(exchange: Exchange, ledger: &mut Ledger) {
+pub fn enter(exchange: Exchange, recording: &mut Recording) {
     let Ok(head) = RequestHead::parse(exchange.request.clone()) else { return };
     let Ok(api) = head.api() else { return };
     let Some(handle) = handler(api.key) else { return };
     let ended_at = exchange.ended_at;
     if head.version < api.codec_min {
-        ledger.missed(api.key, Omission::OldProtocol, ended_at);
-    } else if let Err(Undecodable::Response) = handle(&Call { head, exchange }, ledger) {
-        ledger.missed(api.key, Omission::Undecodable, ended_at);
+        recording.missed(api.key, Omission::OldProtocol, ended_at);
+    } else if let Err(Undecodable::Response) = handle(&Call { head, exchange }, recording) {
+        recording.missed(api.key, Omission::Undecodable, ended_at);
     }
 }
 
-fn api_versions(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn api_versions(call: &Call, recording: &mut Recording) -> Decoded {
     if call.head.version == KAFKAJS_API_VERSIONS {
-        ledger.kafkajs_connected(call.client());
+        recording.kafkajs_connected(call.client());
     }
     Ok(())
 }
 
-fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn produce(call: &Call, recording: &mut Recording) -> Decoded {
     let request = call.head.decode_produce()?;
     if let Some(id) = &request.transactional_id {
-        continue_transaction(call, id, ledger);
+        continue_transaction(call, id, recording);
     }
 
     let results = results(call)?;
@@ -156,12 +156,12 @@ fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
                 Some(_) => return Err(Undecodable::Response),
             };
             let Ok(batch) = produced_batch(partition.records, call.head.version) else { continue };
-            if !ledger.admits(usize::try_from(batch.header.record_count).unwrap_or(0)) {
+            if !recording.admits(usize::try_from(batch.header.record_count).unwrap_or(0)) {
                 return Ok(());
             }
             let header = batch.header;
             let Some(records) = fingerprints(batch) else {
-                ledger.missed(ApiKey::Produce, Omission::Undecodable, call.exchange.ended_at);
+                recording.missed(ApiKey::Produce, Omission::Undecodable, call.exchange.ended_at);
                 continue;
             };
             let attempt = Attempt {
@@ -175,10 +175,10 @@ fn produce(call: &Call, ledger: &mut Ledger) -> Decoded {
                 ended_at: call.exchange.ended_at,
                 outcome: result.outcome,
                 base_offset: result.base_offset,
-                follows_deletion: ledger.follows_deletion(&key, call.exchange.sent_at),
+                follows_deletion: recording.follows_deletion(&key, call.exchange.sent_at),
                 records,
             };
-            ledger.produced(&key, attempt);
+            recording.produced(&key, attempt);
         }
     }
     Ok(())
@@ -224,7 +224,7 @@ fn fingerprints(batch: Batch) -> Option<Box<[Fingerprint]>> {
     records_of(batch).ok()?.map(|record| record.as_ref().ok().map(Fingerprint::of)).collect()
 }
 
-fn fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn fetch(call: &Call, recording: &mut Recording) -> Decoded {
     let mut requested = BTreeMap::new();
     for topic in call.head.decode_body::<FetchRequest>()?.topics {
         let key = TopicKey::new(&topic.topic, topic.topic_id);
@@ -249,34 +249,34 @@ fn fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
             let Some(first) = headers.next() else { continue };
             let end = headers.last().unwrap_or(first).next_offset().0;
             let start = requested.remove(&(key.clone(), index)).unwrap_or(first.base_offset.0);
-            ledger.fetched(&key, index, call.client(), start_at(start), end);
+            recording.fetched(&key, index, call.client(), start_at(start), end);
         }
     }
 
     // A fetch without records still shows the consumer's position.
     for ((key, index), offset) in requested {
         if offset >= 0 {
-            ledger.fetched(&key, index, call.client(), start_at(offset), offset);
+            recording.fetched(&key, index, call.client(), start_at(offset), offset);
         }
     }
     Ok(())
 }
 
-fn list_offsets(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn list_offsets(call: &Call, recording: &mut Recording) -> Decoded {
     for topic in call.delivered_response::<ListOffsetsRequest>()?.unwrap_or_default().topics {
         let key = TopicKey::new(&topic.name, Uuid::nil());
         for partition in topic.partitions {
             if partition.error_code == 0 && partition.offset >= 0 {
-                ledger.listed(&key, partition.partition_index, partition.offset, call.exchange.sent_at);
+                recording.listed(&key, partition.partition_index, partition.offset, call.exchange.sent_at);
             }
         }
     }
     Ok(())
 }
 
-fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn offset_commit(call: &Call, recording: &mut Recording) -> Decoded {
     let request: OffsetCommitRequest = call.head.decode_body()?;
-    ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
+    recording.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     let mut accepted = BTreeSet::new();
     for topic in call.response::<OffsetCommitRequest>()?.unwrap_or_default().topics {
         for partition in topic.partitions.iter().filter(|partition| partition.error_code == 0) {
@@ -299,17 +299,17 @@ fn offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
                 continue;
             };
             let commit = Commit { sent_at: call.exchange.sent_at, offset: partition.committed_offset, kind };
-            ledger.committed(&key, partition.partition_index, &request.group_id, commit);
+            recording.committed(&key, partition.partition_index, &request.group_id, commit);
         }
     }
     Ok(())
 }
 
-fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn txn_offset_commit(call: &Call, recording: &mut Recording) -> Decoded {
     let request: TxnOffsetCommitRequest = call.head.decode_body()?;
     let sent_at = call.exchange.sent_at;
-    continue_transaction(call, &request.transactional_id, ledger);
-    ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
+    continue_transaction(call, &request.transactional_id, recording);
+    recording.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     let Some(response) = call.response::<TxnOffsetCommitRequest>()? else { return Ok(()) };
     if response.topics.iter().flat_map(|topic| &topic.partitions).any(|partition| partition.error_code != 0) {
         return Ok(());
@@ -324,7 +324,7 @@ fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
                 topic: key.clone(),
                 partition: partition.partition_index,
             };
-            if let Some(transactions) = ledger.transactions_mut() {
+            if let Some(transactions) = recording.transactions_mut() {
                 transactions.offset_added(&request.transactional_id, target, commit);
             }
         }
@@ -332,43 +332,43 @@ fn txn_offset_commit(call: &Call, ledger: &mut Ledger) -> Decoded {
     Ok(())
 }
 
-fn offset_fetch(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn offset_fetch(call: &Call, recording: &mut Recording) -> Decoded {
     let request: OffsetFetchRequest = call.head.decode_body()?;
     if call.head.version < GROUP_LISTS_FROM {
-        ledger.group_named(call.client(), &request.group_id, call.exchange.sent_at);
+        recording.group_named(call.client(), &request.group_id, call.exchange.sent_at);
     }
     for group in &request.groups {
-        ledger.group_named(call.client(), &group.group_id, call.exchange.sent_at);
+        recording.group_named(call.client(), &group.group_id, call.exchange.sent_at);
     }
     Ok(())
 }
 
-fn join_group(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn join_group(call: &Call, recording: &mut Recording) -> Decoded {
     let request: JoinGroupRequest = call.head.decode_body()?;
-    ledger.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
+    recording.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
-fn consumer_group_heartbeat(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn consumer_group_heartbeat(call: &Call, recording: &mut Recording) -> Decoded {
     let request: ConsumerGroupHeartbeatRequest = call.head.decode_body()?;
-    ledger.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
+    recording.group_joined(call.client(), &request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
-fn offset_delete(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn offset_delete(call: &Call, recording: &mut Recording) -> Decoded {
     let request: OffsetDeleteRequest = call.head.decode_body()?;
-    ledger.offsets_deleted(&request.group_id, call.exchange.sent_at);
+    recording.offsets_deleted(&request.group_id, call.exchange.sent_at);
     Ok(())
 }
 
-fn delete_groups(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn delete_groups(call: &Call, recording: &mut Recording) -> Decoded {
     for group in call.head.decode_body::<DeleteGroupsRequest>()?.groups_names {
-        ledger.offsets_deleted(&group, call.exchange.sent_at);
+        recording.offsets_deleted(&group, call.exchange.sent_at);
     }
     Ok(())
 }
 
-fn delete_topics(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn delete_topics(call: &Call, recording: &mut Recording) -> Decoded {
     let request: DeleteTopicsRequest = call.head.decode_body()?;
     let names: Vec<_> = match call.response::<DeleteTopicsRequest>()? {
         // After any other error, such as a timeout, the topic may still be deleted.
@@ -387,7 +387,7 @@ fn delete_topics(call: &Call, ledger: &mut Ledger) -> Decoded {
         None => request.topics.into_iter().map(|topic| topic.name).collect(),
     };
     for name in names {
-        ledger.topic_deleted(name.as_ref().map(|name| name.0.as_str()), call.exchange.ended_at);
+        recording.topic_deleted(name.as_ref().map(|name| name.0.as_str()), call.exchange.ended_at);
     }
     Ok(())
 }
@@ -407,34 +407,34 @@ pub fn topics_to_delete(frame: &Bytes) -> Vec<TopicKey> {
     keys
 }
 
-fn continue_transaction(call: &Call, id: &str, ledger: &mut Ledger) {
-    if let Some(transactions) = ledger.transactions_mut() {
+fn continue_transaction(call: &Call, id: &str, recording: &mut Recording) {
+    if let Some(transactions) = recording.transactions_mut() {
         transactions.continued(id, call.exchange.sent_at);
     }
 }
 
-fn add_partitions_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn add_partitions_to_txn(call: &Call, recording: &mut Recording) -> Decoded {
     // Only brokers send the later versions.
     let request: AddPartitionsToTxnRequest = call.head.decode_body()?;
-    if let Some(transactions) = ledger.transactions_mut() {
+    if let Some(transactions) = recording.transactions_mut() {
         transactions.partitions_added(&request.v3_and_below_transactional_id, call.exchange.sent_at);
     }
     Ok(())
 }
 
-fn add_offsets_to_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn add_offsets_to_txn(call: &Call, recording: &mut Recording) -> Decoded {
     let request: AddOffsetsToTxnRequest = call.head.decode_body()?;
-    continue_transaction(call, &request.transactional_id, ledger);
+    continue_transaction(call, &request.transactional_id, recording);
     Ok(())
 }
 
-fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn end_txn(call: &Call, recording: &mut Recording) -> Decoded {
     let request: EndTxnRequest = call.head.decode_body()?;
     let is_accepted = match call.response::<EndTxnRequest>()? {
         Some(response) if response.error_code != 0 => return Ok(()),
         response => response.is_some(),
     };
-    let Some(transactions) = ledger.transactions_mut() else { return Ok(()) };
+    let Some(transactions) = recording.transactions_mut() else { return Ok(()) };
 
     let decision = if !request.committed {
         Decision::Aborted
@@ -458,19 +458,19 @@ fn end_txn(call: &Call, ledger: &mut Ledger) -> Decoded {
     let commits = transactions.closed(&request.transactional_id, call.exchange.sent_at);
     if request.committed {
         for (target, commit) in commits {
-            ledger.committed(&target.topic, target.partition, &target.group, commit);
+            recording.committed(&target.topic, target.partition, &target.group, commit);
         }
     }
     Ok(())
 }
 
-fn init_producer_id(call: &Call, ledger: &mut Ledger) -> Decoded {
+fn init_producer_id(call: &Call, recording: &mut Recording) -> Decoded {
     let request: InitProducerIdRequest = call.head.decode_body()?;
     let Some(id) = request.transactional_id else { return Ok(()) };
     if call.response::<InitProducerIdRequest>()?.is_none_or(|response| response.error_code != 0) {
         return Ok(());
     }
-    if let Some(transactions) = ledger.transactions_mut() {
+    if let Some(transactions) = recording.transactions_mut() {
         transactions.closed(&id, call.exchange.sent_at);
     }
     Ok(())

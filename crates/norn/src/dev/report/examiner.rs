@@ -14,16 +14,16 @@ use super::check::{self, Check, Plan};
 use super::coverage::Omission;
 use super::evidence::{Incident, Incidents};
 use super::findings::Report;
-use super::ledger::Ledger;
 use super::log::{self, Reading, Topic};
 use super::moment::{Moment, Window};
 use super::quotas::Quotas;
 use super::reader::{self, ReadError};
 use super::recorder::Recorder;
+use super::recording::Recording;
 use super::traffic::TopicKey;
 use crate::client::{retrying, Client, ClientError};
 use crate::dev::cluster::Nodes;
-use crate::dev::faults::{Board, Kind, Schedule};
+use crate::dev::faults::{Kind, Schedule, SharedSchedule};
 
 /// How long a report reads logs. The rest stays unchecked.
 const READ_TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,15 +52,15 @@ pub struct Examiner {
 
 impl Examiner {
     /// Runs the jobs until it is dropped.
-    pub async fn serve(mut self, nodes: Nodes, board: Board) -> Infallible {
-        let cluster = Cluster { recorder: self.recorder, nodes, board };
+    pub async fn serve(mut self, nodes: Nodes, shared_schedule: SharedSchedule) -> Infallible {
+        let cluster = Cluster { recorder: self.recorder, nodes, shared_schedule };
         while let Some(job) = self.queue.recv().await {
             match job {
                 Job::Report { since, reply } if !reply.is_closed() => {
                     let _ = reply.send(cluster.report(since).await);
                 }
                 Job::Preserve { topics, deadline, done } if !done.is_closed() => {
-                    // The ledger notices a topic that was deleted without a reading.
+                    // The recording notices a topic that was deleted without a reading.
                     let _unread = cluster.preserve(&topics, deadline).await;
                     let _ = done.send(());
                 }
@@ -80,26 +80,26 @@ impl From<ClientError> for Omission {
 struct Cluster {
     recorder: Recorder,
     nodes: Nodes,
-    board: Board,
+    shared_schedule: SharedSchedule,
 }
 
 impl Cluster {
     async fn visit<T: Send + 'static>(
         &self,
-        visit: impl FnOnce(&mut Ledger) -> T + Send + 'static,
+        visit: impl FnOnce(&mut Recording) -> T + Send + 'static,
     ) -> Result<T, Omission> {
         self.recorder.visit(visit).await.ok_or(Omission::TimedOut)
     }
 
-    /// Extends the report by a function that needs the ledger.
+    /// Extends the report by a function that needs the recording.
     async fn extend(
         &self,
         report: &mut Report,
-        extend: impl FnOnce(&Ledger, &mut Report) + Send + 'static,
+        extend: impl FnOnce(&Recording, &mut Report) + Send + 'static,
     ) -> Result<(), Omission> {
         let mut extended = std::mem::take(report);
-        let visit = move |ledger: &mut Ledger| {
-            extend(ledger, &mut extended);
+        let visit = move |recording: &mut Recording| {
+            extend(recording, &mut extended);
             extended
         };
         *report = self.visit(visit).await?;
@@ -110,7 +110,7 @@ impl Cluster {
         let is_healed = |schedule: &Schedule| {
             !schedule.faults().iter().any(|fault| fault.is_active() && fault.spec.fault.is_of_cluster())
         };
-        self.board.wait(HEALING_TIMEOUT, is_healed).await;
+        self.shared_schedule.wait(HEALING_TIMEOUT, is_healed).await;
     }
 
     async fn report(&self, since: Moment) -> Report {
@@ -125,7 +125,7 @@ impl Cluster {
         if let Err(omission) = self.check_topics(window, &mut report).await {
             report.omit(omission);
         }
-        let omissions = self.visit(move |ledger| ledger.omissions_since(since)).await;
+        let omissions = self.visit(move |recording| recording.omissions_since(since)).await;
         for omission in omissions.unwrap_or_else(|omission| vec![omission]) {
             report.omit(omission);
         }
@@ -135,8 +135,8 @@ impl Cluster {
 
     async fn check_transactions(&self, window: Window, report: &mut Report) -> Result<(), Omission> {
         let (ended, unfinished) = self
-            .visit(move |ledger| {
-                (ledger.transactions.ended_count(window), ledger.transactions.unfinished(window))
+            .visit(move |recording| {
+                (recording.transactions.ended_count(window), recording.transactions.unfinished(window))
             })
             .await?;
         report.coverage.transactions = ended;
@@ -157,7 +157,7 @@ impl Cluster {
     }
 
     async fn check_topics(&self, window: Window, report: &mut Report) -> Result<(), Omission> {
-        if !self.visit(move |ledger| ledger.has_changes_since(window.since)).await? {
+        if !self.visit(move |recording| recording.has_changes_since(window.since)).await? {
             return Ok(());
         }
         let mut client = self.nodes.client().await?;
@@ -165,15 +165,15 @@ impl Cluster {
 
         let incidents = self.incidents();
         let topics = listed.clone();
-        let check_deleted = move |ledger: &Ledger, report: &mut Report| {
-            check::deleted_topics(ledger, &incidents, &topics, window.since, report);
-            if ledger.has_unlisted_topic(&topics, window.since) {
+        let check_deleted = move |recording: &Recording, report: &mut Report| {
+            check::deleted_topics(recording, &incidents, &topics, window.since, report);
+            if recording.has_unlisted_topic(&topics, window.since) {
                 report.omit(Omission::Unlisted);
             }
         };
         self.extend(report, check_deleted).await?;
 
-        let plans = self.visit(move |ledger| plans(ledger, listed, window)).await?;
+        let plans = self.visit(move |recording| plans(recording, listed, window)).await?;
         let quotas = Quotas::lift(&mut client).await;
         let result = self.check_listed(&mut client, &quotas, plans, window, report).await;
         quotas.restore(&mut client).await;
@@ -199,9 +199,9 @@ impl Cluster {
                 Err(omission) => return Err(omission),
             };
             let incidents = self.incidents();
-            let check = move |ledger: &Ledger, report: &mut Report| {
-                let history = ledger.history(&topic);
-                Check { ledger, incidents: &incidents, topic: &topic, history, reading: &reading, window }
+            let check = move |recording: &Recording, report: &mut Report| {
+                let history = recording.history(&topic);
+                Check { recording, incidents: &incidents, topic: &topic, history, reading: &reading, window }
                     .run(report);
             };
             self.extend(report, check).await?;
@@ -209,10 +209,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Detaches the traffic of topics from their names, and keeps their logs in the ledger.
+    /// Detaches the traffic of topics from their names, and keeps their logs in the recording.
     async fn preserve(&self, keys: &[TopicKey], deadline: Instant) -> Result<(), Omission> {
         // Many tests delete their topics before they begin.
-        if !self.visit(|ledger| ledger.has_changes_since(Moment(0))).await? {
+        if !self.visit(|recording| recording.has_changes_since(Moment(0))).await? {
             return Ok(());
         }
         self.until_healed().await;
@@ -227,10 +227,10 @@ impl Cluster {
             return Err(Omission::TimedOut);
         }
         let window = Window { since: Moment(0), until: self.recorder.now() };
-        let detach = move |ledger: &mut Ledger| {
-            let plans = plans(ledger, topics.clone(), window);
+        let detach = move |recording: &mut Recording| {
+            let plans = plans(recording, topics.clone(), window);
             for topic in &topics {
-                ledger.detach(topic, window.until);
+                recording.detach(topic, window.until);
             }
             plans
         };
@@ -241,7 +241,7 @@ impl Cluster {
             let read = clock::wait_until(deadline, self.read(&mut client, &quotas, &topic, plan, deadline));
             let Ok(result) = read.await else { break };
             if let Ok(reading) = result {
-                self.recorder.visit(move |ledger| ledger.preserve(topic.id, reading)).await;
+                self.recorder.visit(move |recording| recording.preserve(topic.id, reading)).await;
             }
         }
 
@@ -283,7 +283,7 @@ impl Cluster {
     /// The faults whose injection has begun.
     fn incidents(&self) -> Incidents {
         let mut incidents = Vec::new();
-        for (fault, period) in self.board.timeline() {
+        for (fault, period) in self.shared_schedule.timeline() {
             if fault.effect.is_none() && !fault.is_active() {
                 continue;
             }
@@ -307,13 +307,13 @@ impl Cluster {
 
     /// Adds the faults that became due but could not be injected, and at the end of a run the requested ones that never were.
     fn add_missed_faults(&self, since: Moment, report: &mut Report) {
-        let timeline = self.board.timeline();
+        let timeline = self.shared_schedule.timeline();
         let is_earlier = |id| {
             timeline
                 .iter()
                 .any(|(fault, period)| fault.id == id && self.recorder.moment_of(period.began) < since)
         };
-        for fault in self.board.read(|schedule| schedule.faults().to_vec()) {
+        for fault in self.shared_schedule.read(|schedule| schedule.faults().to_vec()) {
             let Some(error) = fault.error else { continue };
             if fault.effect.is_none() && !is_earlier(fault.id) {
                 report.add_ineffective_fault(format!("{} ({error})", fault.spec.fault));
@@ -326,10 +326,10 @@ fn is_move(kind: Kind) -> bool {
     matches!(kind, Kind::MoveLeader | Kind::MoveCoordinator)
 }
 
-fn plans(ledger: &Ledger, topics: Vec<Topic>, window: Window) -> Vec<(Topic, Plan)> {
+fn plans(recording: &Recording, topics: Vec<Topic>, window: Window) -> Vec<(Topic, Plan)> {
     let mut plans = Vec::new();
     for topic in topics {
-        if let Some(plan) = Plan::new(ledger, &topic, window) {
+        if let Some(plan) = Plan::new(recording, &topic, window) {
             plans.push((topic, plan));
         }
     }

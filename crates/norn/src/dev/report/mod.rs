@@ -1,6 +1,6 @@
 //! The report on an application: compares the history that the relays have seen with the logs of the cluster.
 //!
-//! The `recorder` queues frames, `decode` reads them, and the `ledger` keeps the facts. The `examiner` has the `reader`
+//! The `recorder` queues frames, `decode` reads them, and the `recording` keeps the facts. The `examiner` has the `reader`
 //! read each `log`, when a report is requested and before a topic is deleted. The pure rules in `producers`, `order`
 //! and `consumers` then check five properties: no loss, no duplicate, order, atomicity and no skip. A violation that the
 //! history proves is a finding. A violation that a correct application could also have caused is a doubt.
@@ -13,7 +13,6 @@ mod decode;
 mod evidence;
 mod examiner;
 mod findings;
-mod ledger;
 mod log;
 mod moment;
 mod order;
@@ -22,6 +21,7 @@ mod quotas;
 mod ranges;
 mod reader;
 mod recorder;
+mod recording;
 mod records;
 #[cfg(test)]
 mod tests;
@@ -69,7 +69,7 @@ impl Reporter {
     /// Excludes the records that the cluster already has from all reports.
     pub async fn skip_earlier_data(&self, client: &mut Client) -> Result<(), ClientError> {
         let ends = retrying(reader::TIMEOUT, async || reader::ends(client).await).await?;
-        self.recorder.visit(move |ledger| ledger.earlier_ends = ends).await;
+        self.recorder.visit(move |recording| recording.earlier_ends = ends).await;
         Ok(())
     }
 

@@ -108,7 +108,7 @@ impl<'l, 's, 'a> Lowest<'l, 's, 'a> {
 }
 
 pub fn check(check: &Check<'_>, sends: &[Sent<'_>], violations: &mut Violations) {
-    if check.ledger.kafkajs_clients.is_empty() && !sends.iter().any(|sent| sent.attempt.has_failed()) {
+    if check.recording.kafkajs_clients.is_empty() && !sends.iter().any(|sent| sent.attempt.has_failed()) {
         return;
     }
     let mut landed: Vec<Landed<'_, '_>> = records(sends).filter_map(Landed::new).collect();
@@ -168,7 +168,7 @@ fn doubt_concurrent_sends(
     violations: &mut Violations,
 ) {
     let (client, partition) = stream[0].stream();
-    if !check.ledger.kafkajs_clients.contains(client) {
+    if !check.recording.kafkajs_clients.contains(client) {
         return;
     }
     let Some((disrupted_at, evidence)) = check.incidents.first_disruption(client, check.window) else {

@@ -32,7 +32,7 @@ pub fn check(check: &Check<'_>, attempts: &[&Attempt], sends: &[Sent<'_>], viola
         if is_whole {
             find_unwritten(check, content, violations);
         }
-        if is_whole && !check.ledger.has_gaps {
+        if is_whole && !check.recording.has_gaps {
             find_partial_transactions(check, content, violations);
         }
     }
@@ -43,7 +43,7 @@ fn find_lost(check: &Check<'_>, attempts: &[&Attempt], violations: &mut Violatio
     for attempt in attempts.iter().rev().take_while(|attempt| attempt.sent_at >= check.window.since) {
         let Some(base_offset) = attempt.base_offset else { continue };
         let Some(log) = check.reading.logs.get(&attempt.partition) else { continue };
-        let ending = check.ledger.transactions.ending_of(attempt, check.window.until);
+        let ending = check.recording.transactions.ending_of(attempt, check.window.until);
         let is_aborted = ending.is_some_and(|ending| ending.decision == Decision::Aborted);
         if !attempt.is_acknowledged() || is_aborted {
             continue;
@@ -96,7 +96,7 @@ fn find_duplicates(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Vio
                 evidence = failed
                     .ending
                     .and_then(|end| check.incidents.behind_unconfirmed_commit(end, &attempt.client));
-                is_proven &= !check.ledger.has_gaps;
+                is_proven &= !check.recording.has_gaps;
 
                 // A restarted application may have found its commit, and have gone on to an equal record. No request
                 // says from which input a record stems.

@@ -11,8 +11,8 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::client::topic_name;
 use norn_protocol::ErrorCode;
 
-use super::ledger::EarlierEnds;
 use super::log::{record_count, Log, Logs, Topic};
+use super::recording::EarlierEnds;
 use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{retrying, str_bytes, Client, ClientError, Leaders, Partition};
 use crate::position::Position;

@@ -1,7 +1,7 @@
 //! Takes frames from the relays without ever making them wait.
 //!
-//! One task owns the ledger, and decodes the queued frames on a thread for blocking work. The queue is bounded in
-//! length and in bytes. An exchange that does not fit is dropped, and the report says so. Reports visit the ledger
+//! One task owns the recording, and decodes the queued frames on a thread for blocking work. The queue is bounded in
+//! length and in bytes. An exchange that does not fit is dropped, and the report says so. Reports visit the recording
 //! through the same queue. The task ends with the last [`Recorder`].
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot, OwnedSemaphorePermit, Semaphore};
 
 use super::coverage::Omission;
 use super::decode::{self, Exchange, Source};
-use super::ledger::Ledger;
 use super::moment::Moment;
+use super::recording::Recording;
 
 const QUEUE_LEN_MAX: usize = 1 << 17;
 const QUEUE_BYTES_MAX: usize = 128 << 20;
@@ -30,7 +30,7 @@ const VISIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 enum Message {
     Exchange(Exchange, OwnedSemaphorePermit),
-    Visit(Box<dyn FnOnce(&mut Ledger) + Send>),
+    Visit(Box<dyn FnOnce(&mut Recording) + Send>),
 }
 
 /// Records the traffic of one run. Frames are without their size prefix.
@@ -59,7 +59,7 @@ impl Recorder {
             last_moment: AtomicU64::new(0),
             has_seen_client: AtomicBool::new(false),
             dropped: Mutex::new(Vec::new()),
-            _task: task::spawn("dev-recorder", keep_ledger(messages)),
+            _task: task::spawn("dev-recorder", keep_recording(messages)),
         }))
     }
 
@@ -79,19 +79,19 @@ impl Recorder {
         self.0.has_seen_client.load(Ordering::Relaxed)
     }
 
-    /// Calls `visit` with a ledger that has all exchanges that have ended so far. Returns `None` after a timeout.
+    /// Calls `visit` with a recording that has all exchanges that have ended so far. Returns `None` after a timeout.
     pub async fn visit<T: Send + 'static>(
         &self,
-        visit: impl FnOnce(&mut Ledger) -> T + Send + 'static,
+        visit: impl FnOnce(&mut Recording) -> T + Send + 'static,
     ) -> Option<T> {
         let (reply, replied) = oneshot::channel();
         let recorder = self.clone();
-        let message = Message::Visit(Box::new(move |ledger: &mut Ledger| {
+        let message = Message::Visit(Box::new(move |recording: &mut Recording| {
             let dropped = std::mem::take(&mut *recorder.0.dropped.lock());
             for (api, at) in dropped {
-                ledger.missed(api, Omission::TooFast, at);
+                recording.missed(api, Omission::TooFast, at);
             }
-            let _ = reply.send(visit(ledger));
+            let _ = reply.send(visit(recording));
         }));
         let handover = async {
             self.0.queue.send(message).await.ok()?;
@@ -174,28 +174,28 @@ fn retained(frame: &Bytes) -> Bytes {
     }
 }
 
-async fn keep_ledger(mut queue: mpsc::Receiver<Message>) {
-    let mut ledger = Ledger::default();
+async fn keep_recording(mut queue: mpsc::Receiver<Message>) {
+    let mut recording = Recording::default();
     loop {
         let mut messages = Vec::new();
         let received = queue.recv_many(&mut messages, QUEUE_LEN_MAX);
         if task::idle(|| "traffic to record".to_owned(), received).await == 0 {
             return;
         }
-        ledger = task::blocking("dev-recorder", move || apply(ledger, messages)).await;
+        recording = task::blocking("dev-recorder", move || apply(recording, messages)).await;
         clock::sleep(GATHER_TIME).await;
     }
 }
 
-fn apply(mut ledger: Ledger, messages: Vec<Message>) -> Ledger {
+fn apply(mut recording: Recording, messages: Vec<Message>) -> Recording {
     for message in messages {
         match message {
             Message::Exchange(exchange, permit) => {
-                decode::enter(exchange, &mut ledger);
+                decode::enter(exchange, &mut recording);
                 drop(permit);
             }
-            Message::Visit(visit) => visit(&mut ledger),
+            Message::Visit(visit) => visit(&mut recording),
         }
     }
-    ledger
+    recording
 }

@@ -116,7 +116,7 @@ pub fn reconstruct<'a>(check: &Check<'a>, attempts: &[&'a Attempt]) -> Vec<Sent<
     let logs = &check.reading.logs;
     let mut sends = Vec::new();
     for &attempt in attempts {
-        let ending = check.ledger.transactions.ending_of(attempt, check.window.until);
+        let ending = check.recording.transactions.ending_of(attempt, check.window.until);
         for (index, fingerprint) in (0..).zip(&attempt.records) {
             let offset = attempt.base_offset.map(|base| base.saturating_add(i64::from(index)));
             let stored = offset.and_then(|offset| logs.get(&attempt.partition)?.at(offset));

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::ledger::ENTRY_BYTES;
 use super::moment::{Moment, Window};
+use super::recording::ENTRY_BYTES;
 use super::traffic::{Attempt, Commit, TopicKey};
 
 /// A partition for which a group commits offsets.

@@ -1,7 +1,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use norn_broker::{LoadSnapshot, NodeSnapshot, TopSeries, TopicLoad};
-use norn_core::health::{Subject, Trouble};
+use norn_core::health::{HealthIssue, Subject};
 use norn_node::metrics::{ClusterSnapshot, RegisteredNode};
 use regex_lite::Regex;
 
@@ -83,7 +83,7 @@ impl Monitor for Counting {
 
     fn snapshot(&self) -> NodeSnapshot {
         self.0.fetch_add(1, Relaxed);
-        let issue = Trouble { subject: Subject::OfflineDirectory, count: 1, text: "<b>disk".to_owned() };
+        let issue = HealthIssue { subject: Subject::OfflineDirectory, count: 1, text: "<b>disk".to_owned() };
         NodeSnapshot { issues: vec![issue], ..NodeSnapshot::default() }
     }
 }

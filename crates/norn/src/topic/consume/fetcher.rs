@@ -99,16 +99,17 @@ impl Fetcher {
     ) -> Vec<(Partition, PartitionData)> {
         self.round = self.round.wrapping_add(1);
         let items = offsets.iter().map(|(partition, offset)| {
-            let asked = FetchPartition::default().with_partition(partition.1).with_fetch_offset(*offset);
-            (partition, asked.with_partition_max_bytes(PARTITION_BYTES_MAX))
+            let requested = FetchPartition::default().with_partition(partition.1).with_fetch_offset(*offset);
+            (partition, requested.with_partition_max_bytes(PARTITION_BYTES_MAX))
         });
         let round = self.round;
         let isolation = self.isolation as i8;
         let wait_ms = if self.is_behind { 0 } else { WAIT_MS };
         let request = |topics: ByTopic<FetchPartition>| {
             let turn = round / topics.len();
-            let topic =
-                |(name, asked)| FetchTopic::default().with_topic(name).with_partitions(rotated(asked, turn));
+            let topic = |(name, requested)| {
+                FetchTopic::default().with_topic(name).with_partitions(rotated(requested, turn))
+            };
             FetchRequest::default()
                 .with_max_wait_ms(wait_ms)
                 .with_min_bytes(1)

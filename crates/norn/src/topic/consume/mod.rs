@@ -75,31 +75,31 @@ pub(crate) struct ConsumeArgs {
     at: Bootstrap,
 }
 
-pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
-    let timeout = Duration::from_secs(asked.timeout.into());
-    let mut client = asked.at.connect_within(timeout).await?;
-    let topics: BTreeSet<_> = asked.topics.iter().cloned().collect();
+pub(super) async fn run(args: &ConsumeArgs) -> Result<String, Failed> {
+    let timeout = Duration::from_secs(args.timeout.into());
+    let mut client = args.at.connect_within(timeout).await?;
+    let topics: BTreeSet<_> = args.topics.iter().cloned().collect();
     let leaders = while_silent(timeout, async || {
         Leaders::read(&mut client, topics.iter().map(String::as_str), Operation::Read).await
     })
     .await?;
     let mut partitions = BTreeSet::new();
     for topic in &topics {
-        partitions.extend(leaders.select(topic, &asked.partition)?);
+        partitions.extend(leaders.select(topic, &args.partition)?);
     }
 
-    let layout = if asked.json {
+    let layout = if args.json {
         Layout::Json
     } else {
-        asked.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
+        args.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
     };
-    let range = Range { from: asked.from, until: asked.until, exit_at_end: asked.exit_at_end };
-    let isolation = if asked.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
+    let range = Range { from: args.from, until: args.until, exit_at_end: args.exit_at_end };
+    let isolation = if args.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
     let fetcher = Fetcher::new(client, topics.clone(), leaders, isolation, timeout);
-    let mut reader = Reader::new(fetcher, Printer::new(layout, asked.count), range);
+    let mut reader = Reader::new(fetcher, Printer::new(layout, args.count), range);
     let (_watch, mut interrupted) = interrupt::catch()?;
-    if let Some(group) = &asked.group {
-        let mut member = Member::new(asked.at.connect_within(timeout).await?, group, topics, timeout);
+    if let Some(group) = &args.group {
+        let mut member = Member::new(args.at.connect_within(timeout).await?, group, topics, timeout);
         let read = read_in_group(&mut reader, &mut member, &mut interrupted).await;
         member.leave(read.is_err()).await;
         return read.map(|()| String::new());
@@ -108,7 +108,7 @@ pub(super) async fn run(asked: &ConsumeArgs) -> Result<String, Failed> {
 
     let (_never, mut rebalance) = task::shutdown();
     while reader.read(&mut interrupted, &mut rebalance).await? == Ended::Changed {
-        if asked.partition.is_empty() && !range.is_limited() {
+        if args.partition.is_empty() && !range.is_limited() {
             reader.add_new_partitions();
         }
     }

@@ -87,22 +87,22 @@ pub(crate) struct ProduceArgs {
     at: Bootstrap,
 }
 
-pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
-    let topic = &asked.topic;
-    let timeout = Duration::from_secs(asked.timeout.into());
-    let transaction = asked
+pub(super) async fn run(args: &ProduceArgs) -> Result<String, Failed> {
+    let topic = &args.topic;
+    let timeout = Duration::from_secs(args.timeout.into());
+    let transaction = args
         .transactional_id
         .as_deref()
-        .map(|id| Transaction::new(id, i32::from(asked.transaction_timeout) * 1000));
-    let client = asked.at.connect_within(timeout).await?;
-    let mut producer = Producer::start(client, topic, asked.compression, timeout, transaction).await?;
-    let sent = match asked.transactional_id {
-        None => send_input(asked, &mut producer).await,
+        .map(|id| Transaction::new(id, i32::from(args.transaction_timeout) * 1000));
+    let client = args.at.connect_within(timeout).await?;
+    let mut producer = Producer::start(client, topic, args.compression, timeout, transaction).await?;
+    let sent = match args.transactional_id {
+        None => send_input(args, &mut producer).await,
         Some(_) => {
             let (_watch, mut interrupted) = interrupt::catch()?;
             norn_env::select! {
                 () = interrupted.signaled() => Err("interrupted".to_owned()),
-                sent = send_input_and_linger(asked, &mut producer) => sent,
+                sent = send_input_and_linger(args, &mut producer) => sent,
             }
         }
     };
@@ -132,21 +132,21 @@ pub(super) async fn run(asked: &ProduceArgs) -> Result<String, Failed> {
 }
 
 /// Sends all lines, and then waits briefly so that a pending signal can prevent the commit.
-async fn send_input_and_linger(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
-    send_input(asked, producer).await?;
+async fn send_input_and_linger(args: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
+    send_input(args, producer).await?;
     clock::sleep(SIGNAL_DELAY_MAX).await;
     Ok(())
 }
 
 /// Sends all lines, up to the first invalid line.
-async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
+async fn send_input(args: &ProduceArgs, producer: &mut Producer) -> Result<(), String> {
     let mut partitioner = Partitioner::new(producer.partitions());
-    let expiry = if asked.json && !asked.allow_expired {
-        Expiry::of(producer.client(), &asked.topic).await
+    let expiry = if args.json && !args.allow_expired {
+        Expiry::of(producer.client(), &args.topic).await
     } else {
         None
     };
-    let mut input = Lines::from_standard_input(asked.raw);
+    let mut input = Lines::from_standard_input(args.raw);
     let mut meter = Meter::start();
     let mut number = 0_u64;
     let mut bytes = 0;
@@ -158,14 +158,14 @@ async fn send_input(asked: &ProduceArgs, producer: &mut Producer) -> Result<(), 
         for line in lines {
             number += 1;
             bytes += line.len() as u64;
-            if asked.skips(&line) {
+            if args.skips(&line) {
                 continue;
             }
-            let placed = asked.record(line, now_ms).and_then(|(stated, record)| {
+            let placed = args.record(line, now_ms).and_then(|(stated, record)| {
                 if let Some(expiry) = &expiry {
                     expiry.check(record.timestamp, now_ms)?;
                 }
-                Ok((partitioner.partition(asked.partition.or(stated), record.key.as_deref())?, record))
+                Ok((partitioner.partition(args.partition.or(stated), record.key.as_deref())?, record))
             });
             match placed {
                 Ok((partition, record)) => producer.add(partition, record),

@@ -148,8 +148,8 @@ impl Producer {
             .map(|(leader, topics)| (leader, request(topics)));
         for (leader, response) in self.client.call_each(requests.collect(), &mut worst).await {
             self.client.throttle(leader, response.throttle_time_ms);
-            for answer in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-                if let Err(error) = self.take_answer(answer).await {
+            for reply in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
+                if let Err(error) = self.take_response(reply).await {
                     error.keep_in(&mut worst);
                 }
             }
@@ -160,9 +160,9 @@ impl Producer {
         }
     }
 
-    async fn take_answer(&mut self, answer: &PartitionProduceResponse) -> Result<(), ClientError> {
-        let partition = (self.topic.clone(), answer.index);
-        let code = answer.error_code;
+    async fn take_response(&mut self, response: &PartitionProduceResponse) -> Result<(), ClientError> {
+        let partition = (self.topic.clone(), response.index);
+        let code = response.error_code;
         let name = || format!("{}-{}", partition.0, partition.1);
         match self.queues.get_mut(&partition).map(|queue| queue.answered(ErrorCode::try_from_code(code))) {
             Some(Outcome::Acknowledged(records)) => self.acknowledged += records as u64,
@@ -186,7 +186,7 @@ impl Producer {
                 grant.check(
                     || format!("could not produce to {}", name()),
                     code,
-                    answer.error_message.as_deref(),
+                    response.error_message.as_deref(),
                 )?;
             }
         }

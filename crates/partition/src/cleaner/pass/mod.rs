@@ -5,10 +5,10 @@
 
 mod error;
 mod run;
-mod survey;
+mod scan;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use error::PassError;
 pub(crate) use run::{run, Host, Report, Resources};
-pub(crate) use survey::{survey, Target};
+pub(crate) use scan::{scan, Target};

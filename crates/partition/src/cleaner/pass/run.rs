@@ -56,7 +56,7 @@ pub(crate) struct Report {
     pub map_utilization: f64,
 }
 
-/// Executes a plan of [`survey`](super::survey()). The future may be dropped at any time.
+/// Executes a plan of [`scan`](super::scan()). The future may be dropped at any time.
 ///
 /// The caller must keep no copy of the view: a replaced segment takes space on the disk for as long as its file is open.
 pub(crate) async fn run(

@@ -85,7 +85,7 @@ impl Replica {
             let log = self.log.view();
             let stable = self.log.end();
             let target = Target { log, stable, rules, cleaned_everywhere: stable, wanted: Offset::ZERO };
-            let Some(plan) = survey(&target, Millis(now)).await.plan else { return Ok(()) };
+            let Some(plan) = scan(&target, Millis(now)).await.plan else { return Ok(()) };
             let resources = Resources {
                 producers: Default::default(),
                 aborted: Aborted::default(),

@@ -10,7 +10,7 @@ use futures::future::OptionFuture;
 use norn_core::replica::Event;
 use norn_env::{
     clock::{self, Instant},
-    rescue, select,
+    select, stall,
 };
 use norn_protocol::ErrorCode;
 use tracing::trace;
@@ -60,9 +60,9 @@ pub(in crate::partition) async fn serve_next(state: &mut PartitionState) {
 /// Must be called when the partition has no further event. Returns the time of its next [`tick`].
 pub(in crate::partition) fn before_wait(state: &mut PartitionState) -> Option<Instant> {
     show_pending(state);
-    rescue::inspect(|| note_unpublished(state));
+    stall::inspect(|| note_unpublished(state));
     let deadline = next_deadline(state);
-    state.duty.due_at(deadline);
+    state.watched_task.due_at(deadline);
     deadline
 }
 
@@ -76,17 +76,17 @@ pub(in crate::partition) fn poll_event(state: &mut PartitionState, cx: &mut Cont
         state.sync_ended(synced);
         return Poll::Ready(());
     }
-    pin!(next_answer(state)).poll(cx)
+    pin!(next_response(state)).poll(cx)
 }
 
-/// Waits for the answer to one of the partition's calls, and handles it. The components own the futures of their calls, so this one
+/// Waits for the response to one of the partition's calls, and handles it. The components own the futures of their calls, so this one
 /// may be dropped after each poll.
-async fn next_answer(state: &mut PartitionState) {
+async fn next_response(state: &mut PartitionState) {
     select! {
-        answer = state.replication.next_answer(&state.context), if state.replication.request_count() > 0 => state.step(answer),
-        answer = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
+        response = state.replication.next_response(&state.context), if state.replication.request_count() > 0 => state.step(response),
+        response = state.leadership.resigned(&state.context), if state.leadership.is_resigning() => {
             state.publisher.invalidate_if(state.availability.is_stalled());
-            state.step(answer);
+            state.step(response);
         }
         () = state.verifications.answered(), if state.verifications.is_asking() => {}
         () = state.expiry.answered(), if state.expiry.is_asking() => {}
@@ -105,7 +105,7 @@ async fn next_answer(state: &mut PartitionState) {
 
 /// Reports the partition's unfinished work to the simulator.
 fn show_pending(state: &PartitionState) {
-    state.shown.show(|| {
+    state.pending_work.show(|| {
         let resignations =
             usize::from(state.leadership.is_resigning()) + usize::from(state.compaction.is_leaving());
         [
@@ -140,7 +140,7 @@ pub(in crate::partition) fn tick(state: &mut PartitionState) {
     for (node, delay) in state.replication.delays(&state.context, now) {
         state.step(Event::LinkDelayed { node, delay });
     }
-    rescue::inspect(|| report_silent_followers(state, now));
+    stall::inspect(|| report_silent_followers(state, now));
     state.step(Event::Tick);
     state.resign_if_replication_stalled();
     state.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);

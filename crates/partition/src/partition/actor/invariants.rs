@@ -82,9 +82,9 @@ impl PartitionState {
         );
 
         let has_unverified = self.verifications.count() > 0;
-        let has_asked = self.verifications.is_asking() || self.verifications.has_answers();
+        let has_requested = self.verifications.is_asking() || self.verifications.has_responses();
         assert_eq!(
-            has_unverified, has_asked,
+            has_unverified, has_requested,
             "a coordinator request must be pending exactly while batches await verification"
         );
         assert!(!has_unverified || self.replica.leads_in().is_some(), "only a leader verifies batches");
@@ -158,19 +158,19 @@ impl PartitionState {
             "only a follower in sync serves consumers"
         );
 
-        let shown = self.compaction.shown();
+        let observed = self.compaction.observed();
         let is_compacted = self.context.config.cleanup_policy.compact;
         assert_eq!(
-            shown.rules.is_some(),
+            observed.rules.is_some(),
             is_compacted,
             "the cleaner must have rules exactly if cleanup.policy includes compact"
         );
         assert_eq!(
-            shown.cleaned,
+            observed.cleaned,
             replica.cleaned(),
             "the cleaner must see the replicas' current cleaned offset"
         );
-        assert!(!is_compacted || shown.is_paused == self.repairs.is_active(), "only a repair pauses it");
+        assert!(!is_compacted || observed.is_paused == self.repairs.is_active(), "only a repair pauses it");
     }
 
     /// Checks that every change has invalidated the view.

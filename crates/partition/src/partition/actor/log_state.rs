@@ -7,7 +7,7 @@ use std::{
 
 use futures::FutureExt;
 use norn_core::replica::{EpochStart, OpenedLog};
-use norn_log::{LogConfig, LogSnapshot, PartitionLog, ReplicaNotes, SyncError, SyncTicket};
+use norn_log::{LogConfig, LogSnapshot, PartitionLog, ReplicaNotes, SyncError, SyncFuture};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::partition::repair::search::{Repair, Rewrite};
@@ -65,7 +65,7 @@ pub(in crate::partition) struct LogState {
     snapshot: LogSnapshot,
     updates: LogUpdates,
     orders: VecDeque<LogOrder>,
-    syncs: VecDeque<SyncTicket>,
+    syncs: VecDeque<SyncFuture>,
     /// The log end offset at the last submitted fsync.
     sync_submitted: Offset,
 }
@@ -147,14 +147,14 @@ impl LogState {
     pub fn submit_sync(&mut self, log: &mut PartitionLog) -> bool {
         let is_due = log.end() > self.sync_submitted && self.syncs.len() < SYNCS_MAX;
         if is_due {
-            let ticket = self.submit_all(log);
-            self.syncs.push_back(ticket);
+            let flush = self.submit_all(log);
+            self.syncs.push_back(flush);
         }
         is_due
     }
 
     /// Submits the written records to a group commit for which the caller waits.
-    pub fn submit_all(&mut self, log: &mut PartitionLog) -> SyncTicket {
+    pub fn submit_all(&mut self, log: &mut PartitionLog) -> SyncFuture {
         self.sync_submitted = log.end();
         log.sync()
     }

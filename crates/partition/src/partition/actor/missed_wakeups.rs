@@ -2,7 +2,7 @@
 
 use norn_env::{
     clock::Instant,
-    rescue::{Awaited, Kind, Work},
+    stall::{Awaited, Kind, Work},
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionId};
 
@@ -39,5 +39,8 @@ pub(in crate::partition) fn note_unpublished(state: &mut PartitionState) {
     let has_other_epoch = view.epoch != state.replica.leads_in().unwrap_or(LeaderEpoch::NONE);
 
     let work = Work::new("publish a view", awaits_partition(state.context.id.partition_id()));
-    state.publisher.neglect.note(work, has_other_epoch || (hides_records && view.unavailable.is_none()));
+    state
+        .publisher
+        .wakeup_detector
+        .note(work, has_other_epoch || (hides_records && view.unavailable.is_none()));
 }

@@ -279,7 +279,7 @@ impl Actor {
     fn use_log(&mut self, cx: &mut Context<'_>) -> Poll<Option<Operation>> {
         let Some(log) = &mut self.log else { return Poll::Pending };
         let state = &mut self.state;
-        if state.verifications.has_answers() {
+        if state.verifications.has_responses() {
             let write = append_verified(state);
             self.begin(write.map(LogWrite::Leader));
             return Poll::Ready(None);

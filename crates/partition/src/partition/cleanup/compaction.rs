@@ -39,7 +39,7 @@ pub(in crate::partition) struct Compaction {
     /// How often corrupt records were replaced since the log was opened.
     repairs: u64,
     /// The state in the latest view. `None` means the default, which most logs always have.
-    shown: Option<Box<CompactionView>>,
+    observed: Option<Box<CompactionView>>,
     /// The state of the log when the cleaner was last woken for it.
     woken_at: Option<Box<Milestone>>,
     /// The request that takes this replica out of ISR and ELR.
@@ -67,8 +67,8 @@ impl Compaction {
         self.repairs += 1;
     }
 
-    pub fn shown(&self) -> CompactionView {
-        self.shown.as_deref().cloned().unwrap_or_default()
+    pub fn observed(&self) -> CompactionView {
+        self.observed.as_deref().cloned().unwrap_or_default()
     }
 
     /// Updates the state from the replica. Returns whether the view has to change.
@@ -76,8 +76,8 @@ impl Compaction {
         let config = &context.config;
         let cleaned = replica.cleaned();
         let initial = CompactionView::default();
-        let shown = self.shown.as_deref().unwrap_or(&initial);
-        if !config.cleanup_policy.compact && shown.rules.is_none() && shown.cleaned == cleaned {
+        let observed = self.observed.as_deref().unwrap_or(&initial);
+        if !config.cleanup_policy.compact && observed.rules.is_none() && observed.cleaned == cleaned {
             return false;
         }
 
@@ -99,8 +99,8 @@ impl Compaction {
             wanted: wanted.unwrap_or(Offset::ZERO),
             awaited: replica.followers_less_cleaned(),
         };
-        let has_changed = current != *shown;
-        **self.shown.get_or_insert_default() = current;
+        let has_changed = current != *observed;
+        **self.observed.get_or_insert_default() = current;
         has_changed
     }
 

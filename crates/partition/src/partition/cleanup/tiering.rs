@@ -48,7 +48,7 @@ impl Tiering {
     /// Whether the store may have records beyond the log's end, so that their offsets must not be assigned.
     pub fn may_be_outdated(&self, context: &PartitionContext) -> bool {
         let Some(tier) = &self.tier else { return false };
-        if tier.is_outdated || context.board.tier.awaits_store() {
+        if tier.is_outdated || context.shared_status.tier.awaits_store() {
             return true;
         }
 
@@ -62,7 +62,7 @@ impl Tiering {
         latest.is_some_and(|latest| latest.generation != tier.generation)
     }
 
-    /// Applies the tier of a newer image. The controller's answer to a deletion may have arrived before that image.
+    /// Applies the tier of a newer image. The controller's response to a deletion may have arrived before that image.
     pub fn follow(&mut self, next: Option<Tier>) {
         let tier = match (self.tier(), next) {
             (Some(known), Some(next)) if known.generation == next.generation => {
@@ -110,7 +110,7 @@ impl Tiering {
         }
         // A cluster that was started from a disk snapshot takes a while to notice its original. After a plain restart, clients
         // retry the request until it succeeds.
-        if context.board.tier.awaits_owner() {
+        if context.shared_status.tier.awaits_owner() {
             let _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
             return;
         }
@@ -139,7 +139,7 @@ impl Tiering {
         self.commits.as_ref().map_or(0, |commits| commits.len())
     }
 
-    /// Waits for the controller's next answer. Returns the new log start with its request, unless that has failed. Cancel-safe.
+    /// Waits for the controller's next response. Returns the new log start with its request, unless that has failed. Cancel-safe.
     pub async fn start_committed(&mut self) -> Option<(Offset, DeletionReply)> {
         let AnsweredStart { commit, outcome, reply } = self.commits.as_mut()?.next().await?;
         let error = match (outcome, self.tier().and_then(|tier| tier.committed(&commit))) {

@@ -149,8 +149,8 @@ impl Replication {
 
     /// Rejects the AlterPartition request with this number, without asking the controller.
     fn reject(&mut self, number: u64) {
-        let answer = std::future::ready((number, AlterOutcome::Rejected));
-        self.altering.get_or_insert_default().push(answer.boxed());
+        let response = std::future::ready((number, AlterOutcome::Rejected));
+        self.altering.get_or_insert_default().push(response.boxed());
     }
 
     /// Whether `isr` lacks a member that has spent most of `replica.lag.time.max.ms` waiting for one read of this broker's disk.
@@ -173,13 +173,13 @@ impl Replication {
         self.routes.blocked_by_read(&context.links, context.id.partition_id(), time)
     }
 
-    /// The AlterPartition requests without an answer.
+    /// The AlterPartition requests without a response.
     pub fn request_count(&self) -> usize {
-        self.altering.as_ref().map_or(0, |answers| answers.len())
+        self.altering.as_ref().map_or(0, |responses| responses.len())
     }
 
-    /// Waits for the answer to an AlterPartition request. Pending forever if there is none. Cancel-safe.
-    pub async fn next_answer(&mut self, context: &PartitionContext) -> Event {
+    /// Waits for the response to an AlterPartition request. Pending forever if there is none. Cancel-safe.
+    pub async fn next_response(&mut self, context: &PartitionContext) -> Event {
         let Some((request, outcome)) = self.altering.get_or_insert_default().next().await else {
             return std::future::pending().await;
         };

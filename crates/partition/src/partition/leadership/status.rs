@@ -9,7 +9,7 @@ use norn_core::{
 };
 use norn_env::clock::{self, Instant};
 use norn_log::LogId;
-use norn_node::status::Board;
+use norn_node::status::SharedStatus;
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use tokio::sync::oneshot;
 
@@ -22,7 +22,7 @@ pub(in crate::partition) struct Drain {
     pub handover: Handover,
     /// The epoch of the leader that is to hand over. A shutdown applies to any epoch.
     pub epoch: LeaderEpoch,
-    /// The reply channel. It gets an answer once all possible successors have the acknowledged records, and closes if the epoch
+    /// The reply channel. It gets a response once all possible successors have the acknowledged records, and closes if the epoch
     /// has ended.
     pub reply: oneshot::Sender<()>,
 }
@@ -55,7 +55,7 @@ fn add_bounded(drains: &mut Vec<Drain>, drain: Drain) {
 /// Tracks a leader's handover, its isolation and the progress of its followers.
 pub(in crate::partition) struct LeaderStatus {
     log: LogId,
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     drains: Vec<Drain>,
     /// The nodes whose processes seem to have ended. It is set while this node cannot reach a controller.
     isolation: Option<Arc<BTreeSet<NodeId>>>,
@@ -65,11 +65,11 @@ pub(in crate::partition) struct LeaderStatus {
 }
 
 impl LeaderStatus {
-    pub fn new(log: LogId, board: Arc<Board>) -> LeaderStatus {
+    pub fn new(log: LogId, shared_status: Arc<SharedStatus>) -> LeaderStatus {
         let stuck = StuckFollowers::default();
         LeaderStatus {
             log,
-            board,
+            shared_status,
             drains: vec![],
             isolation: None,
             service: Service::Full,
@@ -98,7 +98,7 @@ impl LeaderStatus {
 
     /// The handover of the broker's shutdown, once that has begun.
     pub fn shutdown(&self) -> Option<Handover> {
-        self.board.shutdown.get().copied()
+        self.shared_status.shutdown.get().copied()
     }
 
     /// Returns the handovers that begin. The replica has to learn of each before [`Self::add_drain`].
@@ -123,14 +123,14 @@ impl LeaderStatus {
         let now = clock::now();
         if self.stuck.update(replica.followers_behind().filter(|(node, _)| !is_held(*node, now)), now) {
             norn_env::sometimes!("follower is stuck, or advances again");
-            self.board.set_stuck(&self.log, self.stuck.nodes().collect());
+            self.shared_status.set_stuck(&self.log, self.stuck.nodes().collect());
         }
     }
 
     /// Reports whether producers wait for a repair.
     pub fn set_awaits_repair(&mut self, awaits: bool) {
         if std::mem::replace(&mut self.awaits_repair, awaits) != awaits {
-            self.board.set_awaiting_repair(&self.log, awaits);
+            self.shared_status.set_awaiting_repair(&self.log, awaits);
         }
     }
 
@@ -175,7 +175,7 @@ impl LeaderStatus {
 
 impl Drop for LeaderStatus {
     fn drop(&mut self) {
-        self.board.set_stuck(&self.log, vec![]);
+        self.shared_status.set_stuck(&self.log, vec![]);
         self.set_awaits_repair(false);
     }
 }

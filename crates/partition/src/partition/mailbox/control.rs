@@ -146,7 +146,7 @@ impl ControlMailbox {
         self.add(|messages| messages.blocked_follower = Some(follower));
     }
 
-    pub(in crate::partition) fn change_standing(&self, change: impl FnOnce(&mut StatusMessages)) {
+    pub(in crate::partition) fn change_status(&self, change: impl FnOnce(&mut StatusMessages)) {
         self.add(|messages| change(&mut messages.leader_status));
     }
 
@@ -174,7 +174,7 @@ impl ControlMailbox {
 
     /// Reports that a connection from the broker of another replica has opened or closed.
     pub fn accepted_changed(&self) {
-        self.change_standing(|messages| messages.has_link_changed = true);
+        self.change_status(|messages| messages.has_link_changed = true);
     }
 
     /// Passes a message of another replica. Drops it if the task is far behind: replicas resend lost messages.

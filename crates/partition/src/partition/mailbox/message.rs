@@ -154,7 +154,7 @@ pub enum Origin {
 #[derive(Debug)]
 pub struct TxnMembership {
     pub question: Verification,
-    /// The coordinator's answer, once the partition has asked.
+    /// The coordinator's response, once the partition has asked.
     pub verified: Option<Verified>,
 }
 

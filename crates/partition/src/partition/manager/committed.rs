@@ -26,7 +26,7 @@ use norn_env::{
 };
 use norn_node::{
     effective_config::EffectiveConfig,
-    rpc::{Answer, CommittedEnds, Handler, PartitionValue},
+    rpc::{CallResult, CommittedEnds, Handler, PartitionValue},
 };
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use tracing::warn;
@@ -58,7 +58,7 @@ struct Candidate {
 }
 
 impl Handler<CommittedEnds> for PartitionService {
-    async fn handle(&self, asked: CommittedEnds, deadline: Instant) -> Answer<CommittedEnds> {
+    async fn handle(&self, requested: CommittedEnds, deadline: Instant) -> CallResult<CommittedEnds> {
         // The rest of the time is for the response, which then has the logs that are open.
         let now = clock::now();
         let until = now + deadline.saturating_duration_since(now) * 3 / 4;
@@ -68,7 +68,7 @@ impl Handler<CommittedEnds> for PartitionService {
 
         let table = self.table();
         let mut response = CommittedEnds::default();
-        for id in asked.partitions.iter().filter_map(PartitionValue::id) {
+        for id in requested.partitions.iter().filter_map(PartitionValue::id) {
             let Some(partition) = table.find(id) else { continue };
             let view = partition.view();
             let committed = position(&view, view.high_watermark);

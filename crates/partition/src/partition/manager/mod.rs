@@ -58,16 +58,16 @@ use norn_core::metadata::{self, Image, Tier, TopicConfig};
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
-    duty::Duty,
     select,
     task::{self, Shutdown},
+    watched_task::WatchedTask,
 };
 use norn_log::{dir::LogDir, LogId};
 use norn_node::{
     controller::Controller,
     effective_config::EffectiveConfig,
     metrics::Metrics,
-    status::{Board, EarlyExpiry},
+    status::{EarlyExpiry, SharedStatus},
 };
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
 use offline::OfflinePartitions;
@@ -92,7 +92,7 @@ pub struct ManagerSetup {
     /// Whether a data directory could not be opened. It may be available again at the next startup.
     pub has_unopened_dirs: bool,
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     /// One for each of `dirs`.
@@ -193,7 +193,7 @@ impl PartitionManager {
         let mut retention = clock::now() + self.setup.storage.retention_check_interval;
         self.disk_space.measure(&self.setup);
         let mut shutdown = self.setup.shutdown.clone();
-        let shown = norn_env::pending::PendingWork::of("the partition manager");
+        let pending_work = norn_env::pending::PendingWork::of("the partition manager");
         let failures_of = |dir: &LogDir| {
             let next = |disk: Disk| async move {
                 disk.write_back_failed().await;
@@ -203,11 +203,11 @@ impl PartitionManager {
         };
         let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
         let mut hanging = hanging_reads::watch_reads(&self.setup);
-        let board = self.setup.board.clone();
+        let shared_status = self.setup.shared_status.clone();
         let mut next_early_round = None;
-        let duty = Duty::new("retention rounds");
+        let watched_task = WatchedTask::new("retention rounds");
         loop {
-            duty.due_at(Some(retention));
+            watched_task.due_at(Some(retention));
             let image = images.borrow_and_update().clone();
             self.reconcile_image(image);
             self.open_next();
@@ -215,7 +215,7 @@ impl PartitionManager {
             if cfg!(debug_assertions) {
                 self.check_invariants();
             }
-            shown.show(|| self.pending_work());
+            pending_work.show(|| self.pending_work());
             let reopen_at = self.offline.reopen_at();
             let unopened_at = self.opener.unopened.check_at();
             select! {
@@ -240,7 +240,7 @@ impl PartitionManager {
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.open.trigger_retention(&self.setup),
-                () = board.early_expiry.wanted(next_early_round) => {
+                () = shared_status.early_expiry.wanted(next_early_round) => {
                     next_early_round = Some(EarlyExpiry::next_round(self.open.count()));
                     self.open.trigger_retention(&self.setup);
                 }

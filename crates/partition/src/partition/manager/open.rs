@@ -146,7 +146,7 @@ impl OpenPartitions {
             node: setup.node,
             config: config.clone(),
             controller: setup.controller.clone(),
-            board: setup.board.clone(),
+            shared_status: setup.shared_status.clone(),
             metrics: setup.metrics.clone(),
             was_mirrored: image.topic(log.topic_id).is_some_and(|topic| topic.mirrored().is_some()),
             free_space,
@@ -234,7 +234,7 @@ impl OpenPartitions {
         let compacted = self.all().filter(|open| open.config.cleanup_policy.compact);
         let compacted_bytes = compacted.map(|open| open.partition.view().log.size()).sum();
         setup.metrics.compacted_bytes(compacted_bytes);
-        setup.board.begin_retention_round();
+        setup.shared_status.begin_retention_round();
         // A watch channel, because the queue of a busy partition may always be full.
         self.retention.send_replace(producer_ttl(setup));
     }

@@ -131,10 +131,10 @@ fn expire_producers(log: &mut PartitionLog, state: &mut PartitionState, producer
     let ttl_ms = i64::try_from(producer_ttl.as_millis()).unwrap_or(i64::MAX);
     let now = clock::wall_ms();
     let mut expired = state.producers.expire_below(state.expiry.active_from(), Millis(now), ttl_ms);
-    if state.context.board.early_expiry.is_on() {
+    if state.context.shared_status.early_expiry.is_on() {
         let early = state.producers.expire_early(state.replica.bounds().high_watermark, Millis(now));
         state.appender.expire_markers_early(Millis(now));
-        state.context.board.early_expiry.report(early);
+        state.context.shared_status.early_expiry.report(early);
         expired += early;
     }
     if expired > 0 {

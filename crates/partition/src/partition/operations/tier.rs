@@ -26,7 +26,7 @@ use crate::partition::{
     state::PartitionState,
 };
 
-/// The timeout for the leader's answer. If there is none, the leader's next Append triggers another request.
+/// The timeout for the leader's response. If there is none, the leader's next Append triggers another request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The maximum number of offsets in one batch.
@@ -224,8 +224,8 @@ async fn ask_leader(
     let mut call = pin!(calls.call(leader, request, clock::now() + ASK_TIMEOUT));
     while is_following(state, epoch) {
         select! {
-            answer = &mut call => {
-                return ProducerTable::decode(&answer.ok()?.snapshot).ok().filter(|producers| producers.end() == before);
+            response = &mut call => {
+                return ProducerTable::decode(&response.ok()?.snapshot).ok().filter(|producers| producers.end() == before);
             }
             () = serve_next(state) => state.publish(),
         }

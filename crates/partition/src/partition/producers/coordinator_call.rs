@@ -7,7 +7,7 @@ use norn_core::{
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration, Instant},
-    rescue::{Awaited, Retries},
+    stall::{Awaited, Retries},
     task,
 };
 use norn_node::{
@@ -29,11 +29,11 @@ pub async fn verify(
     let mut backoff = BACKOFF;
     let mut retries = Retries::begin("verify a transaction", Awaited::Anything);
     loop {
-        let answer = ask(controller, &verification, deadline).await;
+        let response = ask(controller, &verification, deadline).await;
         if let Some(delay) = norn_env::fail_point!("verification is late") {
             clock::idle_until(deadline.min(clock::now() + delay)).await;
         }
-        match answer {
+        match response {
             Err(ErrorCode::ProducerFenced) => return Err(ErrorCode::InvalidProducerEpoch),
             Err(error) if is_transient(error) => {}
             decided => return decided,
@@ -60,8 +60,9 @@ async fn ask(
     let topic = image.topic_by_name(TRANSACTION_STATE_TOPIC).ok_or(ErrorCode::InvalidProducerIdMapping)?;
     let partition = topic.partition(partition_for(&verification.transactional_id, topic.partition_count()));
     let node = partition.and_then(|partition| partition.leader).ok_or(ErrorCode::CoordinatorNotAvailable)?;
-    let answer = Question::Verify(Verify::new(verification)).ask(controller.calls(), node, deadline).await?;
-    answer.outcome(0).map(|()| LeaderEpoch(answer.coordinator_epoch))
+    let response =
+        Question::Verify(Verify::new(verification)).ask(controller.calls(), node, deadline).await?;
+    response.outcome(0).map(|()| LeaderEpoch(response.coordinator_epoch))
 }
 
 fn is_transient(error: ErrorCode) -> bool {

@@ -9,7 +9,7 @@ use norn_protocol::types::Offset;
 
 use crate::partition::context::PartitionContext;
 
-/// The timeout for the leader's answer, and the minimum time between two requests.
+/// The timeout for the leader's response, and the minimum time between two requests.
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -18,7 +18,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::partition) struct ProducerExpiry {
     active_from: Offset,
     call: Option<BoxFuture<'static, Option<Offset>>>,
-    asked_at: Option<Instant>,
+    requested_at: Option<Instant>,
 }
 
 impl ProducerExpiry {
@@ -40,7 +40,7 @@ impl ProducerExpiry {
     /// Asks the leader, if this replica follows one and has not just asked.
     pub fn ask(&mut self, context: &PartitionContext, replica: &Replica) {
         let now = clock::now();
-        let is_due = self.call.is_none() && self.asked_at.is_none_or(|at| now >= at + ASK_INTERVAL);
+        let is_due = self.call.is_none() && self.requested_at.is_none_or(|at| now >= at + ASK_INTERVAL);
         let (true, Some(followed), Some(partition)) = (is_due, replica.followed(), replica.partition())
         else {
             return;
@@ -52,24 +52,24 @@ impl ProducerExpiry {
         });
         let controller = context.controller.clone();
         let call = async move {
-            let answer = question.ask(controller.calls(), followed.leader, now + ASK_TIMEOUT).await;
-            answer.ok()?.active_from.map(Offset)
+            let response = question.ask(controller.calls(), followed.leader, now + ASK_TIMEOUT).await;
+            response.ok()?.active_from.map(Offset)
         };
         self.call = Some(call.boxed());
-        self.asked_at = Some(now);
+        self.requested_at = Some(now);
     }
 
     pub fn is_asking(&self) -> bool {
         self.call.is_some()
     }
 
-    /// Waits for the leader's answer. Pending forever without a question. Cancel-safe.
+    /// Waits for the leader's response. Pending forever without a question. Cancel-safe.
     pub async fn answered(&mut self) {
-        let answer = match &mut self.call {
+        let response = match &mut self.call {
             Some(call) => call.await,
             None => std::future::pending().await,
         };
         self.call = None;
-        self.raise(answer.unwrap_or(Offset::ZERO));
+        self.raise(response.unwrap_or(Offset::ZERO));
     }
 }

@@ -5,13 +5,13 @@ use futures::{future::BoxFuture, FutureExt};
 use norn_core::{producer::ProducerTable, replica::Replica};
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration};
-use norn_env::rescue::{Awaited, Retries};
+use norn_env::stall::{Awaited, Retries};
 use norn_node::{controller::Controller, rpc::ReadProducersRequest};
 use norn_protocol::types::{NodeId, Offset};
 
 use crate::partition::context::PartitionContext;
 
-/// The timeout for the leader's answer.
+/// The timeout for the leader's response.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The backoff between two requests.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -24,7 +24,7 @@ pub(in crate::partition) struct ProducerQuery(Option<Box<Query>>);
 struct Query {
     request: ReadProducersRequest,
     call: BoxFuture<'static, ProducerTable>,
-    answer: Option<ProducerTable>,
+    response: Option<ProducerTable>,
 }
 
 impl ProducerQuery {
@@ -48,9 +48,9 @@ impl ProducerQuery {
         };
         if self.0.as_ref().is_none_or(|query| query.request != request) {
             let call = ask_until_known(context.controller.clone(), followed.leader, request.clone()).boxed();
-            self.0 = Some(Box::new(Query { request, call, answer: None }));
+            self.0 = Some(Box::new(Query { request, call, response: None }));
         }
-        self.0.take_if(|query| query.answer.is_some())?.answer
+        self.0.take_if(|query| query.response.is_some())?.response
     }
 
     pub fn cancel(&mut self) {
@@ -58,15 +58,15 @@ impl ProducerQuery {
     }
 
     pub fn is_asking(&self) -> bool {
-        self.0.as_ref().is_some_and(|query| query.answer.is_none())
+        self.0.as_ref().is_some_and(|query| query.response.is_none())
     }
 
-    /// Waits for the leader's answer. Pending forever without a question. Cancel-safe.
+    /// Waits for the leader's response. Pending forever without a question. Cancel-safe.
     pub async fn answered(&mut self) {
         match &mut self.0 {
-            Some(query) if query.answer.is_none() => {
-                let answer = query.call.as_mut().await;
-                query.answer = Some(answer);
+            Some(query) if query.response.is_none() => {
+                let response = query.call.as_mut().await;
+                query.response = Some(response);
             }
             _ => std::future::pending().await,
         }
@@ -81,8 +81,8 @@ async fn ask_until_known(
     let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     let mut retries = Retries::begin("read the leader's producers", Awaited::Anything);
     loop {
-        let answer = controller.calls().ask(leader, request.clone(), clock::now() + ASK_TIMEOUT).await;
-        let producers = answer.and_then(|answer| ProducerTable::decode(&answer.snapshot).ok());
+        let response = controller.calls().ask(leader, request.clone(), clock::now() + ASK_TIMEOUT).await;
+        let producers = response.and_then(|response| ProducerTable::decode(&response.snapshot).ok());
         if let Some(known) = producers.filter(|producers| producers.unknown_below().is_none()) {
             return known;
         }

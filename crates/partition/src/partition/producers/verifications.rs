@@ -26,7 +26,7 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(10);
 /// A request that has finished waiting, with its error if it was rejected.
 pub(in crate::partition) type Released = (Produce, Option<ProduceError>);
 
-struct Answer {
+struct VerificationResult {
     producer_id: ProducerId,
     producer_epoch: ProducerEpoch,
     result: Result<Verified, ProduceError>,
@@ -36,12 +36,12 @@ struct Answer {
 #[derive(Default)]
 pub(in crate::partition) struct Verifications(Option<Box<Pending>>);
 
-/// The waiting batches. Each of their producers has either one call in flight or its answer.
+/// The waiting batches. Each of their producers has either one call in flight or its response.
 #[derive(Default)]
 struct Pending {
     waiting: Unverified<Produce>,
-    calls: FuturesUnordered<BoxFuture<'static, Answer>>,
-    answers: Vec<Answer>,
+    calls: FuturesUnordered<BoxFuture<'static, VerificationResult>>,
+    responses: Vec<VerificationResult>,
 }
 
 impl Verifications {
@@ -87,24 +87,24 @@ impl Verifications {
         self.0.as_ref().is_some_and(|pending| !pending.calls.is_empty())
     }
 
-    /// Waits for the next answer of a coordinator. Pending forever if none is asked. Cancel-safe.
+    /// Waits for the next response of a coordinator. Pending forever if none is asked. Cancel-safe.
     pub async fn answered(&mut self) {
         let Some(pending) = &mut self.0 else { return std::future::pending().await };
         match pending.calls.next().await {
-            Some(answer) => pending.answers.push(answer),
+            Some(response) => pending.responses.push(response),
             None => std::future::pending().await,
         }
     }
 
-    pub fn has_answers(&self) -> bool {
-        self.0.as_ref().is_some_and(|pending| !pending.answers.is_empty())
+    pub fn has_responses(&self) -> bool {
+        self.0.as_ref().is_some_and(|pending| !pending.responses.is_empty())
     }
 
-    /// Removes the batches of the producers with an answer. The caller appends them before any other request, or holds them again.
+    /// Removes the batches of the producers with a response. The caller appends them before any other request, or holds them again.
     pub fn release(&mut self, context: &PartitionContext) -> Vec<Released> {
         let Some(pending) = &mut self.0 else { return vec![] };
         let mut released = vec![];
-        for Answer { producer_id, producer_epoch, result } in pending.answers.drain(..) {
+        for VerificationResult { producer_id, producer_epoch, result } in pending.responses.drain(..) {
             if result.is_ok() {
                 norn_env::sometimes!("transaction verified, before its batch is appended");
             } else {
@@ -123,7 +123,7 @@ impl Verifications {
         released
     }
 
-    /// Ends all calls, and removes all batches. An answer is valid only for the leader that asked.
+    /// Ends all calls, and removes all batches. A response is valid only for the leader that asked.
     pub fn cancel(&mut self) -> Vec<Produce> {
         let Some(mut pending) = self.0.take() else { return vec![] };
         pending.waiting.take_all()
@@ -137,7 +137,7 @@ fn ask(
     is_repeated: bool,
     since: Offset,
     deadline: Instant,
-) -> BoxFuture<'static, Answer> {
+) -> BoxFuture<'static, VerificationResult> {
     let controller = context.controller.clone();
     let producer_id = question.producer_id;
     let producer_epoch = question.producer_epoch;
@@ -147,17 +147,17 @@ fn ask(
             norn_env::sometimes!("verification repeated after a marker");
             clock::sleep(REPEAT_PAUSE).await;
         }
-        let answer = if clock::now() < deadline {
+        let response = if clock::now() < deadline {
             verify(&controller, question, deadline).await
         } else {
             Err(ErrorCode::CoordinatorNotAvailable)
         };
-        let result = match answer {
+        let result = match response {
             Ok(coordinator_epoch) => Ok(Verified { since, coordinator_epoch, bumps_epoch }),
             Err(ErrorCode::CoordinatorNotAvailable) => Err(ProduceError::CoordinatorUnavailable),
             Err(code) => Err(ProduceError::Unverified(code)),
         };
-        Answer { producer_id, producer_epoch, result }
+        VerificationResult { producer_id, producer_epoch, result }
     }
     .boxed()
 }

@@ -74,7 +74,7 @@ pub(in crate::partition) fn view_with_position(
         record_rules: RecordRules::of(&state.context.config),
         missing: state.repairs.missing(&state.context, &state.replica),
         is_restoring: state.repairs.is_restoring(),
-        compaction: state.compaction.shown(),
+        compaction: state.compaction.observed(),
         log: readable,
     }
 }

@@ -9,7 +9,7 @@ use futures::future::join_all;
 use norn_env::{clock::Instant, task};
 use norn_node::{
     controller::Controller,
-    rpc::{Answer, Handler, HighWatermarks, PartitionValue},
+    rpc::{CallResult, Handler, HighWatermarks, PartitionValue},
 };
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 
@@ -19,9 +19,9 @@ use crate::partition::PartitionService;
 const PARTITIONS_AT_ONCE: usize = 2000;
 
 impl Handler<HighWatermarks> for PartitionService {
-    async fn handle(&self, asked: HighWatermarks, _: Instant) -> Answer<HighWatermarks> {
-        let asked: Vec<_> = asked.partitions.iter().filter_map(PartitionValue::id).collect();
-        let led = self.table().readable_offsets(&asked).into_iter();
+    async fn handle(&self, requested: HighWatermarks, _: Instant) -> CallResult<HighWatermarks> {
+        let requested: Vec<_> = requested.partitions.iter().filter_map(PartitionValue::id).collect();
+        let led = self.table().readable_offsets(&requested).into_iter();
         let (partitions, log_starts) =
             led.map(|(id, offsets)| (PartitionValue::new(id, offsets.end.0), offsets.start.0)).unzip();
         Ok(HighWatermarks { partitions, log_starts })
@@ -54,13 +54,13 @@ pub async fn readable_offsets(
             deadline,
         ));
     }
-    let answers = join_all(calls).await;
-    task::compute(is_long, || answers.into_iter().flatten().flat_map(offsets_in).collect())
+    let responses = join_all(calls).await;
+    task::compute(is_long, || responses.into_iter().flatten().flat_map(offsets_in).collect())
 }
 
-fn offsets_in(answer: HighWatermarks) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
-    let starts = answer.log_starts.into_iter();
+fn offsets_in(response: HighWatermarks) -> impl Iterator<Item = (PartitionId, Range<Offset>)> {
+    let starts = response.log_starts.into_iter();
     starts
-        .zip(answer.partitions)
+        .zip(response.partitions)
         .filter_map(|(start, end)| Some((end.id()?, Offset(start)..Offset(end.value))))
 }

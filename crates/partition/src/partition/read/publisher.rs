@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::replica::Replica;
-use norn_env::rescue::Neglect;
+use norn_env::stall::MissedWakeupDetector;
 use norn_node::metrics::{PartitionCount, PartitionRole};
 
 use super::view::{PublishedView, View};
@@ -21,12 +21,17 @@ pub(in crate::partition) struct Publisher {
     freshness: Freshness,
     count: PartitionCount,
     /// Measures for how long the published view lags behind the replica.
-    pub neglect: Neglect,
+    pub wakeup_detector: MissedWakeupDetector,
 }
 
 impl Publisher {
     pub fn new(published: Arc<PublishedView>, count: PartitionCount) -> Self {
-        Publisher { published, freshness: Freshness::Stale, count, neglect: Neglect::default() }
+        Publisher {
+            published,
+            freshness: Freshness::Stale,
+            count,
+            wakeup_detector: MissedWakeupDetector::default(),
+        }
     }
 
     pub fn view(&self) -> Arc<View> {

@@ -4,8 +4,8 @@ use norn_core::repair::Search;
 use norn_env::{
     budget::Permit,
     clock::{self, Duration},
-    duty::Duty,
     task,
+    watched_task::WatchedTask,
 };
 use norn_log::{CleaningStep, CorruptRange, LogView, Replacement, RewriteError};
 use norn_node::{
@@ -96,8 +96,8 @@ pub(in crate::partition) struct Searcher {
     pub rest: Option<CorruptRange>,
 }
 
-/// One replica's answer in a search.
-enum Answer {
+/// One replica's response in a search.
+enum SearchResponse {
     End(SearchEnd),
     Silence,
     /// The replica must first compact its log as far as this log is compacted.
@@ -114,7 +114,7 @@ enum Answer {
 
 impl Searcher {
     pub async fn run(self, search: Search) -> SearchEnd {
-        let _duty = Duty::about("repair", || self.partition);
+        let _watched_task = WatchedTask::about("repair", || self.partition);
         let Search { offset, replicas, leader, deadline } = search;
         let found = match self.rest.clone().filter(|rest| rest.first == offset && offset >= self.log.start) {
             Some(rest) => Ok(Some(rest)),
@@ -137,15 +137,15 @@ impl Searcher {
             let mut is_cleaning = false;
             for node in std::mem::take(&mut unanswered) {
                 match self.ask(node, offset, &range).await {
-                    Answer::End(end) => return end,
-                    answer @ (Answer::Silence | Answer::Cleaning) => {
-                        is_cleaning |= matches!(answer, Answer::Cleaning);
+                    SearchResponse::End(end) => return end,
+                    response @ (SearchResponse::Silence | SearchResponse::Cleaning) => {
+                        is_cleaning |= matches!(response, SearchResponse::Cleaning);
                         unanswered.push(node);
                     }
-                    Answer::Nothing => {}
-                    Answer::Deleted => is_deleted = true,
-                    answer @ (Answer::Others | Answer::TooEarly) => {
-                        is_too_early |= matches!(answer, Answer::TooEarly);
+                    SearchResponse::Nothing => {}
+                    SearchResponse::Deleted => is_deleted = true,
+                    response @ (SearchResponse::Others | SearchResponse::TooEarly) => {
+                        is_too_early |= matches!(response, SearchResponse::TooEarly);
                         leader_has_others |= Some(node) == leader;
                     }
                 }
@@ -179,20 +179,20 @@ impl Searcher {
         }
     }
 
-    async fn ask(&self, node: NodeId, offset: Offset, range: &CorruptRange) -> Answer {
+    async fn ask(&self, node: NodeId, offset: Offset, range: &CorruptRange) -> SearchResponse {
         let log = &self.log;
         // The other replicas may have deleted the records of this batch that precede the log start offset.
         let from = range.first.max(log.start);
         // Uncommitted batches may only replace the originals in place, where the epoch of each batch is checked.
         let epoch = if range.first >= self.sparse_end { log.epochs.epoch_at(from) } else { None };
         let Some((read, permit)) = self.read(node, from, epoch, range).await else {
-            return Answer::Silence;
+            return SearchResponse::Silence;
         };
         if read.is_deleted {
-            return Answer::Deleted;
+            return SearchResponse::Deleted;
         }
         if read.batches.is_empty() {
-            return if read.is_cleaning { Answer::Cleaning } else { Answer::Nothing };
+            return if read.is_cleaning { SearchResponse::Cleaning } else { SearchResponse::Nothing };
         }
 
         let is_long = read.batches.len() > LONG_VALIDATION_BYTES;
@@ -203,18 +203,18 @@ impl Searcher {
         if let Some(replacement) = task::compute(is_long && is_original, fitting) {
             let rest = replacement.rest_of(range);
             let repair = Repair { offset, replacement, rest, source: node, _permit: permit };
-            return Answer::End(SearchEnd::Found(Box::new(repair)));
+            return SearchResponse::End(SearchEnd::Found(Box::new(repair)));
         }
         if !self.is_sparse && read.sparse_end == 0 {
-            return Answer::Others;
+            return SearchResponse::Others;
         }
         if !log.can_rewrite(range, self.high_watermark) {
-            return Answer::TooEarly;
+            return SearchResponse::TooEarly;
         }
         drop((read, permit));
         self.rewrite(node, offset, range).await.unwrap_or_else(|cause| {
             debug!(%offset, "cannot rewrite the segment with corrupt records: {cause}");
-            Answer::Others
+            SearchResponse::Others
         })
     }
 
@@ -224,18 +224,18 @@ impl Searcher {
         source: NodeId,
         offset: Offset,
         range: &CorruptRange,
-    ) -> Result<Answer, RewriteError> {
+    ) -> Result<SearchResponse, RewriteError> {
         let mut rewriter = self.log.repair_by_rewrite(range).await?;
         let mut sparse_end = Offset::ZERO;
         let mut is_dirty = false;
         while let Some(from) = rewriter.wanted() {
             let Some((read, _permit)) = self.read(source, from, None, range).await else {
                 rewriter.abandon().await;
-                return Ok(Answer::Silence);
+                return Ok(SearchResponse::Silence);
             };
             if read.is_cleaning || !rewriter.add(&read.batches).await? {
                 rewriter.abandon().await;
-                return Ok(if read.is_cleaning { Answer::Cleaning } else { Answer::Others });
+                return Ok(if read.is_cleaning { SearchResponse::Cleaning } else { SearchResponse::Others });
             }
             sparse_end = sparse_end.max(Offset(read.sparse_end));
             is_dirty |= read.is_less_cleaned;
@@ -250,7 +250,7 @@ impl Searcher {
             is_dirty,
             source,
         };
-        Ok(Answer::End(SearchEnd::Rewritten(Box::new(rewrite))))
+        Ok(SearchResponse::End(SearchEnd::Rewritten(Box::new(rewrite))))
     }
 
     /// Reads batches from another replica. `None` if the replica cannot answer now. The permit covers the memory of the batches.

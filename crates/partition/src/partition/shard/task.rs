@@ -101,7 +101,7 @@ impl Shard {
     /// Waits until a partition may have something to do.
     async fn wait(&mut self, members: &mut Members) {
         select! {
-            question = members.asked() => question.answer(self.waits()),
+            question = members.requested() => question.respond(self.waits()),
             Ok(()) = self.retention.changed() => {
                 for (_, slot) in &self.slots {
                     slot.waker.wake_by_ref();

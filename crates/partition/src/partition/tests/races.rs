@@ -98,11 +98,11 @@ fn a_follower_rejects_the_drain_of_a_past_epoch_and_keeps_that_of_a_future_one()
         for (epoch, expected) in
             [(LeaderEpoch(1), TryRecvError::Closed), (LeaderEpoch(3), TryRecvError::Empty)]
         {
-            let (reply, mut answer) = oneshot::channel();
+            let (reply, mut response) = oneshot::channel();
             let handover = Handover::Preferred { until: soon() };
             state.leader_status.add_drain(Drain { handover, epoch, reply });
             state.leader_status.continue_drains(&state.replica);
-            assert_eq!(answer.try_recv(), Err(expected));
+            assert_eq!(response.try_recv(), Err(expected));
         }
     });
 }

@@ -14,24 +14,24 @@ use crate::partition::{
 };
 
 #[test]
-fn a_partition_with_a_full_queue_lets_another_of_its_shard_answer_first() {
+fn a_partition_with_a_full_queue_lets_another_of_its_shard_respond_first() {
     norn_env::testing::run(|| async {
         let roots = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (busy_setup, busy) = set_up(roots[0].path(), 0).await;
         let (quiet_setup, quiet) = set_up(roots[1].path(), 0).await;
         let ask = |senders: &Senders, name: &'static str| {
-            let (reply, answer) = oneshot::channel();
+            let (reply, response) = oneshot::channel();
             senders.queue.try_send(Message::DescribeProducers { after: None, reply }).unwrap();
-            answer.map(move |states| (name, states.is_ok()))
+            response.map(move |states| (name, states.is_ok()))
         };
         for _ in 1..QUEUE_LEN {
             drop(ask(&busy, "busy"));
         }
 
-        // After its first poll, the set returns the answers in the order in which they are sent.
-        let mut answers: FuturesUnordered<_> =
+        // After its first poll, the set returns the responses in the order in which they are sent.
+        let mut responses: FuturesUnordered<_> =
             [ask(&busy, "busy"), ask(&quiet, "quiet")].into_iter().collect();
-        assert_eq!(task::unbudgeted(|| answers.next().now_or_never()), None);
+        assert_eq!(task::unbudgeted(|| responses.next().now_or_never()), None);
 
         let (starts, started) = mpsc::channel(2);
         for setup in [busy_setup, quiet_setup] {
@@ -39,13 +39,13 @@ fn a_partition_with_a_full_queue_lets_another_of_its_shard_answer_first() {
         }
         let shard = Shard::new(started, mpsc::channel(2).0, busy.retention.subscribe());
         let _shard = task::spawn("shard", shard.run());
-        let order = clock::timeout_at(soon(), answers.collect::<Vec<_>>()).await.unwrap();
+        let order = clock::timeout_at(soon(), responses.collect::<Vec<_>>()).await.unwrap();
         assert_eq!(order, [("quiet", true), ("busy", true)]);
     });
 }
 
 #[test]
-fn a_partition_appends_while_another_of_its_shard_is_lent() {
+fn a_partition_appends_while_another_of_its_shard_is_offloaded() {
     norn_env::testing::run(|| async {
         let roots = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let (other, mut shards) = start(roots[0].path(), 0).await;
@@ -58,9 +58,9 @@ fn a_partition_appends_while_another_of_its_shard_is_lent() {
         offloaded.control.stop(StopReason::Shutdown);
         clock::timeout_at(soon(), offloaded.queue.closed()).await.unwrap();
 
-        let (request, answer) = produce(batch(), Origin::Client, soon());
+        let (request, response) = produce(batch(), Origin::Client, soon());
         other.queue.try_send(Message::Produce(Box::new(request))).unwrap();
-        let produced = clock::timeout_at(soon(), answer).await.unwrap().unwrap();
+        let produced = clock::timeout_at(soon(), response).await.unwrap().unwrap();
         assert_eq!(produced.unwrap().base_offset, Offset(0));
         assert!(shards.next_exit().now_or_never().is_none(), "the loan has ended early");
 
@@ -72,7 +72,7 @@ fn a_partition_appends_while_another_of_its_shard_is_lent() {
 }
 
 #[test]
-fn a_partition_without_expired_segments_is_not_lent_for_retention() {
+fn a_partition_without_expired_segments_is_not_offloaded_for_retention() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, senders) = set_up(root.path(), 0).await;
@@ -85,7 +85,7 @@ fn a_partition_without_expired_segments_is_not_lent_for_retention() {
 }
 
 #[test]
-fn a_partition_answers_while_its_retention_waits_for_a_permit() {
+fn a_partition_responds_while_its_retention_waits_for_a_permit() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, senders) = set_up(root.path(), 5).await;
@@ -112,12 +112,12 @@ fn a_partition_answers_while_its_retention_waits_for_a_permit() {
 }
 
 #[test]
-fn a_deadline_that_has_passed_is_handled_between_two_loans() {
+fn a_deadline_that_has_passed_is_handled_between_two_offloaded_operations() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();
         let (setup, senders) = set_up(root.path(), 0).await;
         let mut actor = Box::new(Actor::new(setup));
-        let (request, mut answer) = produce(batch(), Origin::Client, clock::now());
+        let (request, mut response) = produce(batch(), Origin::Client, clock::now());
         let mut write = Write::new(&actor.state.context.config, 0, 1);
         assign_offsets(&mut actor.state, request, &mut write);
         actor.state.step(Event::WriteStarted);
@@ -127,9 +127,9 @@ fn a_deadline_that_has_passed_is_handled_between_two_loans() {
         let second = Message::SourceStart { start: Offset(0), reply: oneshot::channel().0 };
         senders.queue.try_send(second).unwrap();
         let mut actor = offload::run(actor, first).await.unwrap();
-        assert!(answer.try_recv().is_err(), "the request still waits");
+        assert!(response.try_recv().is_err(), "the request still waits");
 
         actor.advance(&mut Context::from_waker(Waker::noop()), clock::now());
-        assert_eq!(answer.try_recv().unwrap().unwrap_err().code(), ErrorCode::RequestTimedOut);
+        assert_eq!(response.try_recv().unwrap().unwrap_err().code(), ErrorCode::RequestTimedOut);
     });
 }

@@ -30,7 +30,7 @@ pub(in crate::partition) fn append(
     };
     if state.context.is_mirrored() {
         for request in requests {
-            answer_unwritten(state, request);
+            respond_unwritten(state, request);
         }
         return None;
     }
@@ -68,7 +68,7 @@ pub(in crate::partition) fn assign_offsets(state: &mut PartitionState, request: 
     }
     // The topic is about to be deleted, and a restore would lack a record that follows its last upload.
     let is_flushing =
-        state.tiering.is_on() && state.context.board.tier.is_flushing(state.context.id.topic_id);
+        state.tiering.is_on() && state.context.shared_status.tier.is_flushing(state.context.id.topic_id);
     if is_flushing && !header.is_control() {
         return state.appender.reject(&state.producers, request, ErrorCode::NotLeaderOrFollower);
     }
@@ -93,7 +93,7 @@ pub(in crate::partition) fn assign_offsets(state: &mut PartitionState, request: 
 
 /// Answers a local write without appending it, because it would use up an offset of the source. A marker has no transaction to
 /// end here, and its coordinator would retry it after any error.
-fn answer_unwritten(state: &mut PartitionState, request: Produce) {
+fn respond_unwritten(state: &mut PartitionState, request: Produce) {
     if matches!(request.origin, Origin::Marker(_)) {
         let bounds = state.replica.bounds();
         let response = PendingResponse { reply: request.reply, log_append_time: None, is_duplicate: true };

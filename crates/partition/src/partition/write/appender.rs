@@ -73,13 +73,13 @@ impl Appender {
             suspects: Suspects::default(),
             end_after_power_loss: Offset::ZERO,
             coordinator: None,
-            producer_memory: ProducerShare::new(&context.board),
+            producer_memory: ProducerShare::new(&context.shared_status),
         }
     }
 
     /// Updates the partition's part of the node's memory. A follower counts too, although only a leader rejects producers.
     pub fn count_producers(&mut self, context: &PartitionContext, producers: &ProducerTable) {
-        self.producer_memory.set(&context.board, producers, &self.markers);
+        self.producer_memory.set(&context.shared_status, producers, &self.markers);
     }
 
     pub fn next_offset(&self) -> Offset {
@@ -335,10 +335,10 @@ fn has_memory_for_batch(context: &PartitionContext, producers: &ProducerTable, b
     if batch.is_transactional() && !has_memory_for_marker(context, producers, batch) {
         return false;
     }
-    context.board.admits_producer_state(producers.growth(batch))
+    context.shared_status.admits_producer_state(producers.growth(batch))
 }
 
 /// Returns whether the node can remember a marker of this batch's producer. That of a known producer always fits.
 fn has_memory_for_marker(context: &PartitionContext, producers: &ProducerTable, batch: &BatchHeader) -> bool {
-    producers.growth(batch).bytes == 0 || context.board.admits_transactional_producer()
+    producers.growth(batch).bytes == 0 || context.shared_status.admits_transactional_producer()
 }

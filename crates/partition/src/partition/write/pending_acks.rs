@@ -134,8 +134,8 @@ impl PendingAcks {
         slot
     }
 
-    /// Sends the replica's answer to a request of the second phase.
-    pub fn answer(
+    /// Sends the replica's response to a request of the second phase.
+    pub fn respond(
         &mut self,
         context: &PartitionContext,
         slot: Slot,

@@ -1,16 +1,16 @@
 //! Invariants that hold after each load. Only debug builds check them.
 
-use super::{Answer, Cached, Key, Kind, State, Value, MISSES_MAX};
+use super::{Cached, Key, Kind, LoadResult, State, Value, MISSES_MAX};
 
 /// Returns the keys of the entries that waited for this answer. In a release build the result is empty.
-pub(super) fn ended_keys(answer: &Answer) -> Vec<Key> {
+pub(super) fn ended_keys(response: &LoadResult) -> Vec<Key> {
     if !cfg!(debug_assertions) {
         return vec![];
     }
-    match answer {
-        Answer::Catalog { key, misses, .. } if misses.is_empty() => vec![*key],
-        Answer::Catalog { misses, .. } => misses.iter().map(|miss| miss.key).collect(),
-        Answer::Pieces { results, .. } => results.iter().map(|(key, _)| *key).collect(),
+    match response {
+        LoadResult::Catalog { key, misses, .. } if misses.is_empty() => vec![*key],
+        LoadResult::Catalog { misses, .. } => misses.iter().map(|miss| miss.key).collect(),
+        LoadResult::Pieces { results, .. } => results.iter().map(|(key, _)| *key).collect(),
     }
 }
 

@@ -71,7 +71,7 @@ fn load_unread(table: &mut Table<()>, first: i64, now: Instant) -> History {
 }
 
 #[test]
-fn a_chunk_is_protected_for_long_only_once_it_is_asked_for_again() {
+fn a_chunk_is_protected_for_long_only_once_it_is_requested_again() {
     let mut table = Table::new(4);
     let now = clock::now();
     let soon = now + Duration::from_millis(200);

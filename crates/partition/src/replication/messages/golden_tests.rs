@@ -3,7 +3,7 @@
 use std::mem::discriminant;
 
 use super::*;
-use crate::replication::{lane::lane_of, transit};
+use crate::replication::{connection_id::connection_of, transit};
 use norn_golden::Golden;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));
@@ -51,11 +51,11 @@ fn frames_keep_their_encoding() {
         incarnation: Some(Uuid::from_u128(4)),
         cluster_id: "norns".to_owned(),
     };
-    let frame = identity.encode(Lane { index: 1, count: 3 });
+    let frame = identity.encode(ConnectionId { index: 1, count: 3 });
     golden.bytes("Identity", &frame);
     golden.cover::<IdentityFields>(&frame);
-    let (decoded, lane) = identity.decode(&frame).unwrap();
-    assert_eq!(decoded.encode(lane), frame);
+    let (decoded, connection_id) = identity.decode(&frame).unwrap();
+    assert_eq!(decoded.encode(connection_id), frame);
 
     let partition = (TOPIC, PartitionIndex(1));
     for (name, body) in bodies() {
@@ -68,13 +68,14 @@ fn frames_keep_their_encoding() {
         assert_eq!((received.partition, received.message), (partition, message));
     }
 
-    let transport_ack = transit::receipt(1);
+    let transport_ack = transit::transport_ack(1);
     golden.bytes("transport-ack", &transport_ack);
-    assert_eq!(transit::as_receipt(&decode(transport_ack).unwrap()), Some(1));
+    assert_eq!(transit::as_transport_ack(&decode(transport_ack).unwrap()), Some(1));
 
     // Both brokers compute which connection carries a partition.
-    let lanes: Vec<_> = (0..16).map(|index| lane_of((TOPIC, PartitionIndex(index)), 4) as u8).collect();
-    golden.bytes("connections-of-partitions", &lanes);
+    let connections: Vec<_> =
+        (0..16).map(|index| connection_of((TOPIC, PartitionIndex(index)), 4) as u8).collect();
+    golden.bytes("connections-of-partitions", &connections);
     golden.check();
 }
 

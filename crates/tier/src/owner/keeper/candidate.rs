@@ -97,7 +97,7 @@ impl Candidate {
             return;
         }
         self.announced_at = Some(now);
-        self.announcement.claim = facts.store.claim;
+        self.announcement.fencing_token = facts.store.fencing_token;
         self.announcement.state = state;
         self.announcement.renewal += 1;
 

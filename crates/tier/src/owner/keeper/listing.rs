@@ -1,6 +1,6 @@
 //! Lists the folder with the leases. In a bucket, the listing begins after the names of old [generations](norn_core::tier::generations).
 
-use norn_core::tier::generations::claim_of;
+use norn_core::tier::generations::fencing_token_of;
 
 use super::Keeper;
 use crate::error::TierError;
@@ -17,7 +17,8 @@ pub(super) async fn list(keeper: &mut Keeper) -> Result<Vec<String>, TierError> 
         return store.list(folder).await;
     }
 
-    let committed = context.controller.image().tier_store().map(|store| store.claim).unwrap_or_default();
+    let committed =
+        context.controller.image().tier_store().map(|store| store.fencing_token).unwrap_or_default();
     // A broker deletes its earlier announcement only if it sees it.
     if candidate.has_announced() {
         generations.include(committed);
@@ -27,8 +28,8 @@ pub(super) async fn list(keeper: &mut Keeper) -> Result<Vec<String>, TierError> 
         let listed = store.objects.list(folder, Some(&after), NAMES_MAX, store.deadline()).await?;
         names = listed.into_iter().map(|object| object.name).collect();
     }
-    let has_claim = names.iter().any(|name| claim_of(name).is_some());
-    if !has_claim || names.len() >= NAMES_MAX {
+    let has_fencing_token = names.iter().any(|name| fencing_token_of(name).is_some());
+    if !has_fencing_token || names.len() >= NAMES_MAX {
         names = store.list(folder).await?;
     }
     generations.listed(&names);

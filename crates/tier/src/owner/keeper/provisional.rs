@@ -65,6 +65,6 @@ impl Keeper {
         let may_delete = self.is_fenced != Some(false) || context.settings.deletes_unfenced;
         let confirmation = Confirmation { epoch, at: listed_at, may_delete, is_provisional: true };
         context.owner_status.confirmation.send_replace(Some(confirmation));
-        context.board.tier.end_wait_for_owner();
+        context.shared_status.tier.end_wait_for_owner();
     }
 }

@@ -131,7 +131,10 @@ mod tests {
     fn a_denial_wins_and_implies_nothing() {
         let acls = [grant(), Acl { allows: false, ..grant() }];
         let describe = Question { operation: Operation::Describe, ..question() };
-        assert_eq!([question(), describe].map(|asked| allows(acls.iter(), &asked, true)), [false, true]);
+        assert_eq!(
+            [question(), describe].map(|requested| allows(acls.iter(), &requested, true)),
+            [false, true]
+        );
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::held::{events, is_confirmed, is_quiet, Held};
 use crate::broker_name;
-use crate::check::{AccessEvent, CheckContext, Claim, Log, ProviderPlan, Rule, Span};
+use crate::check::{AccessEvent, CheckContext, Log, LoginCredentials, ProviderPlan, Rule, Span};
 
 /// How long after a provider outage a broker may still lack the signing keys. A key fetch hangs for 10 s, and the retry follows
 /// within 2 s.
@@ -38,11 +38,12 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 credentials.provider = provider.clone();
                 continue;
             }
-            AccessEvent::Login { client, broker, claim, is_accepted, span } => {
+            AccessEvent::Login { client, broker, credentials: presented, is_accepted, span } => {
                 credentials.logins.insert(*client, span.done);
                 let outcome = if *is_accepted { "accepted" } else { "rejected" };
-                let is_right = credentials.permit(*broker, claim, *is_accepted, *span);
-                let wrong = if is_right { None } else { Some(format!("{outcome} a login with {claim:?}")) };
+                let is_right = credentials.permit(*broker, presented, *is_accepted, *span);
+                let wrong =
+                    if is_right { None } else { Some(format!("{outcome} a login with {presented:?}")) };
                 (client, broker, span, wrong)
             }
             AccessEvent::Served { client, broker, session_end, span } => {
@@ -75,24 +76,30 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 
 impl Credentials<'_> {
     /// Whether a login may have this outcome.
-    fn permit(&mut self, broker: usize, claim: &Claim, is_accepted: bool, span: Span) -> bool {
-        match claim {
-            Claim::Valid(_) => is_accepted,
-            Claim::Invalid(_) => !is_accepted,
-            Claim::Stored { user, password } => {
+    fn permit(
+        &mut self,
+        broker: usize,
+        credentials: &LoginCredentials,
+        is_accepted: bool,
+        span: Span,
+    ) -> bool {
+        match credentials {
+            LoginCredentials::Valid(_) => is_accepted,
+            LoginCredentials::Invalid(_) => !is_accepted,
+            LoginCredentials::Stored { user, password } => {
                 let rule = Rule::Password(user.clone());
                 let is_current = !is_accepted && is_confirmed(self.ctx, span);
                 let permitted = self.held.permitted(self.ctx, broker, span, is_current);
                 permitted.iter().any(|rules| (rules.get(&rule) == Some(*password)) == is_accepted)
             }
-            Claim::Token { key } if is_accepted => {
+            LoginCredentials::Token { key } if is_accepted => {
                 self.known_keys.insert((broker, *key), span.sent);
                 let since = self.informed_since(span, Duration::from_millis(self.provider.refresh_ms));
                 since.is_none_or(|since| {
                     *key >= self.provider.newest_key(since) || self.provider.publishes(*key, since)
                 })
             }
-            Claim::Token { key } => {
+            LoginCredentials::Token { key } => {
                 // A running broker keeps its cached keys during a provider outage.
                 let known = self.known_keys.get(&(broker, *key));
                 let has_key = known
@@ -131,14 +138,19 @@ mod tests {
     use super::*;
     use crate::check::testing::{ctx, secs, span};
 
-    fn login(claim: Claim, is_accepted: bool, at: u64) -> AccessEvent {
-        AccessEvent::Login { client: 1, broker: 0, claim, is_accepted, span: span(at, at) }
+    fn login(credentials: LoginCredentials, is_accepted: bool, at: u64) -> AccessEvent {
+        AccessEvent::Login { client: 1, broker: 0, credentials, is_accepted, span: span(at, at) }
     }
 
     /// The findings if the last login is accepted, and if it is refused.
-    fn outcomes(ctx: &CheckContext, before: &[AccessEvent], claim: &Claim, at: u64) -> [usize; 2] {
+    fn outcomes(
+        ctx: &CheckContext,
+        before: &[AccessEvent],
+        credentials: &LoginCredentials,
+        at: u64,
+    ) -> [usize; 2] {
         [true, false].map(|is_accepted| {
-            verdict(check, ctx, [before, &[login(claim.clone(), is_accepted, at)]].concat())
+            verdict(check, ctx, [before, &[login(credentials.clone(), is_accepted, at)]].concat())
         })
     }
 
@@ -148,10 +160,11 @@ mod tests {
 
     #[test]
     fn only_valid_logins_are_accepted() {
-        assert_eq!(outcomes(&ctx(), &[], &Claim::Valid("admin".into()), 1), [0, 1]);
-        assert_eq!(outcomes(&ctx(), &[], &Claim::Invalid("another nonce".into()), 1), [1, 0]);
-        let stored =
-            |password, at| outcomes(&ctx(), &alice(), &Claim::Stored { user: "alice".into(), password }, at);
+        assert_eq!(outcomes(&ctx(), &[], &LoginCredentials::Valid("admin".into()), 1), [0, 1]);
+        assert_eq!(outcomes(&ctx(), &[], &LoginCredentials::Invalid("another nonce".into()), 1), [1, 0]);
+        let stored = |password, at| {
+            outcomes(&ctx(), &alice(), &LoginCredentials::Stored { user: "alice".into(), password }, at)
+        };
         assert_eq!([stored(7, 5), stored(8, 5), stored(7, 11)], [[0, 1], [1, 0], [1, 0]]);
     }
 
@@ -177,7 +190,7 @@ mod tests {
                 holds(0, 1, password(7), 0),
                 second_change,
                 holds(0, 3, password(7), 11),
-                login(Claim::Stored { user: "alice".into(), password: 7 }, true, logs_in_at),
+                login(LoginCredentials::Stored { user: "alice".into(), password: 7 }, true, logs_in_at),
                 AccessEvent::UserServed { client: 1, broker: 0, user: "alice".into(), span: span(15, 15) },
             ];
             verdict(check, &ctx(), events)
@@ -196,7 +209,7 @@ mod tests {
         let outages_ms = vec![50_000..60_000, 200_000..210_000];
         let provider = ProviderPlan { rotations_ms, outages_ms, refresh_ms: 1_000 };
         let world = AccessEvent::World { allows_without_acl: false, provider };
-        let token = Claim::Token { key: 1 };
+        let token = LoginCredentials::Token { key: 1 };
         let at = |at| outcomes(&quiet(), std::slice::from_ref(&world), &token, at);
         assert_eq!([11, 45, 55, 101, 150, 205].map(at), [[0, 0], [0, 1], [0, 0], [0, 0], [1, 0], [0, 0]]);
         let before = [world.clone(), login(token.clone(), true, 45)];

@@ -34,7 +34,7 @@ pub struct Rules(Vec<(Rule, u64)>);
 
 /// The credentials that a client presents at login.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Claim {
+pub enum LoginCredentials {
     /// The password of this user, which never changes.
     Valid(String),
     /// Credentials that every broker must reject, with a description of their defect.
@@ -58,7 +58,14 @@ pub enum AccessEvent {
     /// A broker has acknowledged the change. Without this event, the change may take effect at any later time.
     ChangeAcked { change: u64, broker: usize, span: Span },
     /// A login was accepted or refused. `span` begins before the client connects.
-    Login { client: u32, broker: usize, claim: Claim, is_accepted: bool, span: Span },
+    Login {
+        client: u32,
+        broker: usize,
+        #[serde(rename = "claim")]
+        credentials: LoginCredentials,
+        is_accepted: bool,
+        span: Span,
+    },
     /// A request was served. `session_end` is the latest time at which its session expires, or `None` if the client never logged
     /// in.
     Served { client: u32, broker: usize, session_end: Option<Duration>, span: Span },

@@ -4,16 +4,16 @@
 //! Only an offset reset makes such records available again. A deposed leader is no exception: it delivers under a lease, and its
 //! successor waits for that lease to expire.
 
-use super::ledger::{self, Ledger, Lock};
+use super::history::{self, Lock, ShareHistory};
 use crate::check::{AckType, CheckContext, Log, ShareCall, TopicPartition, OFFSETS_TOPIC};
 
 pub(super) const STATE_TOPIC: &str = "__share_group_state";
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::collect(log) {
-        let mut locks = ledger.locks.values().flatten();
-        let problem = locks.find_map(|first| returned(log, ctx, &partition.tp, &ledger, first));
+    for (partition, history) in history::collect(log) {
+        let mut locks = history.locks.values().flatten();
+        let problem = locks.find_map(|first| returned(log, ctx, &partition.tp, &history, first));
         if let Some(problem) = problem {
             found.push(format!("{partition}: {problem}"));
         }
@@ -26,34 +26,34 @@ fn returned(
     log: &Log<'_>,
     ctx: &CheckContext,
     tp: &TopicPartition,
-    ledger: &Ledger<'_>,
+    history: &ShareHistory<'_>,
     first: &Lock,
 ) -> Option<String> {
     let kind = first.ack.map(|ack| ack.kind).filter(|kind| *kind != AckType::Release)?;
     let offset = first.delivery.offset;
-    let answer = ledger.answered(first.ack, 0)?;
-    let later = ledger.locks[&offset].iter().find(|again| {
-        again.call.span.sent > answer.span.done
-            && !may_be_reset(log, ctx, ledger, answer, again)
+    let response = history.answered(first.ack, 0)?;
+    let later = history.locks[&offset].iter().find(|again| {
+        again.call.span.sent > response.span.done
+            && !may_be_reset(log, ctx, history, response, again)
             && !may_be_lost(log, ctx, tp, first, again)
     })?;
-    let at = answer.span.done.as_secs_f64();
+    let at = response.span.done.as_secs_f64();
     Some(format!("offset {offset}: {kind:?} of {first} was confirmed at {at:.3} s, but {later} followed"))
 }
 
 fn may_be_reset(
     log: &Log<'_>,
     ctx: &CheckContext,
-    ledger: &Ledger<'_>,
-    answer: ShareCall,
+    history: &ShareHistory<'_>,
+    response: ShareCall,
     again: &Lock,
 ) -> bool {
     let until = again.call.span.done;
-    ledger.resets.values().filter(|reset| reset.to <= again.delivery.offset && reset.sent <= until).any(
+    history.resets.values().filter(|reset| reset.to <= again.delivery.offset && reset.sent <= until).any(
         |reset| {
             // A group that loses the record of a completed deletion repeats the deletion.
             let is_repeated = log.topic_may_lose(ctx, OFFSETS_TOPIC, reset.sent, until);
-            is_repeated || reset.acked.is_none_or(|acked| acked >= answer.span.sent)
+            is_repeated || reset.acked.is_none_or(|acked| acked >= response.span.sent)
         },
     )
 }

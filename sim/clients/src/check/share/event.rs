@@ -73,7 +73,7 @@ pub enum ShareEvent {
     AckDone { ack: u64, error: i16, call: ShareCall },
     /// A client asked to reset the state and start at this offset. A deletion of the offsets counts as a reset to 0.
     ResetSent { reset: u64, to: i64, at: Duration },
-    /// The reset got a definite answer. Without this event, it may take effect at any later time.
+    /// The reset got a definite response. Without this event, it may take effect at any later time.
     ResetDone { reset: u64, acked: bool, at: Duration },
     /// The last consumer has finished. `start` is the stored start offset, and `end` was the high watermark when that consumer
     /// began.

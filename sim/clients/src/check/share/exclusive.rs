@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use super::ledger::{self, Ledger, Lock, NOT_LOCKED};
+use super::history::{self, Lock, ShareHistory, NOT_LOCKED};
 use crate::check::{CheckContext, Log, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     let mut found = vec![];
-    for (partition, ledger) in ledger::collect(log) {
+    for (partition, history) in history::collect(log) {
         if log.was_deleted(&partition.tp) {
             continue;
         }
@@ -18,9 +18,9 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
         // An advance of the log start offset releases the locks below it.
         let keeps_records =
             log.facts(&partition.tp.topic).trim == Trim::Never && log.trimmed_below(&partition.tp) == 0;
-        let mut problem = two_locks(&ledger);
+        let mut problem = two_locks(&history);
         if problem.is_none() && keeps_records {
-            problem = refused_lock(&ledger);
+            problem = refused_lock(&history);
         }
         if let Some(problem) = problem {
             found.push(format!("{partition}: {problem}"));
@@ -29,39 +29,39 @@ pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {
     found
 }
 
-fn two_locks(ledger: &Ledger<'_>) -> Option<String> {
-    ledger.locks.iter().find_map(|(offset, locks)| {
+fn two_locks(history: &ShareHistory<'_>) -> Option<String> {
+    history.locks.iter().find_map(|(offset, locks)| {
         let mut pairs = (0..locks.len()).flat_map(|i| locks[..i].iter().map(move |one| (one, &locks[i])));
         pairs.find_map(|(one, other)| {
-            Some(format!("offset {offset}: {one} and {other} {}", conflict(ledger, one, other)?))
+            Some(format!("offset {offset}: {one} and {other} {}", conflict(history, one, other)?))
         })
     })
 }
 
-fn conflict(ledger: &Ledger<'_>, one: &Lock, other: &Lock) -> Option<&'static str> {
+fn conflict(history: &ShareHistory<'_>, one: &Lock, other: &Lock) -> Option<&'static str> {
     let a = one.call;
     let b = other.call;
     let both = Span { sent: a.span.sent.min(b.span.sent), done: a.span.done.max(b.span.done) };
-    if a.broker != b.broker || !ledger.is_kept(a.broker, both) {
+    if a.broker != b.broker || !history.is_kept(a.broker, both) {
         return None;
     }
-    if b.span.done < ledger.live_until(one) && a.span.done < ledger.live_until(other) {
+    if b.span.done < history.live_until(one) && a.span.done < history.live_until(other) {
         return Some("were locked at the same time");
     }
     (one.delivery.count == other.delivery.count).then_some("have the same delivery count")
 }
 
 /// Describes an acknowledgement that was rejected although all its locks were live.
-fn refused_lock(ledger: &Ledger<'_>) -> Option<String> {
+fn refused_lock(history: &ShareHistory<'_>) -> Option<String> {
     // The first lock of each acknowledgement, or `None` if any of its locks may have ended.
     let mut refused: BTreeMap<u64, Option<&Lock>> = BTreeMap::new();
     for (lock, ack) in
-        ledger.locks.values().flatten().flat_map(|lock| [(lock, lock.renewal), (lock, lock.ack)])
+        history.locks.values().flatten().flat_map(|lock| [(lock, lock.renewal), (lock, lock.ack)])
     {
-        let Some((ack, answer)) = ack.zip(ledger.answered(ack, NOT_LOCKED)) else { continue };
-        let held = Span { sent: lock.call.span.sent, done: answer.span.done };
+        let Some((ack, response)) = ack.zip(history.answered(ack, NOT_LOCKED)) else { continue };
+        let held = Span { sent: lock.call.span.sent, done: response.span.done };
         let first = refused.entry(ack.number).or_insert(Some(lock));
-        let was_live = held.done < ledger.expires(lock) && ledger.is_kept(answer.broker, held);
+        let was_live = held.done < history.expires(lock) && history.is_kept(response.broker, held);
         if !was_live {
             *first = None;
         }

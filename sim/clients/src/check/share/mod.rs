@@ -3,7 +3,7 @@
 pub mod acked;
 pub mod event;
 pub mod exclusive;
-mod ledger;
+mod history;
 pub mod progress;
 #[cfg(test)]
 mod testing;

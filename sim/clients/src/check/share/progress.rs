@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::acked::STATE_TOPIC;
 use super::event::{AckType, ShareEvent};
-use super::ledger::{self, Ledger, Lock, Reset, NOT_LOCKED};
+use super::history::{self, Lock, Reset, ShareHistory, NOT_LOCKED};
 use crate::check::group_owners::OFFSETS_TOPIC;
 use crate::check::keys::Keys;
 use crate::check::log::{Log, FINAL_READER};
@@ -20,7 +20,7 @@ type Records = BTreeMap<i64, Option<i32>>;
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let keys = LazyCell::new(|| Keys::new(log, ctx));
     let mut found = vec![];
-    for (partition, ledger) in ledger::collect(log) {
+    for (partition, history) in history::collect(log) {
         let tp = &partition.tp;
         let problem = |event: &&ShareEvent| match **event {
             ShareEvent::Unreadable { client, ref detail, has_bad_bytes, at }
@@ -35,18 +35,18 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 Some(format!("the start offset stays at {start} until {at:.3} s, but the log ends at {end}"))
             }
             ShareEvent::Drained { end, from_latest, .. } => {
-                let (first, since) = beginning(log, ctx, &ledger, from_latest)?;
+                let (first, since) = beginning(log, ctx, &history, from_latest)?;
                 // A later reset replaces whatever a loss has left of the state.
                 if ctx.has_given_up(STATE_TOPIC, since) {
                     return None;
                 }
                 let mut records = retained(log, ctx, &keys, tp);
                 records.retain(|offset, _| (first..end).contains(offset));
-                skipped(&ledger, &records, since)
+                skipped(&history, &records, since)
             }
             _ => None,
         };
-        if let Some(problem) = ledger.events.iter().find_map(problem) {
+        if let Some(problem) = history.events.iter().find_map(problem) {
             found.push(format!("{partition}: {problem}"));
         }
     }
@@ -57,7 +57,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 fn beginning(
     log: &Log<'_>,
     ctx: &CheckContext,
-    ledger: &Ledger<'_>,
+    history: &ShareHistory<'_>,
     from_latest: bool,
 ) -> Option<(i64, Duration)> {
     if from_latest {
@@ -65,14 +65,14 @@ fn beginning(
             ShareEvent::Loaded { start, .. } => Some(*start),
             _ => None,
         };
-        let first = ledger.events.iter().find_map(loaded).or(ledger.locks.keys().next().copied());
+        let first = history.events.iter().find_map(loaded).or(history.locks.keys().next().copied());
         return first.map(|first| (first, Duration::ZERO));
     }
 
     // A group that has lost the list of its partitions does not delete their state.
     let is_certain = |reset: &&Reset| reset.acked.is_some() && !may_have_lost(log, ctx, OFFSETS_TOPIC);
-    let last = ledger.resets.values().rfind(is_certain);
-    let uncertain = ledger.resets.values().filter(|reset| !is_certain(reset));
+    let last = history.resets.values().rfind(is_certain);
+    let uncertain = history.resets.values().filter(|reset| !is_certain(reset));
     let first = uncertain.chain(last).map(|reset| reset.to).max();
     Some((first.unwrap_or(0), last.map_or(Duration::ZERO, |reset| reset.sent)))
 }
@@ -117,9 +117,9 @@ fn retained(log: &Log<'_>, ctx: &CheckContext, keys: &Keys<'_>, tp: &TopicPartit
     found.split_off(&log.trimmed_below(tp))
 }
 
-fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<String> {
+fn skipped(history: &ShareHistory<'_>, records: &Records, since: Duration) -> Option<String> {
     let mut exhausted = BTreeSet::new();
-    for event in &ledger.events {
+    for event in &history.events {
         match event {
             ShareEvent::LastDelivery { offsets, at } if *at >= since => exhausted.extend(offsets.clone()),
             _ => {}
@@ -129,17 +129,17 @@ fn skipped(ledger: &Ledger<'_>, records: &Records, since: Duration) -> Option<St
     let may_finish = |lock: &Lock| {
         let is_final = lock.ack.is_some_and(|ack| matches!(ack.kind, AckType::Accept | AckType::Reject));
         // Without the leaders' events, lost responses may have used up the remaining deliveries unnoticed.
-        (is_final && ledger.answered(lock.ack, NOT_LOCKED).is_none()) || !ledger.knows_leaders()
+        (is_final && history.answered(lock.ack, NOT_LOCKED).is_none()) || !history.knows_leaders()
     };
     let is_finished = |offset: &i64, epoch: Option<i32>| {
         let is_of_record =
             |lock: &&Lock| lock.call.span.done >= since && (epoch.is_none() || epoch == lock.delivery.epoch);
         exhausted.contains(offset)
-            || ledger.locks.get(offset).into_iter().flatten().filter(is_of_record).any(may_finish)
+            || history.locks.get(offset).into_iter().flatten().filter(is_of_record).any(may_finish)
     };
     let mut missed = records.iter().filter(|(offset, epoch)| !is_finished(offset, **epoch));
     let (offset, _) = missed.next()?;
-    let last = ledger.locks.get(offset).and_then(|locks| locks.last());
+    let last = history.locks.get(offset).and_then(|locks| locks.last());
     let last =
         last.map_or("it was never delivered".to_owned(), |lock| format!("it was last acquired in {lock}"));
     let others = missed.count();
@@ -219,7 +219,7 @@ mod tests {
     #[test]
     fn deleted_records_may_be_skipped() {
         let found = |before| {
-            let deleted = Event::DeleteRecordsAsked { tp: tp(), before };
+            let deleted = Event::DeleteRecordsRequested { tp: tp(), before };
             let log = [topic(true, Trim::Records), deleted, final_read(0, &[0, 1, 2])];
             verdict(check, &log, &ctx(), &[drained(3, false)])
         };

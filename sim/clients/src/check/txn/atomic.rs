@@ -9,7 +9,7 @@ use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord,
 
 /// What the final read found in a partition.
 #[derive(Default)]
-struct Found {
+struct FinalRead {
     records: BTreeSet<TxnRecord>,
     /// Nothing is known from this offset on. Corruption may stop the reader.
     reached: i64,
@@ -17,7 +17,7 @@ struct Found {
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let txns = outcomes::collect(log, ctx);
-    let mut partitions: BTreeMap<&TopicPartition, Found> = BTreeMap::new();
+    let mut partitions: BTreeMap<&TopicPartition, FinalRead> = BTreeMap::new();
     let mut fences: BTreeMap<&str, Vec<Span>> = BTreeMap::new();
     for event in events(log) {
         match event {
@@ -65,7 +65,11 @@ fn surplus(txn: &Txn<'_>, tp: &TopicPartition, record: &TxnRecord, may_lose: boo
     ))
 }
 
-fn missing(log: &Log<'_>, txn: &Txn<'_>, partitions: &BTreeMap<&TopicPartition, Found>) -> Option<String> {
+fn missing(
+    log: &Log<'_>,
+    txn: &Txn<'_>,
+    partitions: &BTreeMap<&TopicPartition, FinalRead>,
+) -> Option<String> {
     let (tp, record) = txn.records.iter().find(|(tp, record)| {
         partitions.get(tp).is_some_and(|found| {
             (log.trimmed_below(tp)..found.reached).contains(&record.offset) && !found.records.contains(record)

@@ -46,7 +46,7 @@ pub enum TxnEvent {
     },
     /// The client sent its first commit request. A transaction without this event must abort.
     CommitSent { txn: u64, at: Duration },
-    /// The commit got a definite answer. Without this event, either outcome is right.
+    /// The commit got a definite response. Without this event, either outcome is right.
     CommitDone { txn: u64, is_committed: bool, at: Duration },
     /// A transaction got this error, although it had not timed out and no other producer used its id. A fault within `span` may
     /// explain the error.

@@ -143,10 +143,10 @@ mod tests {
             let copies = [copy(2, 0..4, true), copy(3, 4..6, true), copy(4, 6..9, false)];
             verdict(atomic::check, true, &ctx(), &[copies.concat(), fetched(found, is_stable, at)].concat())
         };
-        let answers = [None, Some((4, 2)), Some((6, 3)), Some((7, 3)), Some((9, 4))];
-        assert_eq!(answers.map(|found| problems(found, true, 20)), [1, 1, 0, 1, 1]);
-        assert_eq!(answers.map(|found| problems(found, false, 20)), [0, 0, 0, 1, 1]);
-        assert_eq!(answers.map(|found| problems(found, true, 5)), [0, 1, 1, 1, 1]);
+        let responses = [None, Some((4, 2)), Some((6, 3)), Some((7, 3)), Some((9, 4))];
+        assert_eq!(responses.map(|found| problems(found, true, 20)), [1, 1, 0, 1, 1]);
+        assert_eq!(responses.map(|found| problems(found, false, 20)), [0, 0, 0, 1, 1]);
+        assert_eq!(responses.map(|found| problems(found, true, 5)), [0, 1, 1, 1, 1]);
     }
 
     #[test]

@@ -19,10 +19,10 @@ use norn_env::task;
 use tokio::sync::{mpsc, oneshot};
 
 use self::duplicates::Tracked;
-use super::answer::SentRequest;
 use super::first_error::{codes, first_error};
 use super::identity::Identity;
 use super::misbehaving::{Link, Original, Sent};
+use super::response::SentRequest;
 use super::sasl::Session;
 use super::wire::{decode_response, encode_request};
 use super::{allowance, needs, Access, BareConnection, CallError};
@@ -125,7 +125,7 @@ impl Connection {
         let deadline = clock::now() + self.who.request_timeout;
         if version <= ApiVersionsRequest::VERSIONS.max {
             let pending = self.send_at(version, &request).await?;
-            return pending.answer(deadline).await.map(|(response, _)| response);
+            return pending.response(deadline).await.map(|(response, _)| response);
         }
 
         let frame = move |correlation| {
@@ -141,7 +141,7 @@ impl Connection {
 
         // The response to an unknown version is of version 0. Kafka lists only the versions of ApiVersions in it, so the client asks again.
         let pending: Pending<'_, ApiVersionsRequest> = self.enqueue(0, &request, frame).await?;
-        let (response, _) = pending.answer(deadline).await?;
+        let (response, _) = pending.response(deadline).await?;
         match response.error_code {
             35 => Box::pin(self.ask_versions(0)).await,
             other => Err(self.malformed(format!("ApiVersions 99 was answered with error {other}"))),
@@ -207,7 +207,7 @@ impl Connection {
         let correlation = self.next_correlation();
         let bytes = encode(correlation)?;
         let pipelined = self.waiting().count_request(R::KEY, self.outgoing.capacity() == QUEUE);
-        let asked = SentRequest {
+        let requested = SentRequest {
             broker: self.ip,
             client: self.local,
             sent: clock::now(),
@@ -245,7 +245,16 @@ impl Connection {
         self.waiting().note_queued(&route.needs, self.outgoing.capacity() == QUEUE);
         let expected = Reply { correlation, key: R::KEY, version, sent, allowed, route: route.clone(), to };
         self.push(Outgoing { bytes, reply: Some(expected) }).await?;
-        Ok(Pending { connection: self, version, sent, route, reply, asked, tracked, request: PhantomData })
+        Ok(Pending {
+            connection: self,
+            version,
+            sent,
+            route,
+            reply,
+            requested,
+            tracked,
+            request: PhantomData,
+        })
     }
 
     /// Queues a request. Closes the connection if the queue stays full until the request timeout.
@@ -356,14 +365,14 @@ pub struct Pending<'a, R> {
     sent: Duration,
     route: Arc<Route>,
     reply: oneshot::Receiver<Bytes>,
-    asked: SentRequest,
+    requested: SentRequest,
     tracked: Option<Box<Tracked>>,
     request: PhantomData<R>,
 }
 
 impl<R: Request<Response: 'static>> Pending<'_, R> {
     /// Waits for the response. Closes the connection after `deadline`.
-    pub async fn answer(self, deadline: Instant) -> Result<(R::Response, Span), CallError> {
+    pub async fn response(self, deadline: Instant) -> Result<(R::Response, Span), CallError> {
         let who = &self.connection.who;
         let what = || name(R::KEY, self.version);
         let node = || vec![self.connection.broker as i32 + 1];
@@ -395,7 +404,7 @@ impl<R: Request<Response: 'static>> Pending<'_, R> {
 
         let response = decode_response::<R>(self.version, frame.clone())
             .map_err(|error| self.connection.malformed(format!("{}: {error}", what())))?;
-        self.asked.show_response(R::KEY, self.version, &response);
+        self.requested.show_response(R::KEY, self.version, &response);
         note_errors(who, R::KEY, self.version, &frame, &response, &self.route, span);
         if let Some(tracked) = self.tracked {
             tracked.end(self.connection, &frame)?;

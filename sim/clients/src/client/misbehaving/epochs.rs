@@ -17,7 +17,7 @@ pub struct Link {
 
 /// How a broker must treat a duplicate request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Duty {
+pub enum Expectation {
     /// The broker has accepted a request with the epoch `accepted`, which fences the duplicate.
     Refuse { accepted: i32 },
     /// The broker may accept or reject the duplicate, but it must have no effect. The checkers would detect one.
@@ -60,11 +60,11 @@ impl Epochs {
 
     /// Returns how the broker must treat a duplicate on this connection. Returns `None` if Kafka would let the duplicate take
     /// effect.
-    pub fn duty(&self, fence: &Fence, link: Link) -> Option<Duty> {
+    pub fn expectation(&self, fence: &Fence, link: Link) -> Option<Expectation> {
         let keepers = self.0.get(&fence.holder)?;
         let here = keepers.get(&fence.keeper).filter(|last| last.link == link);
         if let Some(last) = here.filter(|last| last.fences(fence)) {
-            return Some(Duty::Refuse { accepted: last.epoch });
+            return Some(Expectation::Refuse { accepted: last.epoch });
         }
 
         let is_harmless = match fence.rule {
@@ -72,7 +72,7 @@ impl Epochs {
             Rule::ValidInEpoch => keepers.values().any(|last| last.fences(fence)),
             Rule::Heartbeat { .. } | Rule::Once => false,
         };
-        is_harmless.then_some(Duty::ChangeNothing)
+        is_harmless.then_some(Expectation::ChangeNothing)
     }
 }
 
@@ -98,11 +98,11 @@ mod tests {
 
     use super::*;
 
-    const REFUSE: Option<Duty> = Some(Duty::Refuse { accepted: 5 });
-    const HARMLESS: Option<Duty> = Some(Duty::ChangeNothing);
+    const REFUSE: Option<Expectation> = Some(Expectation::Refuse { accepted: 5 });
+    const HARMLESS: Option<Expectation> = Some(Expectation::ChangeNothing);
 
-    /// The duties of a broker for the epochs 1, 3 and 5. Broker 0 has accepted these in turn, and has assigned partition 0.
-    fn duties(rule: Rule, broker: usize) -> [Option<Duty>; 3] {
+    /// What a broker must do for the epochs 1, 3 and 5. Broker 0 has accepted these in turn, and has assigned partition 0.
+    fn expectations(rule: Rule, broker: usize) -> [Option<Expectation>; 3] {
         let link = |broker| Link { broker, opened: Duration::ZERO };
         let fences = [1, 3, 5].map(|epoch| Fence {
             holder: Holder::Member("m".to_owned()),
@@ -114,25 +114,25 @@ mod tests {
         for fence in &fences {
             epochs.accept(fence, link(0), Some([(Uuid::nil(), 0)].into()));
         }
-        fences.map(|fence| epochs.duty(&fence, link(broker)))
+        fences.map(|fence| epochs.expectation(&fence, link(broker)))
     }
 
     #[test]
     fn only_the_broker_that_has_accepted_a_later_epoch_must_refuse() {
-        assert_eq!(duties(Rule::Idempotent, 0), [REFUSE, REFUSE, HARMLESS]);
-        assert_eq!(duties(Rule::Idempotent, 1), [HARMLESS; 3]);
-        assert_eq!(duties(Rule::ValidInEpoch, 0), [REFUSE, REFUSE, None]);
-        assert_eq!(duties(Rule::ValidInEpoch, 1), [HARMLESS, HARMLESS, None]);
-        assert_eq!(duties(Rule::Once, 0), [REFUSE; 3]);
-        assert_eq!(duties(Rule::Once, 1), [None; 3]);
+        assert_eq!(expectations(Rule::Idempotent, 0), [REFUSE, REFUSE, HARMLESS]);
+        assert_eq!(expectations(Rule::Idempotent, 1), [HARMLESS; 3]);
+        assert_eq!(expectations(Rule::ValidInEpoch, 0), [REFUSE, REFUSE, None]);
+        assert_eq!(expectations(Rule::ValidInEpoch, 1), [HARMLESS, HARMLESS, None]);
+        assert_eq!(expectations(Rule::Once, 0), [REFUSE; 3]);
+        assert_eq!(expectations(Rule::Once, 1), [None; 3]);
     }
 
     #[test]
     fn a_heartbeat_of_the_previous_epoch_is_valid_only_with_assigned_partitions() {
         let claiming = |index| Rule::Heartbeat { claims: Some([(Uuid::nil(), index)].into()) };
-        assert_eq!(duties(claiming(0), 0), [REFUSE, None, None]);
-        assert_eq!(duties(claiming(1), 0), [REFUSE, REFUSE, None]);
-        assert_eq!(duties(Rule::Heartbeat { claims: None }, 0), [REFUSE, REFUSE, None]);
+        assert_eq!(expectations(claiming(0), 0), [REFUSE, None, None]);
+        assert_eq!(expectations(claiming(1), 0), [REFUSE, REFUSE, None]);
+        assert_eq!(expectations(Rule::Heartbeat { claims: None }, 0), [REFUSE, REFUSE, None]);
     }
 
     #[test]
@@ -148,6 +148,6 @@ mod tests {
         for fence in &fences {
             epochs.accept(fence, link, None);
         }
-        assert_eq!(fences.map(|fence| epochs.duty(&fence, link)), [REFUSE, None, None]);
+        assert_eq!(fences.map(|fence| epochs.expectation(&fence, link)), [REFUSE, None, None]);
     }
 }

@@ -97,7 +97,7 @@ pub fn protection(key: i16, version: i16, request: &dyn Any, broker: usize) -> P
         return for_batch(version, produce).map_or(Protection::Exempt, Protection::Fenced);
     }
 
-    let may_create = |asked: &MetadataRequest| asked.allow_auto_topic_creation;
+    let may_create = |requested: &MetadataRequest| requested.allow_auto_topic_creation;
     let is_by_name =
         |deletion: &DeleteTopicsRequest| deletion.topics.iter().all(|topic| topic.topic_id.is_nil());
     if UNFENCED.iter().any(|api| *api as i16 == key)

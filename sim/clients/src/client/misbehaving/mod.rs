@@ -39,7 +39,7 @@ use kafka_protocol::messages::ApiKey;
 use norn_env::seeded::Stream;
 
 pub(super) use self::epochs::Link;
-use self::epochs::{Duty, Epochs};
+use self::epochs::{Epochs, Expectation};
 use self::fence::{Fence, Holder, Keeper, Protection, Rule};
 use self::outcome::Outcome;
 use crate::check::Route;
@@ -102,7 +102,7 @@ struct Kept {
 /// A request that is sent again.
 pub(super) struct Duplicate {
     of: Kept,
-    duty: Duty,
+    expectation: Expectation,
 }
 
 /// The state of one process of a client. All its connections share it.
@@ -141,7 +141,7 @@ impl Duplicate {
     pub fn breach(&self, frame: &Bytes) -> Option<String> {
         let Kept { sent, outcome, .. } = &self.of;
         let wrong = match Outcome::from_response(sent.key, sent.version, frame) {
-            Some(again) => again.breach(self.duty, outcome)?,
+            Some(again) => again.breach(self.expectation, outcome)?,
             None => "got a response that cannot be decoded".to_owned(),
         };
         let named = self
@@ -183,12 +183,12 @@ impl Misbehaviour {
             return None;
         }
 
-        let with_duty = |(index, kept): (usize, &Kept)| Some((index, self.duty(kept, next)?));
-        let candidates: Vec<_> = self.kept.iter().enumerate().filter_map(with_duty).collect();
+        let with_expectation = |(index, kept): (usize, &Kept)| Some((index, self.expectation(kept, next)?));
+        let candidates: Vec<_> = self.kept.iter().enumerate().filter_map(with_expectation).collect();
         if candidates.is_empty() {
             return None;
         }
-        let (index, duty) = *self.rng.pick(&candidates);
+        let (index, expectation) = *self.rng.pick(&candidates);
         self.next_repeat = next.sent.at + REPEATS_APART;
         // A request that an epoch can fence stays stored, so that it can be tried again in a later epoch or on another broker.
         let of = if self.kept[index].fence.is_some() {
@@ -196,14 +196,14 @@ impl Misbehaviour {
         } else {
             self.kept.swap_remove(index)
         };
-        Some(Duplicate { of, duty })
+        Some(Duplicate { of, expectation })
     }
 
     /// Returns how the broker of `next` must treat a duplicate of `kept`. Returns `None` if the duplicate must not be sent there
     /// now.
-    fn duty(&self, kept: &Kept, next: &Original) -> Option<Duty> {
+    fn expectation(&self, kept: &Kept, next: &Original) -> Option<Expectation> {
         let is_same_broker = kept.sent.link.broker == next.sent.link.broker;
-        let Some(fence) = &kept.fence else { return is_same_broker.then_some(Duty::ChangeNothing) };
+        let Some(fence) = &kept.fence else { return is_same_broker.then_some(Expectation::ChangeNothing) };
         let is_same_keeper =
             matches!(&next.protection, Protection::Fenced(its) if its.keeper == fence.keeper);
         let is_addressed = is_same_broker || is_same_keeper;
@@ -216,7 +216,7 @@ impl Misbehaviour {
                 .exposed
                 .as_ref()
                 .is_some_and(|(holder, epoch)| *holder == fence.holder && *epoch == fence.epoch);
-        self.epochs.duty(fence, next.sent.link).or(is_exposed.then_some(Duty::ChangeNothing))
+        self.epochs.expectation(fence, next.sent.link).or(is_exposed.then_some(Expectation::ChangeNothing))
     }
 
     fn kept_until(&self, holder: &Holder, key: i16) -> Duration {
@@ -340,18 +340,19 @@ mod tests {
     #[test]
     fn a_request_is_repeated_while_it_is_fenced_or_the_checkers_know() {
         let accepted = Outcome { is_accepted: true, ..Outcome::default() };
-        let duty =
-            |client: &mut Misbehaviour, at_s| client.before(&end(2, at_s)).map(|duplicate| duplicate.duty);
+        let expectation = |client: &mut Misbehaviour, at_s| {
+            client.before(&end(2, at_s)).map(|duplicate| duplicate.expectation)
+        };
         let mut client = client();
         client.note(end(1, 1), accepted.clone());
-        assert_eq!(duty(&mut client, 2), None);
+        assert_eq!(expectation(&mut client, 2), None);
 
         client.expose(7, 1);
-        assert_eq!(duty(&mut client, 3), Some(Duty::ChangeNothing));
+        assert_eq!(expectation(&mut client, 3), Some(Expectation::ChangeNothing));
 
         client.note(end(2, 4), accepted);
-        assert_eq!(duty(&mut client, 5), Some(Duty::Refuse { accepted: 2 }));
-        assert_eq!(duty(&mut client, 10), None);
+        assert_eq!(expectation(&mut client, 5), Some(Expectation::Refuse { accepted: 2 }));
+        assert_eq!(expectation(&mut client, 10), None);
     }
 
     #[test]

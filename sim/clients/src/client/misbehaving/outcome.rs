@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ProduceRequest};
 
-use super::epochs::Duty;
+use super::epochs::Expectation;
 use super::fence::{partitions, Partitions};
 use crate::client::first_error::codes;
 use crate::client::wire::decode_response;
-use crate::client::ProduceAnswer;
+use crate::client::ProduceResult;
 
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
@@ -28,10 +28,10 @@ impl Outcome {
         match ApiKey::try_from(key).ok()? {
             ApiKey::Produce => {
                 let response = decode_response::<ProduceRequest>(version, frame.clone()).ok()?;
-                let answers = ProduceAnswer::all(&response);
-                let acked = answers.iter().filter(|answer| answer.error == 0);
-                outcome.offsets = acked.map(|answer| (answer.partition, answer.base_offset)).collect();
-                outcome.is_accepted = outcome.offsets.len() == answers.len();
+                let responses = ProduceResult::all(&response);
+                let acked = responses.iter().filter(|reply| reply.error == 0);
+                outcome.offsets = acked.map(|reply| (reply.partition, reply.base_offset)).collect();
+                outcome.is_accepted = outcome.offsets.len() == responses.len();
             }
             ApiKey::ConsumerGroupHeartbeat => {
                 let response =
@@ -56,9 +56,9 @@ impl Outcome {
 
     /// Describes the violation in this outcome of a duplicate, if there is one. A stale request must be rejected, and no batch
     /// may be appended twice.
-    pub fn breach(&self, duty: Duty, original: &Self) -> Option<String> {
-        match duty {
-            Duty::Refuse { accepted } if self.is_accepted => Some(format!(
+    pub fn breach(&self, expectation: Expectation, original: &Self) -> Option<String> {
+        match expectation {
+            Expectation::Refuse { accepted } if self.is_accepted => Some(format!(
                 "was accepted, although a request with epoch {accepted} had fenced it on this connection"
             )),
             _ => self.offsets.iter().find_map(|(partition, again)| {
@@ -81,10 +81,11 @@ mod tests {
 
     #[test]
     fn a_duplicate_is_refused_or_changes_nothing() {
-        let breaches = |duty| {
-            [Outcome::default(), acked(4), acked(9)].map(|again| again.breach(duty, &acked(4)).is_some())
+        let breaches = |expectation| {
+            [Outcome::default(), acked(4), acked(9)]
+                .map(|again| again.breach(expectation, &acked(4)).is_some())
         };
-        assert_eq!(breaches(Duty::ChangeNothing), [false, false, true]);
-        assert_eq!(breaches(Duty::Refuse { accepted: 2 }), [false, true, true]);
+        assert_eq!(breaches(Expectation::ChangeNothing), [false, false, true]);
+        assert_eq!(breaches(Expectation::Refuse { accepted: 2 }), [false, true, true]);
     }
 }

@@ -86,7 +86,7 @@ impl Exchange {
         (self.token, self.awaited) = match &self.awaited {
             Awaited::Handshake => self.first(),
             Awaited::Challenge(scram) => {
-                let (last, verifier) = scram.answer(&token, &self.login.salted).ok_or_else(unexpected)?;
+                let (last, verifier) = scram.response(&token, &self.login.salted).ok_or_else(unexpected)?;
                 (last, Awaited::Last(verifier))
             }
             Awaited::Last(expected) if *expected == token => {

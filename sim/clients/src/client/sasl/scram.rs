@@ -60,7 +60,7 @@ impl Scram {
 
     /// Returns the client's final message, and the reply expected from a server that has the credential. Returns `None` if the
     /// challenge is malformed.
-    pub fn answer(&self, challenge: &str, salted: &SaltedPasswords) -> Option<(String, String)> {
+    pub fn response(&self, challenge: &str, salted: &SaltedPasswords) -> Option<(String, String)> {
         let field = |name: &str| challenge.split(',').find_map(|field| field.strip_prefix(name));
         let own = &self.own_nonce;
         let servers = field("r=")?.strip_prefix(own.as_str()).filter(|part| !part.is_empty())?;
@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(scram.first(), "n,,n=user,r=rOprNGfwEbeRWgbNEkqO");
         let nonce = "r=rOprNGfwEbeRWgbNEkqO%hvYDpWUa2RaTCAfuxFIlj)hNlF$k0";
         let challenge = format!("{nonce},s=W22ZaJ0SNY7soEsUEjb6gQ==,i=4096");
-        let (last, verifier) = scram.answer(&challenge, &SaltedPasswords::default()).unwrap();
+        let (last, verifier) = scram.response(&challenge, &SaltedPasswords::default()).unwrap();
         assert_eq!(last, format!("c=biws,{nonce},p=dHzbZapWIk4jUhN+Ute9ytag9zjfMHgsqmmiz7AndVQ="));
         assert_eq!(verifier, "v=6rriTRBi23WpRR/wtup+mMhUZUn/dB5nLTJRsjl95G4=");
     }

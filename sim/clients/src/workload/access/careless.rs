@@ -12,7 +12,7 @@ use norn_env::seeded::Stream;
 use norn_env::task::Tasks;
 
 use super::realm::{Flaw, Realm, Token, CONFIGURED_GUEST, FIRST_USER, GUEST_TOPICS, TOOLS_USER};
-use crate::check::{AccessEvent, Claim, Event};
+use crate::check::{AccessEvent, Event, LoginCredentials};
 use crate::client::sasl::{Exchange, Framing, Login, Mechanism, Nonce};
 use crate::client::{topic_name, Access, BareConnection, CallError};
 use crate::workload::actor::Actor;
@@ -102,7 +102,7 @@ impl Attempt {
     }
 
     /// Logs in and records the outcome. Returns whether the broker accepted the login, or `None` without a response.
-    async fn log_in(&mut self, login: Login, claim: Claim) -> Option<bool> {
+    async fn log_in(&mut self, login: Login, credentials: LoginCredentials) -> Option<bool> {
         let is_accepted = match self.connection.log_in(login).await {
             Ok(_) => true,
             Err(CallError::LoginRefused(_)) => false,
@@ -111,7 +111,7 @@ impl Attempt {
         let client = self.client;
         let broker = self.broker;
         let span = self.realm.history.since(self.began);
-        self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
+        self.realm.record(AccessEvent::Login { client, broker, credentials, is_accepted, span });
         Some(is_accepted)
     }
 
@@ -149,7 +149,7 @@ impl Attempt {
                 Login { secret: Realm::password(user, 1), ..self.realm.login(user, mechanism, framing) };
             (login, format!("a wrong password of {user}"))
         };
-        let is_accepted = self.log_in(login, Claim::Invalid(what)).await?;
+        let is_accepted = self.log_in(login, LoginCredentials::Invalid(what)).await?;
         if !is_accepted {
             self.ask(None).await?;
         }
@@ -158,18 +158,19 @@ impl Attempt {
 
     async fn change_nonce(&mut self) -> Option<()> {
         let nonce = *self.rng.pick(&[Nonce::Repeated, Nonce::Other, Nonce::Other, Nonce::Prefixed]);
-        let claim = match nonce {
-            Nonce::Repeated => Claim::Valid(FIRST_USER.to_owned()),
-            _ => Claim::Invalid(format!("a valid proof and the nonce {nonce:?}")),
+        let credentials = match nonce {
+            Nonce::Repeated => LoginCredentials::Valid(FIRST_USER.to_owned()),
+            _ => LoginCredentials::Invalid(format!("a valid proof and the nonce {nonce:?}")),
         };
         let login = self.realm.login(FIRST_USER, *self.rng.pick(&SCRAMS), self.framing());
-        self.log_in(Login { nonce, ..login }, claim).await.map(drop)
+        self.log_in(Login { nonce, ..login }, credentials).await.map(drop)
     }
 
     async fn change_user(&mut self) -> Option<()> {
         let [own, other] = [CONFIGURED_GUEST, TOOLS_USER].map(|user| self.plain(user, Framing::Requests(2)));
         self.connection.log_in(own).await.ok()?;
-        self.log_in(other, Claim::Invalid("another user in a re-authentication".to_owned())).await?;
+        self.log_in(other, LoginCredentials::Invalid("another user in a re-authentication".to_owned()))
+            .await?;
         // If sessions never expire, the broker rejects the re-authentication handshake and the session continues.
         if self.realm.plan.session_ms == 0 {
             return None;
@@ -187,7 +188,7 @@ impl Attempt {
             let token = self.realm.login(CONFIGURED_GUEST, Mechanism::Oauthbearer, framing);
             (token, "another mechanism in a re-authentication")
         };
-        self.log_in(login, Claim::Invalid(what.to_owned())).await.map(drop)
+        self.log_in(login, LoginCredentials::Invalid(what.to_owned())).await.map(drop)
     }
 
     /// Opens a fetch session as a super user, and continues it as a guest.
@@ -207,12 +208,12 @@ impl Attempt {
         let mut guest = access.enter(clock::now() + LOGIN_WITHIN).await.ok()?;
         let next = FetchRequest::default().with_session_id(id).with_session_epoch(1);
         let is_accepted = guest.call(FETCH_BY_NAME, next).await.ok()?.session_id == id;
-        let claim = Claim::Invalid("the fetch session of another user".to_owned());
+        let credentials = LoginCredentials::Invalid("the fetch session of another user".to_owned());
         let span = self.realm.history.since(self.began);
         self.realm.record(AccessEvent::Login {
             client: self.client,
             broker: self.broker,
-            claim,
+            credentials,
             is_accepted,
             span,
         });
@@ -258,7 +259,7 @@ impl Attempt {
 
         let lasts = Duration::from_millis(self.realm.plan.session_ms);
         let login = self.plain(CONFIGURED_GUEST, self.framing());
-        let is_accepted = self.log_in(login, Claim::Valid(CONFIGURED_GUEST.to_owned())).await?;
+        let is_accepted = self.log_in(login, LoginCredentials::Valid(CONFIGURED_GUEST.to_owned())).await?;
         if !is_accepted {
             return None;
         }
@@ -297,8 +298,8 @@ impl Attempt {
             let client = self.client;
             let broker = self.broker;
             let span = self.realm.history.since(self.began);
-            let claim = Claim::Invalid("an expired token".to_owned());
-            self.realm.record(AccessEvent::Login { client, broker, claim, is_accepted: true, span });
+            let credentials = LoginCredentials::Invalid("an expired token".to_owned());
+            self.realm.record(AccessEvent::Login { client, broker, credentials, is_accepted: true, span });
         }
         self.outstay(Duration::from_millis(left_ms.max(0) as u64)).await
     }

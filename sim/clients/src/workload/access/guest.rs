@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::questions::{Ask, LIMITS};
 use super::realm::{Realm, Token, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, GUEST_TOPICS, STORED_GUESTS};
-use crate::check::{AccessEvent, Claim, Question, Resource, Span};
+use crate::check::{AccessEvent, LoginCredentials, Question, Resource, Span};
 use crate::client::sasl::{Framing, Login, Mechanism};
 use crate::client::{CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, NO_AUTO_CREATE};
 use crate::workload::actor::Actor;
@@ -49,18 +49,21 @@ pub async fn run(actor: &mut Actor, realm: &Realm) {
 }
 
 /// A login that may or may not be valid at this moment.
-fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
+fn draw_login(own: &Cluster, realm: &Realm) -> (Login, LoginCredentials) {
     let rng = own.rng();
     let framing = *rng.pick(&Framing::ALL);
     match rng.below(10) {
         0..2 => (
             realm.login(CONFIGURED_GUEST, Mechanism::Plain, framing),
-            Claim::Valid(CONFIGURED_GUEST.to_owned()),
+            LoginCredentials::Valid(CONFIGURED_GUEST.to_owned()),
         ),
         2..5 => {
             let newest = realm.plan.provider.newest_key(realm.history.now());
             let key = if rng.chance(0.6) { newest } else { rng.below(newest as u64 + 1) as usize };
-            (realm.login_with(&Token::lasting(CONFIGURED_GUEST, key), framing), Claim::Token { key })
+            (
+                realm.login_with(&Token::lasting(CONFIGURED_GUEST, key), framing),
+                LoginCredentials::Token { key },
+            )
         }
         _ => {
             let (user, scram) = *rng.pick(&STORED_GUESTS);
@@ -68,7 +71,7 @@ fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
             // With PLAIN the broker derives the key, which takes time.
             let login = realm.login(user, if rng.chance(0.15) { Mechanism::Plain } else { scram }, framing);
             let secret = Realm::password(user, password);
-            (Login { secret, ..login }, Claim::Stored { user: user.to_owned(), password })
+            (Login { secret, ..login }, LoginCredentials::Stored { user: user.to_owned(), password })
         }
     }
 }
@@ -76,9 +79,9 @@ fn draw_login(own: &Cluster, realm: &Realm) -> (Login, Claim) {
 impl<'a> Visit<'a> {
     /// Logs in at the broker with this index, and records the outcome.
     async fn begin(own: &Cluster, realm: &'a Realm, broker: usize) -> Option<Self> {
-        let (login, claim) = draw_login(own, realm);
+        let (login, credentials) = draw_login(own, realm);
         let user = login.user.clone();
-        let is_stored = matches!(claim, Claim::Stored { .. });
+        let is_stored = matches!(credentials, LoginCredentials::Stored { .. });
         let mut cluster = own.logged_in_as(login, realm.history.clone());
         let sent = realm.history.now();
         let connected = cluster.connect(*own.bootstrap().get(broker)?).await;
@@ -86,7 +89,7 @@ impl<'a> Visit<'a> {
             let client = own.client();
             let is_accepted = connected.is_ok();
             let span = realm.history.since(sent);
-            realm.record(AccessEvent::Login { client, broker, claim, is_accepted, span });
+            realm.record(AccessEvent::Login { client, broker, credentials, is_accepted, span });
         }
         Some(Self { realm, cluster, connection: connected.ok()?, user, is_stored })
     }
@@ -121,7 +124,7 @@ impl<'a> Visit<'a> {
         for _ in 0..rng.range(4..20) {
             let request = fetcher.request(&want, FetchLimits { max_wait_ms: 400, ..LIMITS });
             let pending = self.connection.send_at(version, &request).await.ok()?;
-            let (response, span) = pending.answer(self.cluster.deadline()).await.ok()?;
+            let (response, span) = pending.response(self.cluster.deadline()).await.ok()?;
             let is_in_session = request.session_epoch > 0 && response.error_code == 0;
             let parts = fetcher.take(response).ok()?;
             for ((topic, _), from) in &mut want {

@@ -16,7 +16,7 @@ use crate::check::{AccessEvent, Event, History, Quota, Route, Rule, Subject};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
     encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    ProduceAnswer, ACKS_ALL, NO_AUTO_CREATE,
+    ProduceResult, ACKS_ALL, NO_AUTO_CREATE,
 };
 use crate::workload::requests::TIMEOUT_MS;
 
@@ -56,7 +56,7 @@ pub async fn revoke_during_poll(realm: &Realm, cluster: &mut Cluster) -> Option<
 
     let sent = realm.history.now();
     let news = produce(realm, cluster, &admin, (topic, topic_id), 0).await?;
-    let (response, _) = poll.answer(guest.deadline()).await.ok()?;
+    let (response, _) = poll.response(guest.deadline()).await.ok()?;
     if response.responses.first()?.partitions.first()?.high_watermark > news {
         let client = cluster.client();
         realm.record(AccessEvent::Served { client, broker, session_end, span: realm.history.since(sent) });
@@ -93,7 +93,7 @@ pub async fn lift_during_pause(
     }
 
     let allowed = realm.history.now() - sent;
-    paused.answer(debtor.deadline()).await.ok()?;
+    paused.response(debtor.deadline()).await.ok()?;
     realm.history.record(Event::Late {
         client: cluster.client(),
         what: "a request whose quota was lifted".to_owned(),
@@ -117,6 +117,6 @@ async fn produce(
     let batch = encode_batch(&BatchSpec { padding, ..record });
     let request = |version| produce_request(version, ACKS_ALL, TIMEOUT_MS, topic, vec![(0, batch)]);
     let (response, _) = cluster.call(leader, 3, request).await.ok()?;
-    let answer = ProduceAnswer::all(&response).pop()?;
-    (answer.error == 0).then_some(answer.base_offset)
+    let reply = ProduceResult::all(&response).pop()?;
+    (reply.error == 0).then_some(reply.base_offset)
 }

@@ -11,7 +11,7 @@ use uuid::Uuid;
 use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
     encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    ProduceAnswer, ACKS_ALL, ANY_VERSION,
+    ProduceResult, ACKS_ALL, ANY_VERSION,
 };
 use crate::workload::errors::*;
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
@@ -167,7 +167,7 @@ async fn produce(cluster: &mut Cluster, to: &Connection, topic: &str, id: Uuid) 
     let batch = encode_batch(&BatchSpec::single(first));
     let request = |version| produce_request(version, ACKS_ALL, TIMEOUT_MS, (topic, id), vec![(0, batch)]);
     let (response, span) = cluster.call(to, 3, request).await.ok()?;
-    let error = ProduceAnswer::all(&response).first()?.error;
+    let error = ProduceResult::all(&response).first()?.error;
     if error == TOPIC_AUTHORIZATION_FAILED {
         let tp = TopicPartition::new(&topic.into(), 0);
         cluster.history().record(Event::Rejected { tp, first, count: 1, error, at: span.done });

@@ -8,7 +8,7 @@ use norn_env::clock;
 
 use super::changes;
 use super::realm::{Realm, STORED_GUESTS};
-use crate::check::{AccessEvent, Claim, Rule};
+use crate::check::{AccessEvent, LoginCredentials, Rule};
 use crate::client::sasl::{Exchange, Framing};
 use crate::client::{Access, BareConnection, Cluster, Connection};
 
@@ -41,11 +41,11 @@ pub async fn replace_credential(realm: &Realm, cluster: &mut Cluster, admin: &Co
         set_password(realm, cluster, admin, user, Some(1)).await?;
         let sent = realm.history.now();
         clock::timeout_at(cluster.deadline(), guest.log_in(login)).await.ok()?.ok()?;
-        let claim = Claim::Stored { user: user.to_owned(), password: 0 };
+        let credentials = LoginCredentials::Stored { user: user.to_owned(), password: 0 };
         realm.record(AccessEvent::Login {
             client,
             broker,
-            claim,
+            credentials,
             is_accepted: true,
             span: realm.history.since(sent),
         });

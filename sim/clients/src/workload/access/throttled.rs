@@ -15,7 +15,7 @@ use crate::check::{AccessEvent, History, Quota, Rule, Span};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
     decode_batches, encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceAnswer, ACKS_ALL,
+    Fetcher, ProduceResult, ACKS_ALL,
 };
 use crate::workload::actor::Actor;
 use crate::workload::errors::{NOT_LEADER, TOPIC_ALREADY_EXISTS};
@@ -127,7 +127,7 @@ impl<'a> Meter<'a> {
                 produce_request(version, ACKS_ALL, TIMEOUT_MS, (TOPIC, id), vec![(0, batch.clone())])
             };
             let Ok((response, _)) = self.cluster.call(&self.connection, 3, request).await else { break };
-            let [ProduceAnswer { error: 0, base_offset, .. }] = ProduceAnswer::all(&response)[..] else {
+            let [ProduceResult { error: 0, base_offset, .. }] = ProduceResult::all(&response)[..] else {
                 break;
             };
             self.count(batch.len());
@@ -146,7 +146,7 @@ impl<'a> Meter<'a> {
             let from = FetchFrom { topic_id, offset: unread.start, leader_epoch: -1 };
             let request = fetcher.request(&BTreeMap::from([((TOPIC.to_owned(), 0), from)]), APPETITE);
             let pending = self.connection.send_at(version, &request).await.ok()?;
-            let (response, _) = pending.answer(self.cluster.deadline()).await.ok()?;
+            let (response, _) = pending.response(self.cluster.deadline()).await.ok()?;
             let part = fetcher.take(response).ok()?.pop();
             self.count(part.as_ref().map_or(0, |part| part.records.len()));
             match part {

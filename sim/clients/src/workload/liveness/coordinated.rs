@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 use super::session::{Failure, Session, FETCH_WAIT_MS};
 use super::{REBALANCE_TIMEOUT, SHARE_GROUP};
 use crate::check::{AckType, TopicPartition};
-use crate::client::{topic_name, Compression, Connection, ProduceAnswer, Sequenced, TxnBatch};
+use crate::client::{topic_name, Compression, Connection, ProduceResult, Sequenced, TxnBatch};
 use crate::workload::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
 use crate::workload::scenarios::groups::{commit_request, group_id};
 use crate::workload::txn::requests::Identity;
@@ -106,11 +106,11 @@ pub(super) async fn transact(session: &mut Session, tp: &TopicPartition) -> Resu
     let batch = batch.encode(Sequenced { id: producer.producer_id, epoch: producer.epoch, base: 0 });
     let (leader, topic_id) = session.leader(tp).await?;
     let produce = |version| producer.produce(version, tp, topic_id, &batch);
-    let produced = session.call(&leader, produce, |response| ProduceAnswer::all(response)[0].error).await?;
+    let produced = session.call(&leader, produce, |response| ProduceResult::all(response)[0].error).await?;
 
     let commits = true;
     session.call(&coordinator, |_| producer.end(commits), |response| response.error_code).await?;
-    session.fetch_committed(tp, ProduceAnswer::all(&produced)[0].base_offset).await
+    session.fetch_committed(tp, ProduceResult::all(&produced)[0].base_offset).await
 }
 
 /// Joins the share group, and accepts the records that it gets in a new session.

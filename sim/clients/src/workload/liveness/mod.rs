@@ -14,8 +14,8 @@
 
 mod coordinated;
 mod session;
-pub mod stale_answers;
 pub mod stale_leader;
+pub mod stale_responses;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -17,7 +17,7 @@ use crate::broker_name;
 use crate::check::{Content, TopicPartition};
 use crate::client::{
     encode_keyed, produce_request, BatchSpec, CallError, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceAnswer, ACKS_ALL, ANY_VERSION, NO_AUTO_CREATE,
+    Fetcher, ProduceResult, ACKS_ALL, ANY_VERSION, NO_AUTO_CREATE,
 };
 use crate::workload::errors::{LEADER_NOT_AVAILABLE, TOPIC_ALREADY_EXISTS};
 use crate::workload::requests;
@@ -86,7 +86,7 @@ impl fmt::Display for Failure {
 pub(super) struct Session {
     pub cluster: Cluster,
     /// The position among the bootstrap addresses of the broker that answers lookups.
-    asked: usize,
+    requested: usize,
     known_topics: BTreeSet<Arc<str>>,
     pub coordinator: Option<Arc<Connection>>,
     pub member_id: StrBytes,
@@ -101,10 +101,10 @@ pub(super) struct Session {
 
 impl Session {
     pub fn new(bootstrap: Vec<SocketAddr>, request_timeout: Duration, rng: Stream) -> Self {
-        let asked = rng.below(bootstrap.len() as u64) as usize;
+        let requested = rng.below(bootstrap.len() as u64) as usize;
         Self {
             cluster: common::client("liveness", &bootstrap, request_timeout.as_millis() as u64, rng),
-            asked,
+            requested,
             known_topics: BTreeSet::new(),
             coordinator: None,
             member_id: StrBytes::default(),
@@ -122,7 +122,7 @@ impl Session {
         for topic in std::mem::take(&mut self.known_topics) {
             self.cluster.forget(&topic);
         }
-        self.asked = (self.asked + 1) % self.cluster.bootstrap().len();
+        self.requested = (self.requested + 1) % self.cluster.bootstrap().len();
     }
 
     pub fn next_number(&mut self) -> u64 {
@@ -130,8 +130,8 @@ impl Session {
         self.counter
     }
 
-    fn asked_address(&self) -> SocketAddr {
-        self.cluster.bootstrap()[self.asked]
+    fn requested_address(&self) -> SocketAddr {
+        self.cluster.bootstrap()[self.requested]
     }
 
     fn address_of(&self, connection: &Connection) -> Option<SocketAddr> {
@@ -166,11 +166,11 @@ impl Session {
 
     /// The connection to the partition's leader, and the topic's id.
     pub async fn leader(&mut self, tp: &TopicPartition) -> Result<(Arc<Connection>, Uuid), Failure> {
-        let asked = self.asked_address();
-        let failure = |cause| Failure::for_lookup("the leader", asked, cause);
+        let requested = self.requested_address();
+        let failure = |cause| Failure::for_lookup("the leader", requested, cause);
         if self.cluster.topic(&tp.topic).is_none() {
             self.known_topics.insert(tp.topic.clone());
-            let connection = self.connect(asked).await?;
+            let connection = self.connect(requested).await?;
             match self.cluster.refresh_from(&connection, &tp.topic, NO_AUTO_CREATE).await {
                 Ok(0) => {}
                 Ok(error) => return Err(failure(Cause::ErrorCode(error))),
@@ -196,10 +196,10 @@ impl Session {
         }
 
         // The lookup uses any open connection.
-        let asked = self.asked_address();
+        let requested = self.requested_address();
         self.cluster.hang_up();
-        self.connect(asked).await?;
-        let failure = |cause| Failure::for_lookup("the coordinator", asked, cause);
+        self.connect(requested).await?;
+        let failure = |cause| Failure::for_lookup("the coordinator", requested, cause);
         let address = match self.cluster.find_coordinator(key_type, key, ANY_VERSION).await {
             Ok(Some(address)) => address,
             Ok(None) => return Err(failure(Cause::NoResponse(CallError::Lost))),
@@ -240,8 +240,8 @@ impl Session {
         let batches = vec![(tp.partition, batch)];
         let request =
             |version| produce_request(version, acks, BROKER_TIMEOUT_MS, (&tp.topic, topic_id), batches);
-        let response = self.call(broker, request, |response| ProduceAnswer::all(response)[0].error).await?;
-        let base_offset = ProduceAnswer::all(&response)[0].base_offset;
+        let response = self.call(broker, request, |response| ProduceResult::all(response)[0].error).await?;
+        let base_offset = ProduceResult::all(&response)[0].base_offset;
         self.last_offset = Some(base_offset + i64::from(RECORDS) - 1);
         Ok(base_offset)
     }
@@ -301,7 +301,7 @@ impl Session {
 
     /// Creates the topic, unless an earlier attempt has.
     pub async fn create(&mut self, topic: CreatableTopic) -> Result<(), Failure> {
-        let broker = self.connect(self.asked_address()).await?;
+        let broker = self.connect(self.requested_address()).await?;
         let request = requests::create(topic).with_timeout_ms(self.change_timeout_ms);
         match self.call(&broker, |_| request, |response| response.topics[0].error_code).await {
             Err(failure) if failure.error_code() != Some(TOPIC_ALREADY_EXISTS) => Err(failure),
@@ -320,7 +320,7 @@ impl Session {
 
         // A deletion that times out may still take effect, so the name is not used again.
         self.topics_deleted += 1;
-        let broker = self.connect(self.asked_address()).await?;
+        let broker = self.connect(self.requested_address()).await?;
         let timeout_ms = self.change_timeout_ms;
         let request = |version| requests::delete(version, &[&name]).with_timeout_ms(timeout_ms);
         self.call(&broker, request, |response| response.responses[0].error_code).await?;

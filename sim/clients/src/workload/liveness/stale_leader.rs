@@ -1,7 +1,7 @@
 //! Sends a record with `acks=1` to a former leader that is still isolated.
 //!
 //! The other clients of the phase use `acks=all` and follow the metadata, so they never tempt it to acknowledge. The invariant
-//! `isolated-leader` judges the broker's answer.
+//! `isolated-leader` judges the broker's response.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -20,6 +20,6 @@ pub async fn produce(
     rng: Stream,
 ) {
     let mut session = Session::new(healthy, request_timeout, rng);
-    let answer = session.produce_with_acks_one(former_leader, &tp).await;
-    tracing::debug!(target: "norn_sim::liveness", "the former leader at {former_leader} returned {answer:?}");
+    let response = session.produce_with_acks_one(former_leader, &tp).await;
+    tracing::debug!(target: "norn_sim::liveness", "the former leader at {former_leader} returned {response:?}");
 }

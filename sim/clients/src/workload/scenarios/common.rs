@@ -11,7 +11,7 @@ use norn_env::seeded::Stream;
 
 use crate::check::{History, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, ProduceAnswer,
+    encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, ProduceResult,
     VersionChoice,
 };
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
@@ -67,7 +67,7 @@ pub async fn produce(cluster: &mut Cluster, to: (&str, i32), acks: i16, timeout_
         let request = |version| produce_request(version, acks, timeout_ms, (topic, id), batches);
         let answered = cluster.call(&connection, 7, request).await;
         if answered
-            .is_ok_and(|(response, _)| ProduceAnswer::all(&response).iter().any(|answer| answer.error == 0))
+            .is_ok_and(|(response, _)| ProduceResult::all(&response).iter().any(|reply| reply.error == 0))
         {
             return;
         }

@@ -44,8 +44,9 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
     let active = 2;
     let interval = session.duration("log.retention.check.interval.ms").await?;
     session.set(CLUSTER, "producer.id.expiration.ms", Some(&LIFETIME.as_millis().to_string())).await?;
-    let asked = TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
-    let request = DescribeProducersRequest::default().with_topics(vec![asked]);
+    let requested =
+        TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
+    let request = DescribeProducersRequest::default().with_topics(vec![requested]);
     produce(session, None, sequenced(idle, 0, 0)).await?;
 
     let used = clock::now();
@@ -77,11 +78,12 @@ pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     commit(session, None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
 
     let used = clock::now();
-    let asked = OffsetFetchRequestTopic::default()
+    let requested = OffsetFetchRequestTopic::default()
         .with_name(topic_name(&session.name))
         .with_partition_indexes(vec![0, 1]);
-    let request =
-        OffsetFetchRequest::default().with_group_id(group_id(&session.name)).with_topics(Some(vec![asked]));
+    let request = OffsetFetchRequest::default()
+        .with_group_id(group_id(&session.name))
+        .with_topics(Some(vec![requested]));
     while clock::now() - used < OFFSET_WATCHED_FOR {
         clock::sleep(POLL_INTERVAL).await;
         let response = session.expect(None, (5, request.clone()), |r| r.error_code).await?;

@@ -77,9 +77,9 @@ async fn fetch(
     let request = Fetcher::without_sessions(VERSION).request(&wanted, limits).with_rack_id(rack.clone());
     let connection = session.cluster.broker(node.0).await?;
     let (response, span) =
-        connection.send_at(VERSION, &request).await?.answer(session.cluster.deadline()).await?;
+        connection.send_at(VERSION, &request).await?.response(session.cluster.deadline()).await?;
     let took = span.done - span.sent;
     ensure(took < WAIT / 2, format!("node {} answers a consumer with a rack after {took:?}", node.0))?;
-    let answer = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
-    answer.ok_or_else(|| Stop::Wrong("a fetch response lacks the requested partition".to_owned()))
+    let reply = response.responses.into_iter().flat_map(|topic| topic.partitions).next();
+    reply.ok_or_else(|| Stop::Wrong("a fetch response lacks the requested partition".to_owned()))
 }

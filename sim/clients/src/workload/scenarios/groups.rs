@@ -194,5 +194,5 @@ async fn rebalance(
     session.expect(Some(RebalanceInProgress), (2, heartbeat), |r| r.error_code).await?;
     let again = join(&session.name).with_member_id(leader.member_id.clone());
     let leader = session.expect(None, (3, again), |r| r.error_code).await?;
-    Ok((leader, pending.answer(other.deadline()).await?.0))
+    Ok((leader, pending.response(other.deadline()).await?.0))
 }

@@ -97,7 +97,7 @@ impl Session {
     ) -> Result<R::Response, CallError> {
         let connection = self.cluster.connect(self.address()).await?;
         let pending = connection.send_at(version, request).await?;
-        Ok(pending.answer(self.cluster.deadline()).await?.0)
+        Ok(pending.response(self.cluster.deadline()).await?.0)
     }
 
     /// Sends a request, whose response must have the `expected` error, or none. `code` finds it in the response.

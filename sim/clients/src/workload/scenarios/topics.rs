@@ -27,10 +27,11 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         (UnknownTopicOrPartition, &name, 2),
         (UnknownTopicOrPartition, "never", 0),
     ] {
-        let asked = TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![partition]);
+        let requested =
+            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![partition]);
         let request = ElectLeadersRequest::default()
             .with_election_type(UNCLEAN_ELECTION)
-            .with_topic_partitions(Some(vec![asked]));
+            .with_topic_partitions(Some(vec![requested]));
         session
             .expect(Some(error), (2, request), |r| {
                 r.replica_election_results[0].partition_result[0].error_code

@@ -137,19 +137,19 @@ impl Group {
             if self.is_in_step { None } else { Some(self.ids.keys().map(|name| topic_name(name)).collect()) };
         let request = self.heartbeat(self.epoch).with_subscribed_topic_names(topics);
         self.is_in_step = false;
-        let answer = self.ask(actor, request, &EVICTED, |response| response.error_code).await;
-        if answer.as_ref().is_err_and(|error| EVICTED.iter().any(|evicted| evicted.code() == *error)) {
+        let reply = self.ask(actor, request, &EVICTED, |response| response.error_code).await;
+        if reply.as_ref().is_err_and(|error| EVICTED.iter().any(|evicted| evicted.code() == *error)) {
             self.forget_membership();
         }
 
-        let response = answer?;
+        let response = reply?;
         self.epoch = response.member_epoch;
         self.is_in_step = true;
         let interval = Duration::from_millis(response.heartbeat_interval_ms.max(0) as u64);
         self.next_heartbeat = actor.history().now() + interval;
         if let Some(assignment) = response.assignment {
             let is_deletion =
-                |event: &Event| matches!(event, Event::DeleteTopicAsked { id, .. } if id.is_nil());
+                |event: &Event| matches!(event, Event::DeleteTopicRequested { id, .. } if id.is_nil());
             self.assigned.clear();
             for topic in assignment.topic_partitions {
                 let id = topic.topic_id;

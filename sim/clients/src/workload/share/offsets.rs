@@ -30,8 +30,9 @@ enum ResetKind {
 
 /// The stored start offsets of the group.
 pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<TopicPartition, i64>, i16> {
-    let asked = DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
-    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![asked]);
+    let requested =
+        DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
+    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![requested]);
     let response = group
         .ask(actor, request, &[GroupIdNotFound], |response| {
             first_error(response.groups.iter().map(|group| group.error_code))
@@ -76,15 +77,15 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
         group.record(actor, tp, ShareEvent::ResetSent { reset, to, at: actor.history().now() });
     }
 
-    let answer = match kind {
+    let response = match kind {
         ResetKind::DeleteGroup => delete_group(actor, group).await,
         ResetKind::DeleteOffsets => delete(actor, group, &tp.topic).await,
         ResetKind::AlterOffset => alter(actor, group, tp, to).await,
     };
-    if answer.is_ok() || REFUSALS.iter().any(|refusal| answer == Err(refusal.code())) {
+    if response.is_ok() || REFUSALS.iter().any(|refusal| response == Err(refusal.code())) {
         for tp in &partitions {
             let at = actor.history().now();
-            group.record(actor, tp, ShareEvent::ResetDone { reset, acked: answer.is_ok(), at });
+            group.record(actor, tp, ShareEvent::ResetDone { reset, acked: response.is_ok(), at });
         }
     }
 }
@@ -97,31 +98,31 @@ async fn alter(actor: &mut Actor, group: &mut Group, tp: &TopicPartition, to: i6
         .with_topic_name(topic_name(&tp.topic))
         .with_partitions(vec![partition]);
     let request = AlterShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let answer = group.ask(actor, request, &REFUSALS, |response| {
+    let reply = group.ask(actor, request, &REFUSALS, |response| {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         first_error([response.error_code].into_iter().chain(partitions.map(|part| part.error_code)))
     });
-    answer.await.map(drop)
+    reply.await.map(drop)
 }
 
 async fn delete(actor: &mut Actor, group: &mut Group, topic: &str) -> Result<(), i16> {
     let topic = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(topic));
     let request =
         DeleteShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let answer = group.ask(actor, request, &REFUSALS, |response| {
+    let reply = group.ask(actor, request, &REFUSALS, |response| {
         first_error(
             [response.error_code].into_iter().chain(response.responses.iter().map(|topic| topic.error_code)),
         )
     });
-    answer.await.map(drop)
+    reply.await.map(drop)
 }
 
 async fn delete_group(actor: &mut Actor, group: &mut Group) -> Result<(), i16> {
     let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
-    let answer = group.ask(actor, request, &REFUSALS, |response| {
+    let reply = group.ask(actor, request, &REFUSALS, |response| {
         first_error(response.results.iter().map(|result| result.error_code))
     });
-    answer.await.map(drop)
+    reply.await.map(drop)
 }
 
 fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {

@@ -41,7 +41,7 @@ async fn change(
             let index = rng.below(LASTING.len() as u64) as usize;
             let topic = LASTING[index];
             let count = plan.partitions[index] + 1 + rng.below(GROWTH_MAX as u64) as i32;
-            actor.record(Event::PartitionsAsked { topic: topic.into(), id: Uuid::nil(), count });
+            actor.record(Event::PartitionsRequested { topic: topic.into(), id: Uuid::nil(), count });
             actor.cluster.call(&connection, ANY_VERSION, |_| requests::grow(topic, count)).await.map(drop)
         }
         2 => {

@@ -57,7 +57,7 @@ impl Consumer {
     ) -> Result<Option<End>, CallError> {
         let resubscribes =
             if self.releases_at.is_some() { RESUBSCRIBES_WHILE_REVOKING } else { RESUBSCRIBES };
-        let may_change = actor.works() && !actor.manners.has_steady_groups;
+        let may_change = actor.works() && !actor.misbehaviour.has_steady_groups;
         if may_change && actor.cluster.rng().chance(resubscribes * self.member.interval.as_secs_f64()) {
             self.member.subscribe(Subscription::draw(actor.cluster.rng()));
         }
@@ -142,8 +142,8 @@ impl Consumer {
     ) -> Result<(), CallError> {
         let number = self.member.number();
         let sent = actor.history().now();
-        let answer = seat.commit(actor, connection, number, &by, WITH_MEMBER_EPOCH, partitions).await?;
-        let Some(error) = answer else { return Ok(()) };
+        let response = seat.commit(actor, connection, number, &by, WITH_MEMBER_EPOCH, partitions).await?;
+        let Some(error) = response else { return Ok(()) };
         let refusal = ResponseError::try_from_code(error);
         if let Some(StaleMemberEpoch | UnknownMemberId | IllegalGeneration | GroupIdNotFound) = refusal {
             self.member.note(actor, MemberStep::Evicted { error }, actor.history().since(sent));

@@ -64,7 +64,7 @@ impl Seat {
 
     /// Whether the membership is to end. After the faults only the goal ends it.
     pub fn is_over(&self, actor: &Actor) -> bool {
-        actor.works() && !actor.manners.has_steady_groups && clock::now() >= self.stays_until
+        actor.works() && !actor.misbehaviour.has_steady_groups && clock::now() >= self.stays_until
     }
 
     pub async fn connect(&mut self, actor: &mut Actor) -> Arc<Connection> {
@@ -94,7 +94,7 @@ impl Seat {
         }
         let pause = Duration::from_millis(actor.cluster.rng().below(COMMITS_WITHIN_MS));
         self.next_commit = clock::now() + if actor.works() { pause } else { GOAL_POLL_INTERVAL };
-        if !actor.manners.has_steady_groups && actor.cluster.rng().chance(STALLS) {
+        if !actor.misbehaviour.has_steady_groups && actor.cluster.rng().chance(STALLS) {
             actor.rest(Duration::from_millis(self.plan.session_ms as u64).mul_f64(1.5)).await;
         }
         true

@@ -36,7 +36,7 @@ pub enum To {
 }
 
 /// A response without an error. `span` is that of the last attempt.
-pub struct Answer<T> {
+pub struct TimedResponse<T> {
     pub response: T,
     pub span: Span,
     pub broker: usize,
@@ -62,7 +62,7 @@ impl Caller {
         attempts: u32,
         versions: RangeInclusive<i16>,
         build: impl Fn(i16, Uuid) -> R,
-    ) -> Result<Answer<R::Response>, i16> {
+    ) -> Result<TimedResponse<R::Response>, i16> {
         self.was_uncertain = false;
         self.has_stray = false;
         for _ in 0..attempts {
@@ -70,14 +70,14 @@ impl Caller {
             let version = version::<R>(actor, &connection, &versions, topic_id)?;
             let request = build(version, topic_id);
             let answered = match connection.send_at(version, &request).await {
-                Ok(pending) => pending.answer(actor.cluster.deadline()).await.ok(),
+                Ok(pending) => pending.response(actor.cluster.deadline()).await.ok(),
                 Err(_) => None,
             };
             let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| R::error(response));
             if error == 0 {
                 if let Some((response, span)) = answered {
                     actor.cluster.worked();
-                    return Ok(Answer { response, span, broker: connection.broker() });
+                    return Ok(TimedResponse { response, span, broker: connection.broker() });
                 }
             }
             if !fits_version(R::KEY, version, error) {

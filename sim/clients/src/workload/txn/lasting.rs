@@ -62,7 +62,7 @@ pub async fn run(actor: &mut Actor, plan: ProducerPlan) {
     }
 
     // The check is skipped if a fault may have deleted the topic, since that also deletes the offset.
-    if actor.manners.forgetful_from.is_none() {
+    if actor.misbehaviour.forgetful_from.is_none() {
         let mut caller = Caller::default();
         while offsets::fetch(actor, &mut caller, slice::from_ref(&output), true).await.is_none() {
             actor.cluster.pause().await;
@@ -88,7 +88,7 @@ async fn transact(
     }
 
     // During the faults, an unanswered InitProducerId may arrive late and fence the producer.
-    let must_survive = *actor.phase.borrow() < Phase::Chaos && actor.manners.forgetful_from.is_none();
+    let must_survive = *actor.phase.borrow() < Phase::Chaos && actor.misbehaviour.forgetful_from.is_none();
     while actor.works() {
         actor.rest(Duration::from_secs(60)).await;
     }

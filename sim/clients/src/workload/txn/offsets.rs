@@ -23,9 +23,9 @@ pub async fn fetch(
     let to = To::Group(GROUP.into());
     let floor = if is_stable { WITH_STABLE } else { 1 };
     let build = |version, _| fetch_request(version, GROUP, Some(&topics), is_stable);
-    let answer = caller.ask(actor, &to, ALWAYS, floor..=WITH_NAMES, build).await.ok()?;
-    let lookup = Lookup { broker: answer.broker, span: answer.span };
-    let all = offsets_in(&answer.response)?;
+    let response = caller.ask(actor, &to, ALWAYS, floor..=WITH_NAMES, build).await.ok()?;
+    let lookup = Lookup { broker: response.broker, span: response.span };
+    let all = offsets_in(&response.response)?;
     let mut positions = BTreeMap::new();
     for tp in partitions {
         let entry =

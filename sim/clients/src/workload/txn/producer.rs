@@ -13,7 +13,7 @@ use norn_env::clock;
 use super::calls::{version, Caller, To, ALWAYS};
 use super::requests::{Identity, ADD_PARTITIONS_VERSIONS};
 use crate::check::{Lookup, TopicPartition, TxnEvent, TxnRecord};
-use crate::client::{Compression, ProduceAnswer, Sequenced, TxnBatch};
+use crate::client::{Compression, ProduceResult, Sequenced, TxnBatch};
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
 use crate::workload::errors::OUT_OF_ORDER_SEQUENCE;
@@ -111,12 +111,12 @@ impl Producer {
         let request = self.me.init(self.plan.timeout_ms);
         let sent = actor.history().now();
         let floor = if self.me.is_known() { WITH_EPOCH } else { 0 };
-        let asked = self.caller.ask(actor, &to, ALWAYS, floor..=i16::MAX, |_, _| request.clone()).await;
-        let answer = asked.inspect_err(|error| self.note_refused_epoch(actor, *error))?;
+        let requested = self.caller.ask(actor, &to, ALWAYS, floor..=i16::MAX, |_, _| request.clone()).await;
+        let response = requested.inspect_err(|error| self.note_refused_epoch(actor, *error))?;
         if !self.me.is_known() {
-            actor.record_txn(TxnEvent::Initialized { id: self.me.id.clone(), span: answer.span });
+            actor.record_txn(TxnEvent::Initialized { id: self.me.id.clone(), span: response.span });
         }
-        self.take_epoch(actor, answer.response.producer_id.0, answer.response.producer_epoch);
+        self.take_epoch(actor, response.response.producer_id.0, response.response.producer_epoch);
         self.succeeded = sent;
         Ok(true)
     }
@@ -129,7 +129,7 @@ impl Producer {
             Some(ProducerFenced | InvalidProducerEpoch | InvalidProducerIdMapping | InvalidTxnState)
         );
         // Only simulated clients drop responses. Other clients may be talking to a broker without KIP-588.
-        if is_fatal && !self.plan.is_shared && actor.manners.loss_percent > 0 {
+        if is_fatal && !self.plan.is_shared && actor.misbehaviour.loss_percent > 0 {
             let txn = actor.history().next_id();
             let client = actor.cluster.client();
             let span = actor.history().since(self.succeeded);
@@ -154,7 +154,7 @@ impl Producer {
     /// distinguish from its own requests.
     pub fn begin(&mut self, actor: &Actor, exposure: Exposure) -> Txn {
         let may_be_exposed = exposure == Exposure::Possible;
-        let lacks_fence = self.protocol == Protocol::V1 && actor.manners.repeat_percent > 0;
+        let lacks_fence = self.protocol == Protocol::V1 && actor.misbehaviour.repeat_percent > 0;
         if may_be_exposed && lacks_fence && actor.works() && actor.cluster.rng().chance(EXPOSED) {
             self.has_strays = true;
             actor.cluster.expose(self.me.producer_id, self.me.epoch);
@@ -187,8 +187,8 @@ impl Producer {
             let attempts = if actor.works() && actor.cluster.rng().chance(0.2) { 1 } else { ALWAYS };
             let me = &self.me;
             let build = |version, topic_id| me.produce(version, tp, topic_id, &batch);
-            let answer = self.caller.ask(actor, &to, attempts, versions.clone(), build).await?;
-            let offset = ProduceAnswer::all(&answer.response).first().map_or(-1, |part| part.base_offset);
+            let response = self.caller.ask(actor, &to, attempts, versions.clone(), build).await?;
+            let offset = ProduceResult::all(&response.response).first().map_or(-1, |part| part.base_offset);
             let first = TxnRecord { offset, txn: txn.number, index: indexes.start };
             actor.record_txn(TxnEvent::Written { tp: tp.clone(), first, count: indexes.end - indexes.start });
         }
@@ -310,7 +310,7 @@ impl Producer {
 
         let aborted = self.end(actor, txn, false).await;
         if let Ok(pending) = pending {
-            let _ = pending.answer(actor.cluster.deadline()).await;
+            let _ = pending.response(actor.cluster.deadline()).await;
         }
         // The next sequence is unknown.
         self.needs_epoch |= self.protocol == Protocol::V1;

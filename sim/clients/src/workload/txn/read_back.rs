@@ -56,9 +56,9 @@ pub async fn run(actor: &mut Actor) {
 async fn wait_for_end(actor: &mut Actor, caller: &mut Caller, id: Arc<str>, deadline: Instant) {
     let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![text(&id).into()]);
     let to = To::Transactions(id.clone());
-    while let Ok(answer) = caller.ask(actor, &to, ALWAYS, 0..=0, |_, _| request.clone()).await {
+    while let Ok(response) = caller.ask(actor, &to, ALWAYS, 0..=0, |_, _| request.clone()).await {
         let state =
-            answer.response.transaction_states.first().map(|state| state.transaction_state.to_string());
+            response.response.transaction_states.first().map(|state| state.transaction_state.to_string());
         let Some(state) = state.filter(|state| state == "Ongoing" || state.starts_with("Prepare")) else {
             return;
         };

@@ -141,7 +141,7 @@ impl Reader {
         let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
         let request = fetcher.request(&wanted, limits).with_isolation_level(READ_COMMITTED);
         let pending = connection.send_at(fetcher.version(), &request).await.ok()?;
-        let (response, span) = pending.answer(actor.cluster.deadline()).await.ok()?;
+        let (response, span) = pending.response(actor.cluster.deadline()).await.ok()?;
         let mut is_served = true;
         for part in fetcher.take(response).ok()? {
             is_served &= self.take(actor, part, span);

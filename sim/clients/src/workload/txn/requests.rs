@@ -14,7 +14,7 @@ use uuid::Uuid;
 
 use super::calls::Api;
 use crate::check::TopicPartition;
-use crate::client::{produce_request, topic_name, ProduceAnswer, ACKS_ALL};
+use crate::client::{produce_request, topic_name, ProduceResult, ACKS_ALL};
 use crate::workload::commits::{errors_in, Committer};
 use crate::workload::membership::text;
 use crate::workload::txn_plan::Protocol;
@@ -170,7 +170,7 @@ errors! {
     InitProducerIdRequest => |response| response.error_code,
     AddOffsetsToTxnRequest => |response| response.error_code,
     EndTxnRequest => |response| response.error_code,
-    ProduceRequest => |response| first_error(ProduceAnswer::all(response).into_iter().map(|answer| answer.error)),
+    ProduceRequest => |response| first_error(ProduceResult::all(response).into_iter().map(|response| response.error)),
     OffsetFetchRequest => |response| first_error(errors_in(response).into_iter()),
     AddPartitionsToTxnRequest => |response| {
         let parts = response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);

@@ -18,7 +18,7 @@ use super::facts::Facts;
 use super::witness::Seen;
 
 pub const REFUSED: &str = "unsafe-refused";
-pub const ANSWER: &str = "admin-answer";
+pub const RESPONSE: &str = "admin-answer";
 pub const DESCRIPTION: &str = "admin-description";
 pub const EFFECT: &str = "admin-effect";
 
@@ -126,7 +126,7 @@ impl Case {
             } else {
                 let detail =
                     format!("{item} failed with error {code}, but the only valid errors are {errors:?}");
-                self.flaws.push(Flaw { check: ANSWER, detail, is_tolerable: true });
+                self.flaws.push(Flaw { check: RESPONSE, detail, is_tolerable: true });
             }
         }
         code == 0
@@ -174,7 +174,7 @@ impl Case {
     }
 
     /// Requires a result for each item, in their order.
-    pub fn answers_each<T: PartialEq + Debug>(
+    pub fn responds_to_each<T: PartialEq + Debug>(
         &mut self,
         results: impl Iterator<Item = T>,
         items: impl Iterator<Item = T>,
@@ -227,10 +227,10 @@ mod tests {
     #[test]
     fn an_invalid_item_needs_its_error_and_no_disruption_explains_its_acceptance() {
         let error = ErrorCode::InvalidConfig;
-        let answer = |code| flaws(|case| case.expect("a", code, |_| Expected::valid().must(true, error)));
-        assert!(answer(error.code()).is_empty());
-        assert_eq!(answer(0), [(REFUSED, false)]);
-        assert_eq!(answer(ErrorCode::InvalidRequest.code()), [(ANSWER, true)]);
+        let response = |code| flaws(|case| case.expect("a", code, |_| Expected::valid().must(true, error)));
+        assert!(response(error.code()).is_empty());
+        assert_eq!(response(0), [(REFUSED, false)]);
+        assert_eq!(response(ErrorCode::InvalidRequest.code()), [(RESPONSE, true)]);
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
         assert!(flaws(|case| case.expect_success("a", 0)).is_empty());
         assert_eq!(
             flaws(|case| case.expect_success("a", ErrorCode::RequestTimedOut.code())),
-            [(ANSWER, true)]
+            [(RESPONSE, true)]
         );
     }
 

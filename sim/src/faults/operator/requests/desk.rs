@@ -14,7 +14,7 @@ use norn_protocol::types::PartitionId;
 use norn_protocol::versions;
 
 use super::apis::{commands, Api, Needs, OwnGroup};
-use super::case::{Case, Flaw, ANSWER, EFFECT};
+use super::case::{Case, Flaw, EFFECT, RESPONSE};
 use super::draw::{Draw, Notes, Setup};
 use super::facts::Facts;
 use super::witness::Witness;
@@ -186,13 +186,13 @@ impl Desk {
         }
 
         let sent = self.begin(format!("{:?}", served.key), R::NEEDS, host, &draw);
-        let answer = match connection.send_at(version, &request).await {
-            Ok(pending) => pending.answer(self.cluster.deadline()).await,
+        let reply = match connection.send_at(version, &request).await {
+            Ok(pending) => pending.response(self.cluster.deadline()).await,
             Err(error) => Err(error),
         };
-        tracing::debug!(target: "norn_sim::operator", "v{version} {request:?}: {answer:?}");
+        tracing::debug!(target: "norn_sim::operator", "v{version} {request:?}: {reply:?}");
         let mut case = self.open_case(&sent, round);
-        match answer {
+        match reply {
             Ok((response, _)) => request.check(&response, &mut case),
             Err(error) => note_silence(&mut case, &error),
         }
@@ -204,11 +204,11 @@ impl Desk {
         let draw = self.draw(round, 0);
         let command = commands::draw(&draw);
         let sent = self.begin(command.name.to_owned(), Needs::Anything, round.host.clone(), &draw);
-        let answer = call_private(sent.host.address(), &command.body, self.cluster.deadline()).await;
-        tracing::debug!(target: "norn_sim::operator", "{}: {answer:?}", command.body);
+        let response = call_private(sent.host.address(), &command.body, self.cluster.deadline()).await;
+        tracing::debug!(target: "norn_sim::operator", "{}: {response:?}", command.body);
         let mut case = self.open_case(&sent, round);
-        match answer {
-            Ok(answer) => command.check(&answer, &mut case),
+        match response {
+            Ok(response) => command.check(&response, &mut case),
             Err(error) => note_silence(&mut case, &error),
         }
         self.close_case(case, &sent, round, &|| command.body.to_string());
@@ -252,7 +252,7 @@ impl Desk {
         let bound = timing::bound(self.latency, Duration::ZERO);
         if took > bound && sent.needs != Needs::Rebalance {
             let detail = format!("the response took {took:?}, but the limit without a fault is {bound:?}");
-            flaws.push((Flaw { check: ANSWER, detail, is_tolerable: true }, Some(took)));
+            flaws.push((Flaw { check: RESPONSE, detail, is_tolerable: true }, Some(took)));
         }
         for (mut flaw, took) in flaws {
             let Sent { api, version, host, .. } = sent;
@@ -329,6 +329,6 @@ fn note_silence(case: &mut Case, error: &CallError) {
     // A timeout is covered by the check of the response time.
     if *error != CallError::TimedOut {
         let is_tolerable = !matches!(error, CallError::Malformed(_));
-        case.flaws.push(Flaw { check: ANSWER, detail: error.to_string(), is_tolerable });
+        case.flaws.push(Flaw { check: RESPONSE, detail: error.to_string(), is_tolerable });
     }
 }

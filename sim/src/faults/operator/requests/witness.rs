@@ -61,7 +61,7 @@ pub struct Witness {
     members: BTreeMap<u64, Members>,
     producers: BTreeMap<PartitionId, BTreeMap<i64, LastBatch>>,
     /// The host that is currently handling a request.
-    asked: Option<u64>,
+    requested: Option<u64>,
     seen: Seen,
     /// The partition of the coordinator whose core is shown next.
     queried: Option<i32>,
@@ -84,7 +84,7 @@ impl Witness {
 
     /// Begins to record for a request to this host.
     pub fn begin(&mut self, host: u64) {
-        self.asked = Some(host);
+        self.requested = Some(host);
         self.seen = Seen {
             images: vec![self.images.get(&host).cloned().unwrap_or_default()],
             newest: vec![self.newest.clone()],
@@ -94,13 +94,13 @@ impl Witness {
     }
 
     pub fn end(&mut self, aim: Option<PartitionId>) -> Seen {
-        self.asked = None;
+        self.requested = None;
         self.seen.producers = aim.and_then(|id| self.producers.get(&id)).cloned().unwrap_or_default();
         std::mem::take(&mut self.seen)
     }
 
-    fn is_asked(&self) -> bool {
-        self.asked == Some(node::current())
+    fn is_requested(&self) -> bool {
+        self.requested == Some(node::current())
     }
 
     fn observe(&mut self, value: &dyn Any) {
@@ -125,22 +125,22 @@ impl Witness {
             }
         } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref() {
             self.members.insert(node::current(), members.clone());
-            if self.is_asked() {
+            if self.is_requested() {
                 self.seen.members.push(members.clone());
             }
         } else if let Some(query) = value.downcast_ref::<CoordinatorQueried>() {
-            self.queried = self.is_asked().then_some(query.partition);
+            self.queried = self.is_requested().then_some(query.partition);
         }
     }
 
     fn note_image(&mut self, image: &Arc<Image>) {
         self.images.insert(node::current(), image.clone());
-        if self.is_asked() {
+        if self.is_requested() {
             self.seen.images.push(image.clone());
         }
         if image.applied() > self.newest.applied() {
             self.newest = image.clone();
-            if self.asked.is_some() {
+            if self.requested.is_some() {
                 self.seen.newest.push(image.clone());
             }
         }

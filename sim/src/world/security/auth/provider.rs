@@ -55,17 +55,17 @@ impl Provider {
         let mut connections = Tasks::new();
         loop {
             let Ok((stream, _)) = listener.accept().await else { continue };
-            let answer = clock::timeout_at(
+            let response = clock::timeout_at(
                 clock::now() + CONNECTION_LASTS_MAX,
-                self.clone().answer(stream, rng.clone()),
+                self.clone().respond(stream, rng.clone()),
             );
-            connections.spawn("request for keys", answer);
+            connections.spawn("request for keys", response);
             // Reaps the finished tasks, without waiting for the others.
             while let Ok(Some(_)) = clock::timeout_at(clock::now(), connections.join_next()).await {}
         }
     }
 
-    async fn answer(self, stream: Stream, rng: Rng) -> std::io::Result<()> {
+    async fn respond(self, stream: Stream, rng: Rng) -> std::io::Result<()> {
         let (mut reader, mut writer) = stream.split();
         let mut request = BytesMut::new();
         while !request.ends_with(b"\r\n\r\n") {

@@ -20,7 +20,7 @@ use norn_env::{
 use norn_node::{
     controller::{Controller, RequestError},
     security::quotas::{mutate, Account},
-    status::{Board, Rejected},
+    status::{Rejected, SharedStatus},
 };
 use norn_partition::partition::PartitionTable;
 use norn_protocol::{types::TopicId, ErrorCode};
@@ -62,7 +62,7 @@ pub(crate) struct TopicCreator {
     growth: Growth,
     /// The partition count and replication factor of auto-created topics.
     auto_created: (i32, i16),
-    board: Arc<Board>,
+    shared_status: Arc<SharedStatus>,
     started: Instant,
 }
 
@@ -71,7 +71,7 @@ impl TopicCreator {
         controller: Controller,
         tables: watch::Receiver<Arc<PartitionTable>>,
         config: &Config,
-        board: Arc<Board>,
+        shared_status: Arc<SharedStatus>,
     ) -> Self {
         TopicCreator {
             controller,
@@ -82,7 +82,7 @@ impl TopicCreator {
             internal: config.internal_topics(),
             growth: Growth::default(),
             auto_created: config.auto_created(),
-            board,
+            shared_status,
             started: clock::now(),
         }
     }
@@ -277,7 +277,7 @@ impl TopicCreator {
         if let Some(Failure { message, .. }) = failures.find(|failure| of_cluster.contains(&failure.code)) {
             let text =
                 format!("clients wait for an internal or automatic topic that cannot be created: {message}");
-            self.board.rejections.note(kind, text);
+            self.shared_status.rejections.note(kind, text);
         }
     }
 

@@ -16,7 +16,7 @@ use kafka_protocol::{messages::ApiKey, protocol::StrBytes};
 use norn_core::{
     acl::{
         Acls, Agreement, Caller, Decision, Mode, Operation, Principal, Resource, ResourceType,
-        OPERATIONS_NOT_ASKED,
+        OPERATIONS_NOT_REQUESTED,
     },
     controller::Failure,
     metadata::Image,
@@ -252,9 +252,9 @@ impl Access {
     }
 
     /// The authorized operations in a response (KIP-430), if the client has asked for them.
-    pub(in crate::api) fn operations(&self, is_asked: bool, resource: Resource<'_>) -> i32 {
-        if !is_asked {
-            OPERATIONS_NOT_ASKED
+    pub(in crate::api) fn operations(&self, is_requested: bool, resource: Resource<'_>) -> i32 {
+        if !is_requested {
+            OPERATIONS_NOT_REQUESTED
         } else if resource.kind == ResourceType::Cluster && !self.permits(Operation::Describe, resource) {
             0
         } else {

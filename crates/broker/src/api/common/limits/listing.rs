@@ -150,7 +150,7 @@ mod tests {
         norn_env::testing::run(|| async {
             let responder =
                 Responder { key: ApiKey::DescribeGroups, version: 0, correlation: 1, bytes_max: 2500 };
-            let threads = Threads { workers: 1, lanes: 1, disk: Default::default() };
+            let threads = Threads { workers: 1, replication_connections: 1, disk: Default::default() };
             let budgets = Budgets::new(MemoryPlan::new(None, None, threads, 1), []);
             let mut listing = Listing::new(responder, &budgets);
             let mut described = 0;

@@ -21,7 +21,7 @@ pub(in crate::api) fn new_leader(
     if !matches!(error, ErrorCode::NotLeaderOrFollower | ErrorCode::FencedLeaderEpoch) {
         return None;
     }
-    let image = replicas.board.for_clients(replicas.controller.image());
+    let image = replicas.shared_status.for_clients(replicas.controller.image());
     let topic = match name {
         Some(name) => image.topic_by_name(name),
         None => image.topic(id),

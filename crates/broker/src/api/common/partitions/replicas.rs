@@ -9,7 +9,7 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown},
 };
-use norn_node::{budgets::Budgets, controller::Controller, metrics::Metrics, status::Board};
+use norn_node::{budgets::Budgets, controller::Controller, metrics::Metrics, status::SharedStatus};
 use norn_partition::{partition::PartitionTable, remote::RemoteCache};
 use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ pub(crate) struct Replicas {
     pub tables: watch::Receiver<Arc<PartitionTable>>,
     /// The controller's image says where the other partitions are, and which broker leads them.
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub metrics: Arc<Metrics>,
     pub budgets: Budgets,
     /// The cache for records of tiered partitions below their local log start offsets.

@@ -79,7 +79,7 @@ struct Orphan {
 enum State<S> {
     Idle(S),
     /// A request holds the session's lease. Dropping this state also recalls the lease.
-    Lent {
+    InUse {
         recall: ShutdownTrigger,
         returned: Shutdown,
     },
@@ -87,10 +87,10 @@ enum State<S> {
 
 impl<S> State<S> {
     /// Returns the state of a session that a request has leased, and the lease's ends of the recall and return signals.
-    fn lent() -> (Self, Shutdown, ShutdownTrigger) {
+    fn in_use() -> (Self, Shutdown, ShutdownTrigger) {
         let (recall, recalled) = task::shutdown();
         let (returning, returned) = task::shutdown();
-        (State::Lent { recall, returned }, recalled, returning)
+        (State::InUse { recall, returned }, recalled, returning)
     }
 }
 
@@ -148,7 +148,7 @@ impl<S: Kind> Sessions<S> {
         };
         let key = (client.principal().clone(), id);
         let identity = Arc::new(());
-        let (state, recalled, returning) = State::lent();
+        let (state, recalled, returning) = State::in_use();
         let expiry = Self::expire(Arc::downgrade(self), key.clone(), identity.clone());
 
         // Hold the lock while spawning, so that the expiry task cannot look up its entry before the entry exists.
@@ -206,13 +206,13 @@ impl<S: Kind> Sessions<S> {
         let mut entries = self.lock();
         let entry = entries.get_mut(key)?;
         let has_moved = entry.attach(client);
-        if let State::Lent { recall, returned } = &entry.state {
+        if let State::InUse { recall, returned } = &entry.state {
             recall.signal();
             return Some(Err(returned.clone()));
         }
 
-        let (lent, recalled, returning) = State::lent();
-        let State::Idle(mut session) = std::mem::replace(&mut entry.state, lent) else {
+        let (in_use, recalled, returning) = State::in_use();
+        let State::Idle(mut session) = std::mem::replace(&mut entry.state, in_use) else {
             unreachable!("the session is not leased to a request")
         };
         entry.latest = Arc::downgrade(client);
@@ -270,7 +270,7 @@ impl<S: Kind> Entry<S> {
             self.orphan.is_none() || self.connections.is_empty(),
             "an orphaned session must have no connection"
         );
-        if let State::Lent { returned, .. } = &self.state {
+        if let State::InUse { returned, .. } = &self.state {
             assert!(!returned.is_signaled(), "a leased session must have a live lease that will return it");
             assert!(self.orphan.is_none(), "a session in use cannot be evicted");
         }
@@ -294,7 +294,7 @@ impl<S: Kind> Entry<S> {
         let closing = self.connections.first().map(|(_, closing)| closing.clone());
         let session = match &self.state {
             State::Idle(session) => session,
-            State::Lent { returned, .. } => {
+            State::InUse { returned, .. } => {
                 return Some((closing.unwrap_or_else(|| returned.clone()), now + IDLE_MAX))
             }
         };
@@ -397,10 +397,10 @@ mod tests {
             let table = table(2);
             let first = client("a");
             let second = client("a");
-            let stranger = client("b");
+            let unknown_peer = client("b");
             let lease = table.open(&first, 1, Moves::default()).ok().unwrap();
-            assert!(table.take(&stranger, 1).await.is_none() && open(&table, &stranger, 1));
-            table.close(&stranger, 1);
+            assert!(table.take(&unknown_peer, 1).await.is_none() && open(&table, &unknown_peer, 1));
+            table.close(&unknown_peer, 1);
             assert!(!lease.recalled().is_signaled());
             let mut next = Box::pin(table.take(&second, 1));
             assert!(poll!(&mut next).is_pending() && lease.recalled().is_signaled());

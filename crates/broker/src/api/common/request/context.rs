@@ -16,7 +16,7 @@ use norn_node::{
     effective_config::EffectiveConfig,
     metrics::Metrics,
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
-    status::Board,
+    status::SharedStatus,
 };
 use norn_partition::data_dirs::{DataDirs, DirStalls};
 use norn_tier::TierAdmin;
@@ -41,7 +41,7 @@ pub(crate) struct Context {
 
     /// Publishes the metadata image, and takes requests to change it.
     pub controller: Controller,
-    pub board: Arc<Board>,
+    pub shared_status: Arc<SharedStatus>,
     pub problems: Arc<Problems>,
     pub topic_creator: TopicCreator,
     pub replicas: Arc<Replicas>,

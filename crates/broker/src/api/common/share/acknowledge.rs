@@ -13,8 +13,8 @@ use norn_protocol::types::PartitionId;
 use norn_protocol::ErrorCode;
 
 use super::{
-    answers::{Answers, Unconfirmed},
     request::ShareRequest,
+    results::{PartitionResults, Unconfirmed},
     session::Session,
 };
 use crate::api::Yielder;
@@ -42,7 +42,7 @@ pub(in crate::api) async fn acknowledge_all(
     request: &ShareRequest,
     session: &mut Session,
     all: Vec<PartitionAcks>,
-    answers: &mut Answers,
+    responses: &mut PartitionResults,
 ) {
     let deadline = clock::now() + CONFIRM_TIMEOUT;
     let mut yielder = Yielder::default();
@@ -57,8 +57,8 @@ pub(in crate::api) async fn acknowledge_all(
             other => other.map(drop),
         };
         // A request may name a partition twice.
-        let answer = answers.entry(id);
-        answer.unconfirmed = answer.unconfirmed.or(confirmed.err());
+        let response = responses.entry(id);
+        response.unconfirmed = response.unconfirmed.or(confirmed.err());
     }
 }
 

@@ -18,8 +18,8 @@ use norn_partition::remote::WAITING_MAX;
 use norn_protocol::{fetch::Part, ErrorCode};
 
 use super::{
-    answers::Answers,
     request::ShareRequest,
+    results::PartitionResults,
     session::{Session, Slot},
 };
 use crate::api::{common::partitions::sessions::Lease, Yielder};
@@ -62,9 +62,9 @@ impl Loads {
     }
 
     /// Applies the outcome of asking a slot for records.
-    fn update(&mut self, slot: u32, asked: Option<AcquireOutcome>) {
+    fn update(&mut self, slot: u32, requested: Option<AcquireOutcome>) {
         self.deferred.remove(&slot);
-        match asked {
+        match requested {
             Some(AcquireOutcome::Uncached) if self.may_load(slot) => {
                 self.loading.insert(slot);
             }
@@ -89,11 +89,11 @@ impl Loads {
 
 pub(in crate::api) struct LongPoll<'a> {
     request: &'a ShareRequest,
-    answers: &'a mut Answers,
+    responses: &'a mut PartitionResults,
     /// The remaining capacity of the response.
     want: Want,
     deadline: Instant,
-    asked: BTreeMap<u32, AcquireOutcome>,
+    requested: BTreeMap<u32, AcquireOutcome>,
     loads: Loads,
     /// Whether the response has records, or an error that the client has not seen yet.
     is_due: bool,
@@ -107,7 +107,7 @@ pub(in crate::api) struct LongPoll<'a> {
 impl<'a> LongPoll<'a> {
     pub fn new(
         request: &'a ShareRequest,
-        answers: &'a mut Answers,
+        responses: &'a mut PartitionResults,
         session: &Lease<Session>,
         want: Want,
         deadline: Instant,
@@ -116,10 +116,10 @@ impl<'a> LongPoll<'a> {
         let recalled = session.recalled();
         LongPoll {
             request,
-            answers,
+            responses,
             want,
             deadline,
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             loads: Loads::default(),
             is_due: false,
             closing,
@@ -164,7 +164,8 @@ impl<'a> LongPoll<'a> {
                 continue;
             }
 
-            let is_postponed = self.asked.values().any(|asked| *asked == AcquireOutcome::Postponed);
+            let is_postponed =
+                self.requested.values().any(|requested| *requested == AcquireOutcome::Postponed);
             let until = self.deadline + if is_postponed { POSTPONED_MAX } else { Duration::ZERO };
             // New records may never arrive, so that wait is idle. But the write that a postponed delivery waits for must
             // complete.
@@ -187,7 +188,7 @@ impl<'a> LongPoll<'a> {
         if !self.want.at_least_one_batch {
             session.turn = None;
         }
-        session.end_poll(self.want.settings, self.asked.into_keys());
+        session.end_poll(self.want.settings, self.requested.into_keys());
     }
 
     /// Waits for the member's quota, and returns whether the member may get records. Throttling after a delivery would keep the
@@ -234,8 +235,8 @@ impl<'a> LongPoll<'a> {
     fn short_slots(&self) -> Vec<u32> {
         let mut slots = vec![];
         let mut bytes = 0;
-        for (slot, asked) in &self.asked {
-            if let AcquireOutcome::Short(its) = asked {
+        for (slot, requested) in &self.requested {
+            if let AcquireOutcome::Short(its) = requested {
                 slots.push(*slot);
                 bytes += its;
             }
@@ -254,16 +255,16 @@ impl<'a> LongPoll<'a> {
             yielder.tick().await;
             self.want.may_load = self.loads.may_load(waker.slot);
             let offer = self.ask(slot, &waker).await;
-            let asked = self.take(slot, offer);
-            self.loads.update(waker.slot, asked);
-            if asked == Some(AcquireOutcome::Apart) {
+            let requested = self.take(slot, offer);
+            self.loads.update(waker.slot, requested);
+            if requested == Some(AcquireOutcome::Apart) {
                 // Otherwise a busy partition could come first in each response.
                 session.begin_with(waker.slot);
                 self.want.records_max = 0;
             }
-            match asked {
-                Some(asked) => self.asked.insert(waker.slot, asked),
-                None => self.asked.remove(&waker.slot),
+            match requested {
+                Some(requested) => self.requested.insert(waker.slot, requested),
+                None => self.requested.remove(&waker.slot),
             };
         }
     }
@@ -294,10 +295,10 @@ impl<'a> LongPoll<'a> {
         slot.link.insert(link).acquire(self.want, deadline).await
     }
 
-    /// Adds a share-partition's answer (records or an error) to the response.
+    /// Adds a share-partition's response (records or an error) to the response.
     fn take(&mut self, slot: &mut Slot, offer: Result<Offer, ErrorCode>) -> Option<AcquireOutcome> {
         let reported = std::mem::replace(&mut slot.reported, offer.as_ref().err().copied());
-        self.answers.clear_error(slot.id);
+        self.responses.clear_error(slot.id);
         match offer {
             Ok(Offer::Nothing) => None,
             Ok(Offer::Postponed) => Some(AcquireOutcome::Postponed),
@@ -315,11 +316,11 @@ impl<'a> LongPoll<'a> {
                 self.is_due = true;
                 let until = clock::now() + self.want.settings.share_record_lock_duration;
                 slot.locked_until = slot.locked_until.max(Some(until));
-                self.answers.entry(slot.id).delivery = delivery;
+                self.responses.entry(slot.id).delivery = delivery;
                 Some(AcquireOutcome::Delivered)
             }
             Err(error) => {
-                self.answers.entry(slot.id).error = Some(error);
+                self.responses.entry(slot.id).error = Some(error);
                 self.is_due |= reported != Some(error);
                 self.deadline = self.deadline.min(clock::now() + ERROR_PAUSE);
                 Some(AcquireOutcome::Failed)
@@ -354,14 +355,14 @@ mod tests {
 
     #[test]
     fn a_partition_that_no_longer_needs_a_load_lets_another_one_load() {
-        for asked in [
+        for requested in [
             None,
             Some(AcquireOutcome::Delivered),
             Some(AcquireOutcome::Failed),
             Some(AcquireOutcome::Short(0)),
         ] {
             let mut loads = full();
-            loads.update(0, asked);
+            loads.update(0, requested);
             assert!(loads.may_load(DEFERRED));
 
             loads.update(DEFERRED, Some(AcquireOutcome::Uncached));

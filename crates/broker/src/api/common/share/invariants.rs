@@ -4,20 +4,20 @@ use norn_coordinators::share::Want;
 use norn_core::share::count;
 use norn_protocol::fetch::Part;
 
-use super::answers::TopicAnswers;
+use super::results::TopicResults;
 
 /// Checks the records of a response against the limits of its request.
-pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicAnswers]) {
+pub(in crate::api) fn check_deliveries(want: &Want, topics: &[TopicResults]) {
     let mut partitions = 0;
     let mut records = 0;
     let mut bytes = 0;
     let mut largest = 0;
     let mut is_apart = false;
-    for (_, answer) in topics.iter().flat_map(|(_, answers)| answers) {
-        let delivery = &answer.delivery;
+    for (_, response) in topics.iter().flat_map(|(_, responses)| responses) {
+        let delivery = &response.delivery;
         let acquired: usize = delivery.acquired.iter().map(|(offsets, _)| count(offsets)).sum();
         assert!(
-            acquired == 0 || answer.error.is_none(),
+            acquired == 0 || response.error.is_none(),
             "a partition with acquired records must not have an error"
         );
         partitions += usize::from(acquired > 0);

@@ -2,8 +2,8 @@
 
 pub(in crate::api) mod acknowledge;
 pub(in crate::api) mod acquire;
-pub(in crate::api) mod answers;
 pub(in crate::api) mod invariants;
 pub(in crate::api) mod request;
+pub(in crate::api) mod results;
 pub(in crate::api) mod session;
 pub(in crate::api) mod sessions;

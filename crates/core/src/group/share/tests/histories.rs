@@ -80,18 +80,18 @@ impl World {
 
     fn receive(&mut self, loses: bool) {
         for (slot, response) in std::mem::take(&mut self.rig.replies) {
-            let Response::Share(ShareResponse::Heartbeat(answer)) = response else {
+            let Response::Share(ShareResponse::Heartbeat(reply)) = response else {
                 assert!(self.commands.remove(&slot));
                 continue;
             };
             let client = self.clients.iter_mut().find(|client| client.pending == Some(slot)).unwrap();
             client.pending = None;
-            match answer.map_err(|refusal| refusal.code) {
+            match reply.map_err(|refusal| refusal.code) {
                 _ if loses => {}
-                Ok(answer) if answer.member_epoch > 0 => {
-                    client.epoch = answer.member_epoch;
+                Ok(reply) if reply.member_epoch > 0 => {
+                    client.epoch = reply.member_epoch;
                     client.is_known = true;
-                    client.assignment = answer.assignment.unwrap_or_else(|| client.assignment.clone());
+                    client.assignment = reply.assignment.unwrap_or_else(|| client.assignment.clone());
                 }
                 Ok(_)
                 | Err(

@@ -9,7 +9,7 @@ use uuid::Uuid;
 
 use crate::group::share::*;
 use crate::group::{
-    Action, AppendToken, Coordinator, Event, GroupConfig, HeartbeatAnswer, Job, JobId, Loader, Record,
+    Action, AppendToken, Coordinator, Event, GroupConfig, HeartbeatReply, Job, JobId, Loader, Record,
     Refusal, Response, Slot, TopicChanges, Topics,
 };
 use crate::share_state::{self, Fence, Outcome, Request, ShareKey};
@@ -118,9 +118,9 @@ impl Rig {
         member: &str,
         epoch: i32,
         topics: Option<&[&str]>,
-    ) -> Result<HeartbeatAnswer, Refusal> {
+    ) -> Result<HeartbeatReply, Refusal> {
         match self.ask(heartbeat(member, epoch, topics)) {
-            Response::Share(ShareResponse::Heartbeat(answer)) => answer,
+            Response::Share(ShareResponse::Heartbeat(response)) => response,
             other => panic!("{other:?}"),
         }
     }

@@ -7,18 +7,21 @@ use norn_protocol::types::{ErrorCode, PartitionIndex};
 
 use super::rig::{alter, delete_group, delete_offsets, done, heartbeat, Rig, GROUP};
 use crate::group::share::{ShareRecord, ShareResponse, StoredPartitions};
-use crate::group::{HeartbeatAnswer, Response};
+use crate::group::{HeartbeatReply, Response};
 use crate::share_state::{Fence, Request};
 
 const JOBS: Option<&[&str]> = Some(&["jobs"]);
 
-fn count(answer: &HeartbeatAnswer) -> Option<usize> {
-    answer.assignment.as_ref().map(|assignment| assignment.values().map(|partitions| partitions.len()).sum())
+fn count(response: &HeartbeatReply) -> Option<usize> {
+    response
+        .assignment
+        .as_ref()
+        .map(|assignment| assignment.values().map(|partitions| partitions.len()).sum())
 }
 
 fn error(response: Response) -> Option<ErrorCode> {
     match response {
-        Response::Share(ShareResponse::Heartbeat(answer)) => answer.err().map(|refusal| refusal.code),
+        Response::Share(ShareResponse::Heartbeat(reply)) => reply.err().map(|refusal| refusal.code),
         Response::Share(ShareResponse::Offsets(outcome)) => {
             outcome.map_or_else(|refusal| Some(refusal.code), |failures| failures.into_values().next())
         }

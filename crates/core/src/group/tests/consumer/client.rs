@@ -129,11 +129,11 @@ impl Client {
     /// `partitions` is the number of partitions of the classic topic.
     pub(super) fn receive(&mut self, response: &Response, partitions: u32) {
         match response {
-            Response::ConsumerHeartbeat(Ok(answer)) => {
-                let may_miss = self.is_impatient && !self.has_sent_all && self.epoch == answer.member_epoch;
-                self.epoch = answer.member_epoch;
+            Response::ConsumerHeartbeat(Ok(reply)) => {
+                let may_miss = self.is_impatient && !self.has_sent_all && self.epoch == reply.member_epoch;
+                self.epoch = reply.member_epoch;
                 assert!(self.epoch > 0, "a member gets an epoch");
-                if let Some(assignment) = &answer.assignment {
+                if let Some(assignment) = &reply.assignment {
                     let assigned: Partitions = assignment
                         .iter()
                         .flat_map(|(id, all)| all.iter().map(move |at| (*id, *at)))

@@ -74,7 +74,7 @@ struct Run {
     world: World,
     clients: BTreeMap<usize, Client>,
     /// The requests without a reply, each with the client that waits for it.
-    asked: BTreeMap<Slot, Option<usize>>,
+    requested: BTreeMap<Slot, Option<usize>>,
     /// The slots whose responses do not arrive.
     lost: BTreeSet<Slot>,
     counter: u64,
@@ -89,7 +89,7 @@ impl Run {
         Run {
             world,
             clients: BTreeMap::new(),
-            asked: BTreeMap::new(),
+            requested: BTreeMap::new(),
             lost: BTreeSet::new(),
             counter: 1,
             partitions: 4,
@@ -98,7 +98,7 @@ impl Run {
 
     fn slot(&mut self, client: Option<usize>) -> Slot {
         self.counter += 1;
-        self.asked.insert(Slot(self.counter), client);
+        self.requested.insert(Slot(self.counter), client);
         Slot(self.counter)
     }
 
@@ -163,14 +163,15 @@ impl Run {
     }
 
     fn stop(&mut self, client: usize) -> Option<Client> {
-        for asker in self.asked.values_mut().filter(|asker| **asker == Some(client)) {
+        for asker in self.requested.values_mut().filter(|asker| **asker == Some(client)) {
             *asker = None;
         }
         self.clients.remove(&client)
     }
 
     fn send(&mut self, client: usize, is_response_lost: bool) {
-        if !self.clients.contains_key(&client) || self.asked.values().any(|asker| *asker == Some(client)) {
+        if !self.clients.contains_key(&client) || self.requested.values().any(|asker| *asker == Some(client))
+        {
             return;
         }
         let slot = self.slot(Some(client));
@@ -204,7 +205,7 @@ impl Run {
                     if let Response::Join(join) = &response {
                         generation = if join.members.is_empty() { generation } else { join.generation };
                     }
-                    let asker = self.asked.remove(&slot).expect("one reply for each request");
+                    let asker = self.requested.remove(&slot).expect("one reply for each request");
                     let Some(client) = asker.and_then(|client| self.clients.get_mut(&client)) else {
                         continue;
                     };
@@ -277,7 +278,7 @@ impl Run {
             self.round(Duration::from_secs(1));
         }
         self.with(World::drain);
-        assert!(self.asked.is_empty(), "unanswered: {:?}", self.asked);
+        assert!(self.requested.is_empty(), "unanswered: {:?}", self.requested);
         assert_eq!(self.world.coordinator.uncommitted(), 0);
 
         let mut topics: Vec<_> = self.clients.values().next().map(|_| CLASSIC_TOPIC).into_iter().collect();

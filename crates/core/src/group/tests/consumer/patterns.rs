@@ -37,8 +37,8 @@ fn join(world: &mut World, member: &str, pattern: &str) {
     send(world, ConsumerHeartbeat { pattern: Some(pattern.into()), ..heartbeat(member, 0) });
 }
 
-/// Runs up to `jobs` jobs, and commits all changes. Returns the answers.
-fn run(world: &mut World, jobs: usize) -> Vec<HeartbeatAnswer> {
+/// Runs up to `jobs` jobs, and commits all changes. Returns the responses.
+fn run(world: &mut World, jobs: usize) -> Vec<HeartbeatReply> {
     let mut actions = Vec::new();
     for _ in 0..jobs {
         actions.extend(world.run_job());
@@ -47,11 +47,11 @@ fn run(world: &mut World, jobs: usize) -> Vec<HeartbeatAnswer> {
             actions.extend(world.end_append(token, Ok(())));
         }
     }
-    let answers = actions.into_iter().filter_map(|action| match action {
-        Action::Reply { response: Response::ConsumerHeartbeat(answer), .. } => answer.ok(),
+    let responses = actions.into_iter().filter_map(|action| match action {
+        Action::Reply { response: Response::ConsumerHeartbeat(response), .. } => response.ok(),
         _ => None,
     });
-    answers.collect()
+    responses.collect()
 }
 
 /// The number of topics in each member's target.
@@ -65,8 +65,8 @@ fn a_slow_pattern_runs_in_later_slices_between_the_assignors() {
     let mut world = world();
     join(&mut world, "a", "t1.");
     assert_eq!(world.jobs[0].kind(), JobKind::FirstSlice);
-    let answers = run(&mut world, 2);
-    assert_eq!(answers[0].interval, Duration::from_millis(100), "the member returns soon for its topics");
+    let responses = run(&mut world, 2);
+    assert_eq!(responses[0].interval, Duration::from_millis(100), "the member returns soon for its topics");
     assert_eq!(world.jobs[0].kind(), JobKind::LaterSlice);
     send(&mut world, ConsumerHeartbeat { topic_names: Some(["t00".into()].into()), ..heartbeat("b", 0) });
     run(&mut world, 2);

@@ -135,16 +135,18 @@ fn show(assignment: &Assignment) -> String {
     format!("[{}]", all.collect::<Vec<_>>().join(" "))
 }
 
-pub(in crate::group::tests) fn show_answer(result: &Result<HeartbeatAnswer, Refusal>) -> String {
+pub(in crate::group::tests) fn show_response(result: &Result<HeartbeatReply, Refusal>) -> String {
     match result {
         Err(refusal) => format!("beat: {}", refusal.code),
-        Ok(answer) => {
-            let assignment =
-                answer.assignment.as_deref().map_or(String::new(), |assigned| format!(" {}", show(assigned)));
+        Ok(response) => {
+            let assignment = response
+                .assignment
+                .as_deref()
+                .map_or(String::new(), |assigned| format!(" {}", show(assigned)));
             format!(
                 "beat: epoch {}{assignment}, next in {} ms",
-                answer.member_epoch,
-                answer.interval.as_millis()
+                response.member_epoch,
+                response.interval.as_millis()
             )
         }
     }

@@ -11,7 +11,7 @@ use crate::sim::net::{NetConfig, NetCtl};
 use crate::sim::{node, simulate};
 
 #[test]
-fn connecting_times_out_where_nothing_answers() {
+fn connecting_times_out_where_nothing_responds() {
     simulate(1, net(quiet()), || async {
         let a = new_node();
         let b = new_node();

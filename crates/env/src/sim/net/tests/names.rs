@@ -32,7 +32,7 @@ async fn attempt(prompt_ms: u64) -> (Result<(), ErrorKind>, bool) {
 }
 
 #[test]
-fn a_late_answer_serves_the_next_attempts() {
+fn a_late_response_serves_the_next_attempts() {
     simulate(1, Options::default(), || async {
         let _server = server().await;
         NetCtl::current().slow_lookups(node::current(), 3 * SECOND, now() + 100 * SECOND);
@@ -43,7 +43,7 @@ fn a_late_answer_serves_the_next_attempts() {
 }
 
 #[test]
-fn a_name_that_has_moved_is_followed_once_the_answer_has_come() {
+fn a_name_that_has_moved_is_followed_once_the_response_has_come() {
     simulate(1, Options::default(), || async {
         let (key, _listens) = server().await;
         assert_eq!(attempt(200).await, (Ok(()), true));

@@ -18,12 +18,12 @@ fn send_by_name(run: &mut Run) {
 }
 
 fn detach(run: &mut Run) {
-    run.ledger.detach(&topic(), Moment(run.moment + 1));
+    run.recording.detach(&topic(), Moment(run.moment + 1));
 }
 
 fn report_on_deleted(run: &Run, listed: &[Topic]) -> Report {
     let mut report = Report::default();
-    check::deleted_topics(&run.ledger, &run.incidents, listed, run.checkpoint, &mut report);
+    check::deleted_topics(&run.recording, &run.incidents, listed, run.checkpoint, &mut report);
     report
 }
 
@@ -39,12 +39,12 @@ fn a_deleted_topic_is_checked_against_its_own_log_and_leaves_nothing_to_its_succ
     send_by_name(&mut run);
     detach(&mut run);
     let reading = run.read();
-    run.ledger.preserve(TOPIC_ID, reading);
+    run.recording.preserve(TOPIC_ID, reading);
     run.call(4, "admin", &request(), None);
 
     let successor = Topic { id: Uuid::from_u128(8), ..topic() };
-    assert!(!run.ledger.history(&successor).has_changes_since(Moment(0)));
-    assert_eq!(run.ledger.omissions_since(Moment(0)), []);
+    assert!(!run.recording.history(&successor).has_changes_since(Moment(0)));
+    assert_eq!(run.recording.omissions_since(Moment(0)), []);
     assert_eq!(summary(&report_on_deleted(&run, &[successor])), ["unwritten 1"]);
 
     run.set_checkpoint();
@@ -70,13 +70,13 @@ fn a_topic_that_was_not_read_before_its_deletion_makes_the_report_incomplete() {
 
     send_by_name(&mut run);
     run.call(4, "admin", &request(), None);
-    assert_eq!(run.ledger.omissions_since(Moment(0)), [Omission::Deleted("t".to_owned())]);
+    assert_eq!(run.recording.omissions_since(Moment(0)), [Omission::Deleted("t".to_owned())]);
 }
 
 #[test]
 fn a_used_topic_must_be_listed() {
     let mut run = Run::default();
     run.write(&batch(b"a", 1));
-    assert!(!run.ledger.has_unlisted_topic(&[topic()], Moment(0)));
-    assert!(run.ledger.has_unlisted_topic(&[], Moment(0)));
+    assert!(!run.recording.has_unlisted_topic(&[topic()], Moment(0)));
+    assert!(run.recording.has_unlisted_topic(&[], Moment(0)));
 }

@@ -83,7 +83,7 @@ fn a_partial_batch_is_not_received() {
 fn a_fetch_counts_unless_its_client_belongs_to_other_groups() {
     for (client, expected) in [("c", vec![]), ("unknown", vec![]), ("other", vec!["skipped 3"])] {
         let (mut run, rest) = partly_fetched();
-        run.ledger.group_named("other", "h", Moment(0));
+        run.recording.group_named("other", "h", Moment(0));
         commit(&mut run, MEMBER, 5);
         fetch(&mut run, client, &rest);
         assert_eq!(run.findings(), expected);
@@ -112,8 +112,8 @@ fn a_reset_exempts_only_the_records_that_it_passes() {
 fn a_group_without_offsets_may_start_at_the_end() {
     let (mut run, _) = partly_fetched();
     commit(&mut run, MEMBER, 2);
-    run.ledger.offsets_deleted("g", Moment(run.moment + 1));
-    run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 5, Moment(run.moment));
+    run.recording.offsets_deleted("g", Moment(run.moment + 1));
+    run.recording.listed(&TopicKey::Id(TOPIC_ID), 0, 5, Moment(run.moment));
     commit(&mut run, MEMBER, 5);
     assert_eq!(run.findings(), NOTHING);
 }
@@ -125,7 +125,7 @@ fn an_unconfirmed_reset_exempts_records_and_never_adds_any() {
         run.write(&batch(b"abcde", 1));
         commit(&mut run, MEMBER, 3);
         let reset = Commit { sent_at: Moment(run.moment + 1), offset, kind: CommitKind::UnconfirmedOutside };
-        run.ledger.committed(&TopicKey::Id(TOPIC_ID), 0, "g", reset);
+        run.recording.committed(&TopicKey::Id(TOPIC_ID), 0, "g", reset);
         commit(&mut run, MEMBER, 5);
         assert_eq!(run.findings(), [expected]);
     }
@@ -137,7 +137,7 @@ fn only_a_committed_transaction_gives_a_group_its_start() {
         let mut run = Run::default();
         let target = GroupPartition { group: "g".to_owned(), topic: TopicKey::Id(TOPIC_ID), partition: 0 };
         let first = Commit { sent_at: Moment(0), offset: 2, kind: CommitKind::Own };
-        run.ledger.transactions.offset_added("x", target, first);
+        run.recording.transactions.offset_added("x", target, first);
         if is_aborted {
             end(&mut run, false, Some(0));
         }
@@ -190,21 +190,21 @@ fn records_that_are_fetched_again_are_listed_without_a_finding() {
 fn an_undecodable_fetch_disables_the_check_of_groups() {
     let mut run = Run::default();
     run.exchange(frame(13, "c", &FetchRequest::default()), Some(Bytes::new()));
-    assert!(run.ledger.has_gaps);
+    assert!(run.recording.has_gaps);
 }
 
 #[test]
 fn a_group_is_checked_from_its_first_position_even_if_it_got_no_record_there() {
     for (is_shared, expected) in [(false, "skipped 2"), (true, "skipped? 2")] {
         let mut run = Run::default();
-        run.ledger.group_joined("c", "g", Moment(0));
+        run.recording.group_joined("c", "g", Moment(0));
         if is_shared {
-            run.ledger.group_joined("c", "h", Moment(0));
+            run.recording.group_joined("c", "h", Moment(0));
         }
         fetch_nothing(&mut run, 0);
         run.inject(Kind::ExpireMember);
         run.write(&batch(b"ab", 1));
-        run.ledger.listed(&TopicKey::Id(TOPIC_ID), 0, 2, Moment(run.moment));
+        run.recording.listed(&TopicKey::Id(TOPIC_ID), 0, 2, Moment(run.moment));
         let later = run.write(&batch(b"c", 1));
         fetch(&mut run, "c", &later);
         commit(&mut run, MEMBER, 3);
@@ -217,7 +217,7 @@ fn a_group_is_checked_from_its_first_position_even_if_it_got_no_record_there() {
 #[test]
 fn a_fetch_before_the_client_names_its_group_is_not_the_groups_position() {
     let (mut run, _) = partly_fetched();
-    run.ledger.group_joined("c", "g", Moment(run.moment + 1));
+    run.recording.group_joined("c", "g", Moment(run.moment + 1));
     fetch_nothing(&mut run, 5);
     commit(&mut run, MEMBER, 5);
     assert_eq!(run.findings(), NOTHING);
@@ -256,7 +256,7 @@ fn a_skip_outlasts_the_deletion_of_its_group_but_not_a_checkpoint() {
     for (has_checkpoint, expected) in [(false, vec!["skipped 3"]), (true, vec![])] {
         let (mut run, _) = partly_fetched();
         commit(&mut run, MEMBER, 5);
-        run.ledger.offsets_deleted("g", Moment(run.moment + 1));
+        run.recording.offsets_deleted("g", Moment(run.moment + 1));
         if has_checkpoint {
             run.set_checkpoint();
         }
@@ -281,7 +281,7 @@ proptest! {
                 }
                 1 => commit(&mut run, MEMBER, position as i64),
                 2 => {
-                    run.ledger.group_named("other", "h", Moment(0));
+                    run.recording.group_named("other", "h", Moment(0));
                     fetch(&mut run, "other", &stored[target]);
                 }
                 _ => {

@@ -26,10 +26,10 @@ use super::check::{self, Check};
 use super::coverage::Omission;
 use super::decode::{self, Exchange, Source};
 use super::evidence::{Incident, Incidents};
-use super::ledger::Ledger;
 use super::log::{Log, Logs, Reading, Topic};
 use super::moment::{Moment, Window};
 use super::ranges::Ranges;
+use super::recording::Recording;
 use super::traffic::Outcome;
 use super::{Recorder, Report};
 use crate::client::offsets::Offsets;
@@ -79,7 +79,7 @@ enum Told {
 
 #[derive(Default)]
 struct Run {
-    ledger: Ledger,
+    recording: Recording,
     log: Log,
     log_append_time: Option<i64>,
     /// The final offset of group `g`.
@@ -99,7 +99,7 @@ impl Run {
         let ended_at = Moment(self.moment + 1);
         decode::enter(
             Exchange { request, response, is_delivered, source: self.source, sent_at, ended_at },
-            &mut self.ledger,
+            &mut self.recording,
         );
     }
 
@@ -186,10 +186,10 @@ impl Run {
         let topic = Topic { is_unreplicated: self.is_unreplicated, ..topic() };
         let mut report = Report::default();
         let check = Check {
-            ledger: &self.ledger,
+            recording: &self.recording,
             incidents: &self.incidents,
             topic: &topic,
-            history: self.ledger.history(&topic),
+            history: self.recording.history(&topic),
             reading,
             window: Window { since: self.checkpoint, until: reading.until },
         };
@@ -263,19 +263,19 @@ fn a_report_with_too_many_findings_says_so() {
 }
 
 #[test]
-fn a_full_ledger_records_nothing_more_and_says_so() {
+fn a_full_recording_records_nothing_more_and_says_so() {
     let mut run = Run::default();
-    assert!(!run.ledger.admits(5_000_000));
+    assert!(!run.recording.admits(5_000_000));
     run.write(&batch(b"a", 1));
-    assert!(run.ledger.history(&topic()).attempts(Moment::END).is_empty());
-    assert!(run.ledger.omissions_since(Moment(0)).contains(&Omission::Full));
-    assert!(run.ledger.has_gaps);
+    assert!(run.recording.history(&topic()).attempts(Moment::END).is_empty());
+    assert!(run.recording.omissions_since(Moment(0)).contains(&Omission::Full));
+    assert!(run.recording.has_gaps);
 }
 
 #[test]
 fn the_recorder_keeps_unanswered_requests_and_notes_an_overflow() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let ledger = runtime.block_on(async {
+    let recording = runtime.block_on(async {
         let recorder = Recorder::new();
         drop(recorder.request(&frame(13, "p", &produce_request(&batch(b"a", 1), 0)), Source::default()));
 
@@ -286,8 +286,8 @@ fn the_recorder_keeps_unanswered_requests_and_notes_an_overflow() {
         }
         recorder.visit(std::mem::take).await.unwrap()
     });
-    assert_eq!(ledger.history(&topic()).attempts(Moment::END)[0].outcome, Outcome::Unanswered);
-    assert!(ledger.omissions_since(Moment(0)).contains(&Omission::TooFast));
+    assert_eq!(recording.history(&topic()).attempts(Moment::END)[0].outcome, Outcome::Unanswered);
+    assert!(recording.omissions_since(Moment(0)).contains(&Omission::TooFast));
 }
 
 proptest! {
@@ -312,6 +312,6 @@ proptest! {
         let valid = frame(13, "p", &produce_request(&batch(b"a", 1), 1));
         run.exchange(valid.slice(..body.len()), None);
         run.exchange(Bytes::from([vec![0, key, 0, version, 0, 0, 0, 1, 0, 0], body].concat()), None);
-        prop_assert!(run.ledger.history(&topic()).attempts(Moment::END).is_empty());
+        prop_assert!(run.recording.history(&topic()).attempts(Moment::END).is_empty());
     }
 }

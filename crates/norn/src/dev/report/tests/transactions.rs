@@ -32,7 +32,7 @@ fn mark(run: &mut Run, is_commit: bool) {
 
 /// A batch that continues the transaction, which the requests of these tests do not name.
 fn next_batch(run: &mut Run, values: &[u8]) -> Bytes {
-    run.ledger.transactions.continued("x", Moment(run.moment + 1));
+    run.recording.transactions.continued("x", Moment(run.moment + 1));
     batch_with(values, 1, idempotent(true))
 }
 
@@ -74,11 +74,11 @@ fn a_failure_belongs_to_the_aborted_transaction_and_not_to_the_next() {
 
     // A straggler of the aborted transaction arrives before the next one begins.
     run.send(&failed, -1, Told::Error(48));
-    run.ledger.transactions.partitions_added("x", Moment(run.moment + 1));
+    run.recording.transactions.partitions_added("x", Moment(run.moment + 1));
     let next = next_batch(&mut run, b"b");
     run.write(&next);
     end(&mut run, true, Some(0));
-    assert_eq!(run.ledger.transactions.ended_count(WHOLE_RUN), 2);
+    assert_eq!(run.recording.transactions.ended_count(WHOLE_RUN), 2);
     assert_eq!(run.findings(), NOTHING);
 }
 
@@ -161,7 +161,7 @@ fn only_the_work_that_a_running_application_may_finish_becomes_a_doubt() {
 
 #[test]
 fn a_delayed_request_leaves_no_unfinished_transaction() {
-    let mut transactions = Ledger::default().transactions;
+    let mut transactions = Recording::default().transactions;
     transactions.closed("x", Moment(2));
     transactions.continued("x", Moment(1));
     assert!(transactions.unfinished(WHOLE_RUN).is_empty());

@@ -2,7 +2,7 @@
 //! commands here are read-only or must be rejected.
 
 use norn_core::metadata::{Image, MirrorOptions};
-use norn_core::nodes::{Answer, NodeState};
+use norn_core::nodes::{NodeState, NodesResponse};
 use norn_protocol::types::NodeId;
 use serde_json::{json, Value};
 use uuid::Uuid;
@@ -98,17 +98,17 @@ fn arguments(name: &str, draw: &Draw) -> (Value, Outcome) {
 }
 
 impl Command {
-    pub fn check(&self, answer: &Value, case: &mut Case) {
-        let code = answer["error_code"].as_i64().unwrap_or_default() as i16;
+    pub fn check(&self, response: &Value, case: &mut Case) {
+        let code = response["error_code"].as_i64().unwrap_or_default() as i16;
         let is_accepted = case.expect("the command", code, |_| match self.outcome {
             Outcome::Accepted => Expected::valid(),
             Outcome::Refused => Expected::valid().must_fail(true),
             Outcome::Any => Expected::valid().may_fail(true),
         });
         if is_accepted && self.name == "list" {
-            match serde_json::from_value(answer.clone()) {
+            match serde_json::from_value(response.clone()) {
                 Ok(listed) => check_nodes(listed, case),
-                Err(error) => case.report(DESCRIPTION, format!("cannot decode {answer}: {error}")),
+                Err(error) => case.report(DESCRIPTION, format!("cannot decode {response}: {error}")),
             }
         }
     }
@@ -136,7 +136,7 @@ fn node_rows(image: &Image) -> Vec<NodeRow> {
     rows.collect()
 }
 
-fn check_nodes(listed: Answer, case: &mut Case) {
+fn check_nodes(listed: NodesResponse, case: &mut Case) {
     let registered = listed.nodes.iter().filter(|node| node.state != NodeState::Unregistered);
     let found = registered.map(|node| NodeRow {
         id: node.id,

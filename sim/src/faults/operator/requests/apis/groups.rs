@@ -208,7 +208,7 @@ impl Api for DescribeGroupsRequest {
     }
 
     fn check(&self, response: &DescribeGroupsResponse, case: &mut Case) {
-        case.answers_each(response.groups.iter().map(|group| &group.group_id), self.groups.iter());
+        case.responds_to_each(response.groups.iter().map(|group| &group.group_id), self.groups.iter());
         let version = case.version;
         for group in &response.groups {
             let members = group.members.iter().map(|member| MemberRow {
@@ -270,7 +270,7 @@ impl Api for ConsumerGroupDescribeRequest {
     }
 
     fn check(&self, response: &ConsumerGroupDescribeResponse, case: &mut Case) {
-        case.answers_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
+        case.responds_to_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
         let version = case.version;
         let partitions = |assignment: &consumer_group_describe_response::Assignment| {
             flattened(assignment.topic_partitions.iter().map(|topic| (topic.topic_id, &topic.partitions)))
@@ -323,7 +323,7 @@ impl Api for ShareGroupDescribeRequest {
     }
 
     fn check(&self, response: &ShareGroupDescribeResponse, case: &mut Case) {
-        case.answers_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
+        case.responds_to_each(response.groups.iter().map(|group| &group.group_id), self.group_ids.iter());
         for group in &response.groups {
             let members = group.members.iter().map(|member| MemberRow {
                 epoch: member.member_epoch,

@@ -191,7 +191,7 @@ impl Api for DescribeQuorumRequest {
         let index = self.topics[0].partitions[0].partition_index;
         let exists = self.topics[0].topic_name.as_str() == METADATA_TOPIC && index == 0;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(results().map(|result| result.partition_index), [index].into_iter());
+        case.responds_to_each(results().map(|result| result.partition_index), [index].into_iter());
         let Some(quorum) = results().next() else { return };
         if !case.expect("the log", quorum.error_code, |_| {
             Expected::valid().must(!exists, UnknownTopicOrPartition)

@@ -75,13 +75,13 @@ impl Api for OffsetCommitRequest {
 
     fn check(&self, response: &OffsetCommitResponse, case: &mut Case) {
         let group = OwnGroup::for_case(case).clone();
-        let asked = &self.topics[0].partitions;
+        let requested = &self.topics[0].partitions;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(
+        case.responds_to_each(
             results().map(|result| result.partition_index),
-            asked.iter().map(|one| one.partition_index),
+            requested.iter().map(|one| one.partition_index),
         );
-        for (partition, result) in asked.iter().zip(results()) {
+        for (partition, result) in requested.iter().zip(results()) {
             let index = partition.partition_index;
             let is_large =
                 partition.committed_metadata.as_ref().is_some_and(|text| text.len() > METADATA_BYTES_MAX);
@@ -117,7 +117,7 @@ impl Api for OffsetDeleteRequest {
             return;
         }
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(
+        case.responds_to_each(
             results().map(|result| result.partition_index),
             self.topics[0].partitions.iter().map(|one| one.partition_index),
         );
@@ -143,7 +143,10 @@ impl Api for DeleteGroupsRequest {
 
     fn check(&self, response: &DeleteGroupsResponse, case: &mut Case) {
         let group = OwnGroup::for_case(case).clone();
-        case.answers_each(response.results.iter().map(|result| &result.group_id), self.groups_names.iter());
+        case.responds_to_each(
+            response.results.iter().map(|result| &result.group_id),
+            self.groups_names.iter(),
+        );
         for result in &response.results {
             if case.expect("the deletion", result.error_code, |_| {
                 in_group(&group).must(group.member.is_some(), NonEmptyGroup)
@@ -207,13 +210,13 @@ impl Api for AlterShareGroupOffsetsRequest {
         {
             return;
         }
-        let asked = &self.topics[0].partitions;
+        let requested = &self.topics[0].partitions;
         let results = || response.responses.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(
+        case.responds_to_each(
             results().map(|result| result.partition_index),
-            asked.iter().map(|one| one.partition_index),
+            requested.iter().map(|one| one.partition_index),
         );
-        for (partition, result) in asked.iter().zip(results()) {
+        for (partition, result) in requested.iter().zip(results()) {
             let index = partition.partition_index;
             let rule =
                 |image: &Image| in_partition(image, index).must(partition.start_offset < -1, InvalidRequest);
@@ -242,7 +245,7 @@ impl Api for DeleteShareGroupOffsetsRequest {
         }) {
             return;
         }
-        case.answers_each(
+        case.responds_to_each(
             response.responses.iter().map(|topic| &topic.topic_name),
             self.topics.iter().map(|topic| &topic.topic_name),
         );
@@ -269,14 +272,14 @@ impl Api for DescribeShareGroupOffsetsRequest {
         let named = vec![DescribeShareGroupOffsetsRequestTopic::default()
             .with_topic_name(topic_name(TOPIC))
             .with_partitions(all)];
-        let asked = DescribeShareGroupOffsetsRequestGroup::default()
+        let requested = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(group.group_id())
             .with_topics(draw.flag().then_some(named));
-        Some(Self::default().with_groups(vec![asked]))
+        Some(Self::default().with_groups(vec![requested]))
     }
 
     fn check(&self, response: &DescribeShareGroupOffsetsResponse, case: &mut Case) {
-        case.answers_each(
+        case.responds_to_each(
             response.groups.iter().map(|group| &group.group_id),
             self.groups.iter().map(|group| &group.group_id),
         );

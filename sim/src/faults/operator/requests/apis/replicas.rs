@@ -56,7 +56,7 @@ impl Api for AlterPartitionReassignmentsRequest {
         }
         let results = || response.responses.iter().flat_map(|topic| &topic.partitions);
         let moves = distinct(self.topics.iter());
-        case.answers_each(
+        case.responds_to_each(
             results().map(|result| result.partition_index),
             moves.iter().map(|topic| topic.partitions[0].partition_index),
         );
@@ -128,7 +128,7 @@ impl Api for ListPartitionReassignmentsRequest {
             }
         }
         found.sort();
-        let is_asked = |name: &str, index: i32| {
+        let is_requested = |name: &str, index: i32| {
             let mut named = self.topics.iter().flatten();
             self.topics.is_none()
                 || named.any(|topic| topic.name.as_str() == name && topic.partition_indexes.contains(&index))
@@ -143,7 +143,7 @@ impl Api for ListPartitionReassignmentsRequest {
                 let mut moves = vec![];
                 for topic in image.topics_by_name() {
                     for (index, partition) in
-                        topic.partitions().filter(|(index, _)| is_asked(&topic.name, index.0))
+                        topic.partitions().filter(|(index, _)| is_requested(&topic.name, index.0))
                     {
                         let Some(moving) = &partition.reassignment else { continue };
                         let added = without(&moving.target, &moving.original);
@@ -187,11 +187,11 @@ impl Api for ElectLeadersRequest {
         }) {
             return;
         }
-        let Some(asked) = self.topic_partitions.iter().flatten().next() else { return };
-        let name = asked.topic.as_str();
+        let Some(requested) = self.topic_partitions.iter().flatten().next() else { return };
+        let name = requested.topic.as_str();
         let is_preferred = |partition: &Partition| partition.leader == partition.replicas.first().copied();
         let results = || response.replica_election_results.iter().flat_map(|topic| &topic.partition_result);
-        case.answers_each(results().map(|result| &result.partition_id), asked.partitions.iter());
+        case.responds_to_each(results().map(|result| &result.partition_id), requested.partitions.iter());
         for result in results() {
             let index = result.partition_id;
             let rule = |image: &Image| {
@@ -230,13 +230,13 @@ impl Api for AlterReplicaLogDirsRequest {
     fn check(&self, response: &AlterReplicaLogDirsResponse, case: &mut Case) {
         case.is_tolerable = true;
         case.current_from = 0;
-        let asked = &self.dirs[0].topics[0];
+        let requested = &self.dirs[0].topics[0];
         let node = case.node;
         let codes =
             response.results.iter().flat_map(|topic| &topic.partitions).map(|result| result.error_code);
         // Replicas do not move between directories, so only the present one is accepted.
         case.agree("the sorted error codes", sorted(codes), |image| {
-            let partition = partition_of(image, &asked.name, asked.partitions[0]);
+            let partition = partition_of(image, &requested.name, requested.partitions[0]);
             let is_here = partition.is_some_and(|partition| partition.replicas.contains(&node));
             sorted((0..self.dirs.len()).map(|position| match position {
                 0 => LogDirNotFound.code(),
@@ -268,17 +268,17 @@ impl Api for DescribeLogDirsRequest {
         }
         found.sort();
 
-        let is_asked = |name: &str, index: i32| {
+        let is_requested = |name: &str, index: i32| {
             let mut named = self.topics.iter().flatten();
             self.topics.is_none()
                 || named.any(|topic| topic.topic.as_str() == name && topic.partitions.contains(&index))
         };
         // A repeated log, or one that the request does not name, is not tolerated even during a disruption.
         if self.topics.is_some() {
-            let mut asked = found.clone();
-            asked.dedup();
-            asked.retain(|(name, index)| is_asked(name, *index));
-            case.equal("the requested logs", &found, &asked);
+            let mut requested = found.clone();
+            requested.dedup();
+            requested.retain(|(name, index)| is_requested(name, *index));
+            case.equal("the requested logs", &found, &requested);
         }
 
         // Logs open and close after the broker's image has changed.
@@ -305,7 +305,7 @@ impl Api for DescribeLogDirsRequest {
             let mut logs = vec![];
             for topic in image.topics_by_name() {
                 for (index, partition) in topic.partitions() {
-                    if partition.replicas.contains(&node) && is_asked(&topic.name, index.0) {
+                    if partition.replicas.contains(&node) && is_requested(&topic.name, index.0) {
                         logs.push((topic.name.to_string(), index.0));
                     }
                 }

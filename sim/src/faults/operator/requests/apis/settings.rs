@@ -331,19 +331,19 @@ impl Api for DescribeConfigsRequest {
 
     fn check(&self, response: &DescribeConfigsResponse, case: &mut Case) {
         let resources = merged(&self.resources);
-        case.answers_each(
+        case.responds_to_each(
             response.results.iter().map(|result| (result.resource_type, &result.resource_name)),
-            resources.iter().map(|asked| (asked.resource_type, &asked.resource_name)),
+            resources.iter().map(|requested| (requested.resource_type, &requested.resource_name)),
         );
         let own_id = case.node.to_string();
-        for (asked, result) in resources.iter().zip(&response.results) {
-            let name = asked.resource_name.as_str();
+        for (requested, result) in resources.iter().zip(&response.results) {
+            let name = requested.resource_name.as_str();
             // The broker may have no memory available for the response.
             let valid = || {
                 Expected::valid()
-                    .may(asked.configuration_keys.is_none() || resources.len() > 1, PolicyViolation)
+                    .may(requested.configuration_keys.is_none() || resources.len() > 1, PolicyViolation)
             };
-            let rule = |image: &Image| match asked.resource_type {
+            let rule = |image: &Image| match requested.resource_type {
                 TOPIC if !is_legal_name(name) => valid().must(true, InvalidTopicException),
                 TOPIC => valid().must(image.topic_by_name(name).is_none(), UnknownTopicOrPartition),
                 GROUP => valid().must(name.is_empty(), InvalidRequest),
@@ -351,7 +351,7 @@ impl Api for DescribeConfigsRequest {
                 _ => valid().must(true, InvalidRequest),
             };
             if case.expect(name, result.error_code, rule) {
-                check_values(asked, result, case);
+                check_values(requested, result, case);
                 check_form(self, result, case);
             }
         }
@@ -359,18 +359,18 @@ impl Api for DescribeConfigsRequest {
 }
 
 /// The description has the requested settings, and the resource's own values are those of the metadata.
-fn check_values(asked: &DescribeConfigsResource, result: &DescribeConfigsResult, case: &mut Case) {
-    let name = asked.resource_name.as_str();
-    let source = match asked.resource_type {
+fn check_values(requested: &DescribeConfigsResource, result: &DescribeConfigsResult, case: &mut Case) {
+    let name = requested.resource_name.as_str();
+    let source = match requested.resource_type {
         TOPIC => OF_TOPIC,
         GROUP => OF_GROUP,
         _ if name.is_empty() => OF_ALL_BROKERS,
         _ => OF_BROKER,
     };
-    let keys = asked.configuration_keys.as_ref();
-    let is_asked = |setting: &str| keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == setting));
+    let keys = requested.configuration_keys.as_ref();
+    let is_requested = |setting: &str| keys.is_none_or(|keys| keys.iter().any(|key| key.as_str() == setting));
     if keys.is_some() && source != OF_ALL_BROKERS {
-        let known = SETTINGS.iter().map(|setting| setting.name).filter(|setting| is_asked(setting));
+        let known = SETTINGS.iter().map(|setting| setting.name).filter(|setting| is_requested(setting));
         case.equal(
             "the settings",
             sorted(result.configs.iter().map(|config| config.name.as_str())),
@@ -391,7 +391,7 @@ fn check_values(asked: &DescribeConfigsResource, result: &DescribeConfigsResult,
             _ => Some(image.cluster_configs()),
         };
         let mut stored = stored.cloned().unwrap_or_default();
-        stored.retain(|setting, _| is_asked(setting) && !setting.starts_with("internal."));
+        stored.retain(|setting, _| is_requested(setting) && !setting.starts_with("internal."));
         stored
     });
 }

@@ -42,7 +42,7 @@ impl Api for CreateTopicsRequest {
     }
 
     fn check(&self, response: &CreateTopicsResponse, case: &mut Case) {
-        case.answers_each(
+        case.responds_to_each(
             response.topics.iter().map(|topic| &topic.name),
             self.topics.iter().map(|topic| &topic.name),
         );
@@ -214,7 +214,7 @@ impl Api for CreatePartitionsRequest {
     }
 
     fn check(&self, response: &CreatePartitionsResponse, case: &mut Case) {
-        case.answers_each(
+        case.responds_to_each(
             response.results.iter().map(|topic| &topic.name),
             self.topics.iter().map(|topic| &topic.name),
         );
@@ -233,18 +233,18 @@ impl Api for CreatePartitionsRequest {
     }
 }
 
-fn expect_growth(image: &Image, asked: &CreatePartitionsTopic) -> Expected {
-    let Some(topic) = image.topic_by_name(&asked.name) else {
+fn expect_growth(image: &Image, requested: &CreatePartitionsTopic) -> Expected {
+    let Some(topic) = image.topic_by_name(&requested.name) else {
         return Expected::valid().must(true, UnknownTopicOrPartition);
     };
-    let added = asked.count - topic.partition_count();
+    let added = requested.count - topic.partition_count();
     let factor = topic.replication_factor();
     // A tiered topic grows only on brokers that reach the store.
     let expected = Expected::valid()
         .must(added <= 0, InvalidPartitions)
-        .must(added > ADDED_MAX || INTERNAL_TOPICS.contains(&asked.name.as_str()), PolicyViolation)
+        .must(added > ADDED_MAX || INTERNAL_TOPICS.contains(&requested.name.as_str()), PolicyViolation)
         .may_fail(topic.is_tiered());
-    let Some(assigned) = &asked.assignments else {
+    let Some(assigned) = &requested.assignments else {
         return expected.must(!can_place(image, factor), InvalidReplicationFactor);
     };
     let are_placed = assigned.iter().all(|partition| can_begin_on(image, &partition.broker_ids, factor));
@@ -336,25 +336,25 @@ impl Api for DeleteRecordsRequest {
 
     fn check(&self, response: &DeleteRecordsResponse, case: &mut Case) {
         let name = self.topics[0].name.as_str();
-        let asked = &self.topics[0].partitions[0];
+        let requested = &self.topics[0].partitions[0];
         let node = case.node;
         let rule = |image: &Image| {
-            let partition = partition_of(image, name, asked.partition_index);
+            let partition = partition_of(image, name, requested.partition_index);
             let policy = image.topic_by_name(name).and_then(|topic| topic.configs.get("cleanup.policy"));
             Expected::valid()
                 .must(partition.is_none(), UnknownTopicOrPartition)
                 .must(partition.is_some_and(|partition| partition.leader != Some(node)), NotLeaderOrFollower)
                 .must(INTERNAL_TOPICS.contains(&name) || !is_legal_name(name), InvalidTopicException)
-                .must(!(-1..=0).contains(&asked.offset), OffsetOutOfRange)
+                .must(!(-1..=0).contains(&requested.offset), OffsetOutOfRange)
                 .may(policy.is_some_and(|policy| !policy.contains("delete")), PolicyViolation)
         };
 
         // A replica learns of its role after the broker's image has changed.
         case.is_tolerable = true;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(
+        case.responds_to_each(
             results().map(|result| result.partition_index),
-            [asked.partition_index].into_iter(),
+            [requested.partition_index].into_iter(),
         );
         for result in results() {
             let is_accepted = case.expect(name, result.error_code, rule);

@@ -142,7 +142,7 @@ impl Api for DescribeTransactionsRequest {
     }
 
     fn check(&self, response: &DescribeTransactionsResponse, case: &mut Case) {
-        case.answers_each(
+        case.responds_to_each(
             response.transaction_states.iter().map(|txn| &txn.transactional_id),
             distinct(self.transactional_ids.iter()).into_iter(),
         );
@@ -196,7 +196,7 @@ impl Api for DescribeProducersRequest {
         let name = self.topics[0].name.as_str();
         let index = self.topics[0].partition_indexes[0];
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.answers_each(results().map(|result| result.partition_index), [index].into_iter());
+        case.responds_to_each(results().map(|result| result.partition_index), [index].into_iter());
         case.is_tolerable = true;
         let Some(result) = results().next() else { return };
         let rule = |image: &Image| {

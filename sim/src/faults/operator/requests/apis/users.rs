@@ -98,7 +98,7 @@ impl Api for AlterUserScramCredentialsRequest {
                 .must(self.deletions.iter().any(|edit| !exists(edit.mechanism)), ResourceNotFound)
         };
 
-        case.answers_each(response.results.iter().map(|result| result.user.as_str()), [user].into_iter());
+        case.responds_to_each(response.results.iter().map(|result| result.user.as_str()), [user].into_iter());
         let Some(result) = response.results.first() else { return };
         if case.expect("the change", result.error_code, rule) {
             let object = Object::User(user.to_owned());
