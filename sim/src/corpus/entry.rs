@@ -19,9 +19,6 @@ pub struct Entry {
     pub about: String,
     /// The expected result: `pass`, or the check that fails.
     pub expect: String,
-    /// The hash of the run's trace, which only files of 0.2 and 0.3 have. `--update` moves it to `target/`.
-    #[serde(default, skip_serializing)]
-    pub hash: Option<String>,
     /// The probe of the bug's fix. While the tape reaches it, the tape still tests that fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
@@ -88,7 +85,7 @@ mod tests {
         let expect = "pass".to_owned();
         let finds = Some(Finds { mutant: "canary".to_owned(), by: "acked-durable".to_owned() });
         let json = serde_json::to_value(Tape::draw(7)).unwrap();
-        let entry = Entry { about, expect, hash: None, probe: None, finds, smoke: false, tape: json.clone() };
+        let entry = Entry { about, expect, probe: None, finds, smoke: false, tape: json.clone() };
         entry.save(&path).unwrap();
         assert_eq!(Entry::load(&path).unwrap().finds, entry.finds);
         assert_eq!(serde_json::to_value(Tape::load(&path).unwrap()).unwrap(), json);
@@ -97,7 +94,7 @@ mod tests {
         bad.tape["clients"]["topics"] = Value::Array(vec![]);
         bad.save(&path).unwrap();
         assert!(Entry::load(&path).unwrap_err().is::<crate::tape::TapeError>());
-        fs::write(&path, r#"{"about":"","expect":"pass","hash":"","expekt":"","tape":{}}"#).unwrap();
+        fs::write(&path, r#"{"about":"","expect":"pass","expekt":"","tape":{}}"#).unwrap();
         assert!(Entry::load(&path).unwrap_err().to_string().contains("is not a kept tape"));
     }
 

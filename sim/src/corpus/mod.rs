@@ -229,7 +229,7 @@ fn load_entries(dir: &Path, only: &[String]) -> Result<Vec<(Entry, PathBuf)>> {
 fn run_all(args: &RunArgs) -> Result<Verdict> {
     let job = Job::own(0, args.wall_limit, args.stall_limit)?;
     let entries = load_entries(&args.dir, &args.only)?;
-    let unhashed = entries.iter().find(|(entry, path)| args.same_hashes && known_hash(entry, path).is_none());
+    let unhashed = entries.iter().find(|(_, path)| args.same_hashes && Note::hash_of(path).read().is_none());
     if let Some(name) = unhashed.map(|(_, path)| stem(path)) {
         bail!(
             "no hash is stored for the tape {name}: run `corpus run --update` with the build to compare with"
@@ -268,10 +268,6 @@ fn run_all(args: &RunArgs) -> Result<Verdict> {
     Ok(wrong().min().unwrap_or(by_hashes))
 }
 
-fn known_hash(entry: &Entry, path: &Path) -> Option<String> {
-    entry.hash.clone().or_else(|| Note::hash_of(path).read())
-}
-
 /// Prints and counts the entries that had their expected result with another trace. `reports` begins with one for each entry.
 fn compare_hashes(entries: &[(Entry, PathBuf)], reports: &[Report], update: bool) -> Result<usize> {
     let mut changed = 0;
@@ -279,16 +275,12 @@ fn compare_hashes(entries: &[(Entry, PathBuf)], reports: &[Report], update: bool
         if !is_as_expected(&entry.expect, report) {
             continue;
         }
-        if let Some(known) = known_hash(entry, path).filter(|known| *known != report.hash) {
+        if let Some(known) = Note::hash_of(path).read().filter(|known| *known != report.hash) {
             println!("other {}: the hash is {}, and was {known}", stem(path), report.hash);
             changed += 1;
         }
         if update {
             Note::hash_of(path).write(&report.hash)?;
-            // The hash in a file of 0.2 or 0.3 would hide the stored hash.
-            if entry.hash.is_some() {
-                entry.save(path)?;
-            }
         }
     }
     Ok(changed)
@@ -313,7 +305,7 @@ fn add(args: &AddArgs) -> Result<Verdict> {
     let about = args.about.clone();
     let probe = args.probe.clone();
     let smoke = !has_proof;
-    let mut entry = Entry { about, expect: String::new(), hash: None, probe, finds: None, smoke, tape };
+    let mut entry = Entry { about, expect: String::new(), probe, finds: None, smoke, tape };
 
     // The test runs read the tape from a temporary file, so that an untested tape is never added.
     let tried = tempfile::NamedTempFile::with_prefix("norn-sim-corpus-")?;

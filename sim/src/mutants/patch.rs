@@ -16,8 +16,6 @@
 //!
 //! --- a/crates/…
 //! ```
-//!
-//! Patches of 0.2 and 0.3 may also have a `seed` to try first, and the lines `likelier` and `lacks`, which have no effect.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -75,7 +73,7 @@ impl Mutant {
         let text = fs::read_to_string(path).map_err(in_file(path))?;
         let mutant = Self::parse(path, &text).map_err(|what| anyhow!("{}: {what}", path.display()))?;
         let stored = Note::seed_of(&mutant.id).read().and_then(|seed| seed.parse().ok());
-        Ok(Self { seed: stored.or(mutant.seed), ..mutant })
+        Ok(Self { seed: stored, ..mutant })
     }
 
     pub(super) fn parse(path: &Path, text: &str) -> Result<Self, String> {
@@ -107,9 +105,7 @@ impl Mutant {
                 "needs" if value == "cluster" => mutant.needs_cluster = true,
                 "needs" if value == "tiers" => mutant.needs_tiers = true,
                 "needs" if value == "mirror" => mutant.needs_mirror = true,
-                "likelier" | "lacks" => {}
                 "budget" => mutant.budget = value.parse().map_err(|error| format!("budget: {error}"))?,
-                "seed" => mutant.seed = Some(value.parse().map_err(|error| format!("seed: {error}"))?),
                 "build" if value == "own" => mutant.own_build = true,
                 _ => return Err(format!("invalid header line: {line}")),
             }
@@ -165,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn optional_and_older_lines_are_read() {
+    fn optional_lines_are_read() {
         let with =
             |lines: &str| Mutant::parse(Path::new("m.patch"), &TEXT.replace("budget: 7", lines)).unwrap();
         let insufficient = with("also: order, hw-monotonic");
@@ -176,7 +172,6 @@ mod tests {
         assert!((1..50).all(|seed| tiered.suits(seed) == is_tiered(seed)));
         let mirrored = with("needs: mirror");
         assert!((1..50).all(|seed| mirrored.suits(seed) == has_mirror(seed)));
-        assert_eq!(with("budget: 301\nseed: 5\nlikelier: full-disk\nlacks: a check").seed, Some(5));
     }
 
     #[test]

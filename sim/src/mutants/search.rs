@@ -193,9 +193,12 @@ pub(super) mod tests {
         Mutant::parse(Path::new("m.patch"), &text).unwrap()
     }
 
+    fn with_stored_seed(seed: u64) -> Mutant {
+        Mutant { seed: Some(seed), ..mutant("") }
+    }
+
     /// The seeds that a search with a budget of 5 runs after `done`, and its result.
-    fn search(header: &str, detections: usize, detecting: &[u64], done: Vec<Trial>) -> (Vec<u64>, Status) {
-        let mutant = mutant(header);
+    fn search(mutant: Mutant, detections: usize, detecting: &[u64], done: Vec<Trial>) -> (Vec<u64>, Status) {
         let mut seeds = vec![];
         let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, detections, done);
         while let Some(next) = search.next() {
@@ -210,14 +213,14 @@ pub(super) mod tests {
 
     #[test]
     fn the_stored_seed_saves_a_search_only_if_it_still_detects() {
-        assert_eq!(search("seed: 4", 0, &[2, 4], vec![]), (vec![4], Status::Found));
-        assert_eq!(search("seed: 4", 0, &[2], vec![]), (vec![4, 1, 2], Status::Found));
-        assert_eq!(search("seed: 6", 0, &[6], vec![]), (vec![1, 2, 3, 4, 5], Status::Survived));
+        assert_eq!(search(with_stored_seed(4), 0, &[2, 4], vec![]), (vec![4], Status::Found));
+        assert_eq!(search(with_stored_seed(4), 0, &[2], vec![]), (vec![4, 1, 2], Status::Found));
+        assert_eq!(search(with_stored_seed(6), 0, &[6], vec![]), (vec![1, 2, 3, 4, 5], Status::Survived));
     }
 
     #[test]
     fn a_search_from_a_first_seed_ignores_the_stored_seed_and_the_trials_of_other_seeds() {
-        let mutant = mutant("seed: 13");
+        let mutant = with_stored_seed(13);
         let earlier = vec![trial(2, true), trial(11, false)];
         let search = Search::new(&mutant, (11..).map(RunId::from), 5, 0, earlier).counted_only();
         assert_eq!((search.status(), search.next()), (Status::Undecided, Some((12.into(), true))));
@@ -234,12 +237,12 @@ pub(super) mod tests {
 
     #[test]
     fn the_stored_seed_is_no_counted_detection() {
-        assert_eq!(search("seed: 4", 2, &[1, 3, 4], vec![]), (vec![4, 1, 2, 3], Status::Found));
+        assert_eq!(search(with_stored_seed(4), 2, &[1, 3, 4], vec![]), (vec![4, 1, 2, 3], Status::Found));
     }
 
     #[test]
     fn the_stored_seed_is_counted_in_its_turn_without_another() {
-        let mutant = mutant("seed: 4");
+        let mutant = with_stored_seed(4);
         let stored = Trial { is_counted: false, ..trial(4, true) };
         let search = Search::new(&mutant, (1..).map(RunId::from), 5, 1, vec![stored]);
         assert_eq!(search.repeated(&4.into()), Some(trial(4, true)));
@@ -260,12 +263,12 @@ pub(super) mod tests {
 
     #[test]
     fn a_search_goes_on_after_earlier_trials() {
-        assert_eq!(search("seed: 1", 2, &[1, 4], vec![trial(1, true), trial(3, false)]).0, [2, 4]);
+        assert_eq!(search(with_stored_seed(1), 2, &[1, 4], vec![trial(1, true), trial(3, false)]).0, [2, 4]);
     }
 
     #[test]
     fn a_mutant_of_every_seed_must_be_detected_in_each() {
-        let every = |detecting: &[u64]| search("found: in every seed", 0, detecting, vec![]);
+        let every = |detecting: &[u64]| search(mutant("found: in every seed"), 0, detecting, vec![]);
         assert_eq!(every(&[1, 2, 3, 4, 5]), (vec![1, 2, 3, 4, 5], Status::Found));
         assert_eq!(every(&[1, 3, 4, 5]), (vec![1, 2], Status::Missed(2.into())));
     }
@@ -273,6 +276,6 @@ pub(super) mod tests {
     #[test]
     fn a_blunt_mutant_is_not_searched_for() {
         let blunt = Trial { outcome: Outcome::Blunt { check: "order".to_owned() }, ..trial(1, false) };
-        assert_eq!(search("", 2, &[2], vec![blunt]), (vec![], Status::Blunt));
+        assert_eq!(search(mutant(""), 2, &[2], vec![blunt]), (vec![], Status::Blunt));
     }
 }

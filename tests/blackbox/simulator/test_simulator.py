@@ -40,16 +40,14 @@ def test_the_corpus_tells_if_a_tape_runs_otherwise_than_it_did(tmp_path):
     entry, [stored] = tmp_path / "idle.json", (tmp_path / "target").rglob("idle.hash")
     kept, right = entry.read_text(), stored.read_text()
     assert "hash" not in json.loads(kept)
-    # An older file has its hash in it.
-    for file, text in [(stored, "0"), (entry, json.dumps(json.loads(kept) | {"hash": "0"}))]:
-        file.write_text(text)
-        assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
-        assert (entry.read_text(), stored.read_text()) == (kept, right)
+    stored.write_text("0")
+    assert [corpus("run"), corpus("run", "--same-hashes"), corpus("run", "--update")] == [(True, True), (False, True), (True, True)]
+    assert (entry.read_text(), stored.read_text()) == (kept, right)
     stored.unlink()
     assert corpus("run") == (True, False)
     refused = run_corpus(tmp_path, "run", "--same-hashes")
     assert refused.returncode != 0 and "no hash is stored for the tape idle" in refused.stderr
-    wrong = json.dumps(json.loads(kept) | {"hash": "0", "expect": "order"})
+    wrong = json.dumps(json.loads(kept) | {"expect": "order"})
     entry.write_text(wrong)
     assert corpus("run", "--update") == (False, False) and entry.read_text() == wrong and not stored.exists()
 
