@@ -15,24 +15,6 @@ use std::process::{Command, Stdio};
 const MARK: &str = "sometimes!(\"";
 /// Begins the name of a probe that only a tape of the corpus must reach.
 const RARE_PREFIX: &str = "rare: ";
-/// The directories of the sources, with the names of their crates.
-const SOURCES: [(&str, &str); 15] = [
-    ("crates/env/src", "norn_env"),
-    ("crates/protocol/src", "norn_protocol"),
-    ("crates/core/src", "norn_core"),
-    ("crates/log/src", "norn_log"),
-    ("crates/quorum/src", "norn_quorum"),
-    ("crates/config/src", "norn_config"),
-    ("crates/client/src", "norn_client"),
-    ("crates/node/src", "norn_node"),
-    ("crates/partition/src", "norn_partition"),
-    ("crates/coordinators/src", "norn_coordinators"),
-    ("crates/tier/src", "norn_tier"),
-    ("crates/mirror/src", "norn_mirror"),
-    ("crates/broker/src", "norn_broker"),
-    ("sim/src", "norn_sim"),
-    ("sim/clients/src", "norn_clients"),
-];
 
 fn main() -> io::Result<()> {
     let here = PathBuf::from(std::env::var("CARGO_MANIFEST_DIR").expect("cargo sets it"));
@@ -48,15 +30,15 @@ fn main() -> io::Result<()> {
     let mut names = vec![];
     let mut others = vec![];
     let mut files = vec![];
-    for (dir, krate) in SOURCES {
-        let root = here.join("..").join(dir);
+    for (dir, krate) in sources(&here)? {
+        let root = here.join("..").join(&dir);
         for path in rust_files(&root)? {
             let name = path.strip_prefix(&root).expect("it was found there").to_string_lossy();
             let modules = name
                 .trim_end_matches(".rs")
                 .split('/')
                 .filter(|module| !["lib", "main", "mod"].contains(module));
-            let modules: Vec<_> = [krate].into_iter().chain(modules).collect();
+            let modules: Vec<_> = [krate.as_str()].into_iter().chain(modules).collect();
             let text = fs::read_to_string(&path)?;
             if dir.starts_with("crates/") && !modules.contains(&"tests") {
                 for name in probes(&text) {
@@ -83,6 +65,23 @@ fn main() -> io::Result<()> {
     files.sort();
     let table = format!("const FUNCTIONS: &[(&str, &str)] = &{files:?};\n");
     fs::write(out.join("functions.rs"), table)
+}
+
+/// The source directories of the simulator and of the broker's libraries, with the names of their crates.
+fn sources(here: &Path) -> io::Result<Vec<(String, String)>> {
+    let mut sources = vec![
+        ("sim/src".to_owned(), "norn_sim".to_owned()),
+        ("sim/clients/src".to_owned(), "norn_clients".to_owned()),
+    ];
+    for entry in fs::read_dir(here.join("../crates"))? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // The binary does not run in the simulator.
+        if name != "norn" && entry.path().join("src").is_dir() {
+            sources.push((format!("crates/{name}/src"), format!("norn_{name}")));
+        }
+    }
+    Ok(sources)
 }
 
 fn rust_files(dir: &Path) -> io::Result<Vec<PathBuf>> {

@@ -50,7 +50,7 @@ const MACRO_MANIFEST: &str =
     "[package]\nname = \"norn-mutant\"\nversion = \"0.1.0\"\nedition = \"2021\"\npublish = false\n";
 
 /// The crates that patches may change.
-const CRATES: [&str; 13] = [
+pub const CRATES: [&str; 13] = [
     "env",
     "protocol",
     "core",

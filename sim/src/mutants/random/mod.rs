@@ -48,27 +48,15 @@ use crate::report::{Verdict, COMMIT};
 use crate::sweep::child::Job;
 use crate::sweep::jobs;
 
-/// The crates that get bugs.
-const CRATES: [&str; 11] = [
-    "core",
-    "log",
-    "quorum",
-    "config",
-    "client",
-    "node",
-    "partition",
-    "coordinators",
-    "tier",
-    "mirror",
-    "broker",
-];
+/// The crates that get no bugs.
+const EXCLUDED: [&str; 2] = ["env", "protocol"];
 /// The directory of the copy, its builds and the results.
 const DIR: &str = "target/mutants/random";
 const HARMLESS: &str = "sim/mutants/harmless.txt";
 /// The number of seeds without `--budget`.
 const SEEDS: u64 = 500;
 /// The limit on attempts to compile. Each crate may need a few, since rustc reports errors in phases.
-const ATTEMPTS_MAX: usize = 4 * CRATES.len();
+const ATTEMPTS_MAX: usize = 4 * (tree::CRATES.len() - EXCLUDED.len());
 /// The limit on a run's memory. A bug may allocate in an endless loop, and would fill the machine before its time limit.
 const MEMORY_BYTES_MAX: u64 = 4 << 30;
 
@@ -143,11 +131,16 @@ struct Sources {
     bugs: Vec<Bug>,
 }
 
+/// The crates that get bugs.
+fn crates() -> Vec<&'static str> {
+    tree::CRATES.into_iter().filter(|krate| !EXCLUDED.contains(krate)).collect()
+}
+
 impl Sources {
     /// Follows the declarations of modules, and so reads only files that the simulator's build has.
     fn read(root: &Path) -> Result<Self> {
         let mut sources = Self::default();
-        let mut modules = CRATES.map(|krate| format!("crates/{krate}/src")).to_vec();
+        let mut modules: Vec<_> = crates().iter().map(|krate| format!("crates/{krate}/src")).collect();
         while let Some(module) = modules.pop() {
             let names = [".rs", "/mod.rs", "/lib.rs"].map(|end| format!("{module}{end}"));
             let Some(file) = names.into_iter().find(|name| root.join(name).is_file()) else {
@@ -172,7 +165,7 @@ impl Sources {
                 !self.bugs.is_empty(),
                 "{} has no code in which a bug can be injected: pass a path in crates/{{{}}}",
                 path.display(),
-                CRATES.join(",")
+                crates().join(",")
             );
         }
         if let Some(commit) = &args.since {
