@@ -1,9 +1,8 @@
 //! The events that a broker reports to the simulator, which checks invariants across all brokers at each change.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc};
 
 use norn_core::{
-    group::{GroupSnapshot, Record, RemovalCause},
     metadata::{Image, PartitionEpoch, State, Tier},
     producer::ProducerTable,
     reload::Logged,
@@ -41,12 +40,6 @@ pub enum Observation {
     Coordinator(TopicId, i32, CoordinatorObservation),
     /// An observation of the producers and epochs that a replica derives from its log.
     Derived(LogId, DerivedObservation),
-    /// A call to this node has ended at its deadline. Brokers report a [`norn_env::stall::MaskedStall`] in its place.
-    CallExpired {
-        node: NodeId,
-        method: &'static str,
-        timeout: Duration,
-    },
 }
 
 /// An event from any coordinator's task. The simulator uses these events to compare the coordinator's state with its log.
@@ -204,11 +197,6 @@ pub enum GroupObservation {
         request: u64,
         append: u64,
     },
-    /// The records of an append outside a transaction, without offsets.
-    Writes {
-        append: u64,
-        records: Vec<Record>,
-    },
     /// The partition has answered that the records of an append begin at this offset.
     Appended {
         append: u64,
@@ -218,18 +206,5 @@ pub enum GroupObservation {
     Responds {
         request: u64,
         has_changed: bool,
-    },
-    /// The committed state of a consumer group after an append, or without one after the load. It precedes the replies that
-    /// depend on it. `None` if the group is deleted, or a classic one.
-    Committed {
-        append: Option<u64>,
-        group: Arc<str>,
-        state: Option<GroupSnapshot>,
-    },
-    /// A consumer group removes a member. That is not committed yet.
-    Removed {
-        group: Arc<str>,
-        member: Arc<str>,
-        cause: RemovalCause,
     },
 }

@@ -43,9 +43,6 @@ impl GroupCheck {
                 *self = Self { incarnation: Some(process.incarnation), ..Self::default() }
             }
             GroupObservation::Ended => self.incarnation = None,
-            GroupObservation::Writes { .. }
-            | GroupObservation::Committed { .. }
-            | GroupObservation::Removed { .. } => {}
             GroupObservation::Appends { request, append } => {
                 self.requests.entry(request).or_default().push(append);
                 self.appends.insert(append, None);

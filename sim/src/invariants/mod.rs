@@ -396,7 +396,6 @@ impl Cluster {
                 RemovalCheck::compare(process.node, &self.image, image)
             }
             Observation::Image(_)
-            | Observation::CallExpired { .. }
             | Observation::Share(..)
             | Observation::Coordinator(..)
             | Observation::Derived(..) => Ok(()),

@@ -47,14 +47,10 @@ fn names_in(event: &Event) -> usize {
     }
 }
 
-/// Reports a group event to the log, the metrics and the simulator.
-fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
+/// Reports a group event to the log and the metrics.
+fn report(context: &GroupContext, group: &str, note: Note) {
     context.metrics.groups.count(&note);
     match note {
-        Note::Committed { append, state } => {
-            let append = append.map(|token| token.0);
-            Coordinator::observe(seat, GroupObservation::Committed { append, group, state });
-        }
         Note::RolledBack { cause } => {
             warn!(?group, "changes of a consumer group were not written, its members will retry: {cause}");
         }
@@ -62,18 +58,15 @@ fn report(context: &GroupContext, seat: &Seat, group: Arc<str>, note: Note) {
             norn_env::sometimes!("target assignment of a consumer group computed");
             debug!(?group, epoch, "computed a target assignment");
         }
-        Note::Removed { member, cause } => {
-            match cause {
-                RemovalCause::SessionTimeout => {
-                    info!(?group, ?member, "removing a member whose session has expired")
-                }
-                RemovalCause::RebalanceTimeout => {
-                    info!(?group, ?member, "removing a member that has missed its rebalance timeout");
-                }
-                RemovalCause::Left | RemovalCause::Replaced => {}
+        Note::Removed { member, cause } => match cause {
+            RemovalCause::SessionTimeout => {
+                info!(?group, ?member, "removing a member whose session has expired")
             }
-            Coordinator::observe(seat, GroupObservation::Removed { group, member, cause });
-        }
+            RemovalCause::RebalanceTimeout => {
+                info!(?group, ?member, "removing a member that has missed its rebalance timeout");
+            }
+            RemovalCause::Left | RemovalCause::Replaced => {}
+        },
         Note::PatternOverflows { left_out } => {
             warn!(
                 ?group,
@@ -213,13 +206,12 @@ impl Machine for Coordinator {
                 Effect::AppendInTransaction { token, write, batch: batch_in_transaction(write, &records) }
             }
             Action::Append { token, records, transaction: None } => {
-                norn_env::observe!(Observation::Group(seat.topic_id, seat.index.0, writes(token, &records)));
                 let batch = batch_of(records.iter().map(Record::encode), BatchOptions::default());
                 Effect::Append { token, records: records.len(), batch }
             }
             Action::Run(job) => Effect::Call(context.clone().run(job).boxed()),
             Action::Note { group, note } => {
-                report(context, seat, group, note);
+                report(context, &group, note);
                 Effect::Done
             }
             Action::Share(action) => super::share::effect(action, context, seat),
@@ -269,14 +261,6 @@ fn batch_in_transaction(write: TransactionWrite, records: &[Record]) -> Result<B
             batch_of(records.iter().map(Record::encode), options)
         }
     }
-}
-
-/// Returns the records of an append that the simulator needs to reload the groups.
-fn writes(token: AppendToken, records: &[Record]) -> GroupObservation {
-    let of_groups = records
-        .iter()
-        .filter(|record| !matches!(record, Record::Offset { .. } | Record::CopiedOffset { .. }));
-    GroupObservation::Writes { append: token.0, records: of_groups.cloned().collect() }
 }
 
 /// Fires the simulator's coverage probes for the group situations that a response shows.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_protocol::{ErrorCode, PartitionIndex};
 
-use super::consumer::{GroupSnapshot, HeartbeatReply, RemovalCause};
+use super::consumer::{HeartbeatReply, RemovalCause};
 use super::event::{AppendToken, Event, Slot};
 use super::group_type::GroupType;
 use super::job::Job;
@@ -30,7 +30,7 @@ pub enum Action {
     },
     /// Run the job outside the coordinator's task, and pass the event that it returns to the coordinator.
     Run(Job),
-    /// Report an event of a consumer group to the log, the metrics or the simulator.
+    /// Report an event of a consumer group to the log and the metrics.
     Note {
         group: Arc<str>,
         note: Note,
@@ -41,9 +41,6 @@ pub enum Action {
 /// A fact about a consumer group.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
-    /// The group's committed state after an append, or after loading if `append` is `None`. `state` is `None` if the group is no
-    /// longer a consumer group.
-    Committed { append: Option<AppendToken>, state: Option<GroupSnapshot> },
     /// An append was rejected, and with it all changes that were not committed.
     RolledBack { cause: ErrorCode },
     /// The target assignment of this group epoch is staged.

@@ -11,11 +11,11 @@ use std::time::Duration;
 
 use norn_protocol::{ErrorCode, TopicId};
 
-use super::action::{Note, Response};
+use super::action::Response;
 use super::append::FollowUp;
 use super::cleanup_state::{Pass, Progress};
 use super::context::StepContext;
-use super::event::{AppendToken, Slot};
+use super::event::Slot;
 use super::groups::{Group, Groups};
 use super::offsets;
 use super::records::{OffsetValue, Record};
@@ -28,7 +28,6 @@ pub(super) const RETRY: Duration = Duration::from_secs(10);
 
 /// The outcome of the append of one batch of tombstones.
 pub(super) struct BatchOutcome {
-    pub(super) token: AppendToken,
     /// The number of tombstones.
     pub(super) records: usize,
     pub(super) result: Result<(), ErrorCode>,
@@ -237,11 +236,11 @@ impl StepContext<'_> {
         expires: bool,
         vacant: Option<Arc<str>>,
     ) {
-        let BatchOutcome { token, records, result } = outcome;
+        let BatchOutcome { records, result } = outcome;
         self.cleanup.appends -= 1;
         let Err(error) = result else {
             if let Some(group_id) = vacant {
-                self.remove_group(groups, &group_id, token);
+                self.remove_group(groups, &group_id);
             }
             if self.cleanup.pass.is_some() {
                 self.set(Timer::Cleanup, Duration::ZERO);
@@ -287,12 +286,10 @@ impl StepContext<'_> {
         }
     }
 
-    /// Removes a group whose tombstones the append has committed.
-    fn remove_group(&mut self, groups: &mut Groups, group_id: &Arc<str>, append: AppendToken) {
+    /// Removes a group whose tombstones are committed.
+    fn remove_group(&mut self, groups: &mut Groups, group_id: &Arc<str>) {
         self.subscribers.forget(group_id);
-        if let Some(Group::Consumer(_)) = groups.remove(group_id) {
-            self.note(group_id, Note::Committed { append: Some(append), state: None });
-        }
+        groups.remove(group_id);
     }
 
     /// Appends the next batch of a deleted group's tombstones.
@@ -325,7 +322,7 @@ impl StepContext<'_> {
         is_last: bool,
         reply: &mut Option<(Slot, Response)>,
     ) {
-        let BatchOutcome { token, records, result } = outcome;
+        let BatchOutcome { records, result } = outcome;
         let goes_on = match result {
             Ok(()) => !is_last,
             Err(error) => self.cleanup.shrink_batches(records, error),
@@ -333,7 +330,7 @@ impl StepContext<'_> {
         if goes_on {
             self.delete_next_batch(groups, group, reply.take());
         } else if result.is_ok() {
-            self.remove_group(groups, &group, token);
+            self.remove_group(groups, &group);
         } else if let Some(group) = groups.get_mut(&group) {
             group.set_dead(false);
         }

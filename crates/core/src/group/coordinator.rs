@@ -338,11 +338,11 @@ fn complete_append(
             }
         }
         FollowUp::GroupDeleted { group, is_last } => {
-            let outcome = BatchOutcome { token, records: count, result: appended };
+            let outcome = BatchOutcome { records: count, result: appended };
             ctx.group_deleted(groups, outcome, group, is_last, &mut reply)
         }
         FollowUp::Cleaned { expires, vacant } => {
-            let outcome = BatchOutcome { token, records: count, result: appended };
+            let outcome = BatchOutcome { records: count, result: appended };
             ctx.cleaned(groups, outcome, expires, vacant)
         }
         FollowUp::Staged { group } => staged_written(groups, &group, token, appended, ctx),

@@ -62,8 +62,8 @@ pub use config::{
     CleanupLimits, ConsumerConfig, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX,
 };
 pub use consumer::{
-    Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, GroupSnapshot,
-    HeartbeatReply, MemberSnapshot, RemovalCause,
+    Computed, ConsumerHeartbeat, DescribedConsumer, DescribedConsumerGroup, Describer, HeartbeatReply,
+    RemovalCause,
 };
 pub use coordinator::Coordinator;
 pub use copied::LocalOffset;

@@ -21,7 +21,7 @@ impl GroupMetrics {
             | Note::ShareMemberExpired { .. } => &self.timed_out,
             Note::Migrated { .. } => &self.migrations,
             Note::RolledBack { .. } | Note::PatternOverflows { .. } => &self.failed_writes,
-            Note::Committed { .. } | Note::Removed { .. } => return,
+            Note::Removed { .. } => return,
         };
         counter.inc();
     }

@@ -50,8 +50,6 @@ pub(in crate::group) struct ConsumerGroup {
 pub(super) enum Origin {
     /// No record of the group is committed. If the first ones are rejected, this classic group takes its place again.
     New(Option<Group>),
-    /// The state is unchanged since it was loaded, and has not been reported in a note yet.
-    Loaded,
     Stored,
 }
 
@@ -82,7 +80,7 @@ impl ConsumerGroup {
 
     /// The group from the last value of each of its keys. It needs [`ConsumerGroup::resume`].
     pub(in crate::group) fn loaded(id: Arc<str>, records: &[ConsumerRecord]) -> ConsumerGroup {
-        let mut group = ConsumerGroup::new(id, State::loaded(records), Origin::Loaded);
+        let mut group = ConsumerGroup::new(id, State::loaded(records), Origin::Stored);
         group.pause();
         group
     }
@@ -98,11 +96,6 @@ impl ConsumerGroup {
 
     /// Continues after a load or a rollback. Members without a timer get a full timeout.
     pub(in crate::group) fn resume(&mut self, ctx: &mut StepContext) {
-        if matches!(self.origin, Origin::Loaded) {
-            self.origin = Origin::Stored;
-            let state = Some(self.snapshot());
-            ctx.note(&self.id, Note::Committed { append: None, state });
-        }
         for (id, member) in &self.state.head().members {
             if !ctx.timers.is_set(&Timer::Session { group: self.id.clone(), member: id.clone() }) {
                 self.keep_session(id, member, ctx);

@@ -50,7 +50,7 @@ impl ConsumerGroup {
     pub(in crate::group) fn bytes(&self) -> usize {
         let predecessor = match &self.origin {
             Origin::New(Some(classic)) => classic.bytes(),
-            Origin::New(None) | Origin::Loaded | Origin::Stored => 0,
+            Origin::New(None) | Origin::Stored => 0,
         };
         let state = self.state.head().bytes.max(self.state.committed().bytes);
         let reserved = self.planner.allowance.reserved_bytes(self.state.head());

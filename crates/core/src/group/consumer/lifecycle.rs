@@ -13,7 +13,7 @@ use super::heartbeat::{updated, validate_lengths};
 use super::migration;
 use super::request::{ConsumerHeartbeat, JOIN_EPOCH};
 use super::state::State;
-use crate::group::action::{Action, Note, Refusal, Response};
+use crate::group::action::{Note, Refusal, Response};
 use crate::group::context::StepContext;
 use crate::group::error;
 use crate::group::event::{AppendToken, Event, Slot};
@@ -124,16 +124,12 @@ pub(in crate::group) fn written(
     ctx: &mut StepContext,
 ) -> Vec<Event> {
     let Some(group) = groups.consumer_mut(id) else { return Vec::new() };
-    let first_reply = ctx.actions.len();
     match (group.state.written(token, result, ctx), result) {
         (true, Err(cause)) => roll_back(groups, id, cause, ctx),
         // The changes of the rejected append follow in smaller batches.
         (false, Err(_)) => group.state.flush(ctx),
         (_, Ok(())) => {
             let closed = if group.state.is_idle() { group.closing.take() } else { None };
-            let state = closed.is_none().then(|| group.snapshot());
-            let note = Note::Committed { append: Some(token), state };
-            ctx.actions.insert(first_reply, Action::Note { group: id.clone(), note });
             let origin = std::mem::replace(&mut group.origin, Origin::Stored);
             if matches!(origin, Origin::New(Some(old)) if !old.is_empty()) {
                 ctx.note(id, Note::Migrated { to: GroupType::Consumer });

@@ -41,6 +41,6 @@ mod target;
 
 pub(super) use group::ConsumerGroup;
 pub(super) use lifecycle::{defer, heartbeat, written};
-pub use read::{DescribedConsumer, DescribedConsumerGroup, GroupSnapshot, MemberSnapshot};
+pub use read::{DescribedConsumer, DescribedConsumerGroup};
 pub use request::{Computed, ConsumerHeartbeat, Describer, HeartbeatReply, RemovalCause};
 pub(super) use step_invariants::FormerConsumer;

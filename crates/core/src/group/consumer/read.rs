@@ -1,4 +1,4 @@
-//! Reads the committed state of consumer groups: for ConsumerGroupDescribe and ListGroups, and for the simulator's checks.
+//! Reads the committed state of consumer groups for ConsumerGroupDescribe and ListGroups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use norn_protocol::ErrorCode;
 
 use super::group::{ConsumerGroup, Origin};
-use super::state::{Member, State};
+use super::state::Member;
 use super::target::preferred_assignor;
 use crate::assignor::{Assignment, Assignor};
 use crate::group::action::Refusal;
 use crate::group::coordinator::Coordinator;
 use crate::group::groups::Group;
 use crate::group::read::{ASSIGNING, DEAD, EMPTY, RECONCILING, STABLE};
-use crate::group::records::{partitions_of, Record};
+use crate::group::records::partitions_of;
 
 /// A group as ConsumerGroupDescribe shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,50 +42,6 @@ pub struct DescribedConsumer {
     pub is_classic: bool,
 }
 
-/// The persistent state of a consumer group, with its index of partition owners. Cloning is cheap.
-#[derive(Clone, Debug, PartialEq)]
-pub struct GroupSnapshot(Box<State>);
-
-/// A member of a [`GroupSnapshot`]. It owns its assigned partitions, and those that it is revoking.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberSnapshot {
-    pub member_id: Arc<str>,
-    pub instance_id: Option<Arc<str>>,
-    pub epoch: i32,
-    pub assigned: Arc<Assignment>,
-    pub revoking: Arc<Assignment>,
-    pub target: Arc<Assignment>,
-    pub is_classic: bool,
-}
-
-impl GroupSnapshot {
-    pub fn epoch(&self) -> i32 {
-        self.0.group.epoch
-    }
-
-    pub fn assignment_epoch(&self) -> i32 {
-        self.0.target.epoch
-    }
-
-    pub fn members(&self) -> Vec<MemberSnapshot> {
-        let snapshot = |(id, member): (&Arc<str>, &Member)| MemberSnapshot {
-            member_id: id.clone(),
-            instance_id: member.metadata.instance_id.clone(),
-            epoch: member.current.epoch,
-            assigned: Arc::new(partitions_of(&member.current.assigned)),
-            revoking: Arc::new(partitions_of(&member.current.revoking)),
-            target: member.target.clone(),
-            is_classic: member.is_classic(),
-        };
-        self.0.members.iter().map(snapshot).collect()
-    }
-
-    /// The records from which a coordinator loads this state.
-    pub fn records(&self, group: &str) -> Vec<Record> {
-        Record::from_consumer_group(&Arc::from(group), self.0.records())
-    }
-}
-
 impl Coordinator {
     pub fn describe_consumer_group(&self, group_id: &str) -> Result<DescribedConsumerGroup, Refusal> {
         let text = match self.groups.get(group_id).and_then(Group::visible) {
@@ -96,25 +52,19 @@ impl Coordinator {
         Err(Refusal::new(ErrorCode::GroupIdNotFound, text))
     }
 
-    pub fn consumer_group(&self, group_id: &str) -> Option<GroupSnapshot> {
-        match self.groups.get(group_id)?.visible()? {
-            Group::Consumer(group) => Some(group.snapshot()),
-            _ => None,
-        }
-    }
-
+    /// The committed state of each consumer group.
     #[cfg(test)]
-    pub(crate) fn consumer_groups(&self) -> Vec<(Arc<str>, GroupSnapshot)> {
+    pub(crate) fn consumer_groups(&self) -> Vec<impl PartialEq + std::fmt::Debug> {
         let all = self.groups.starting_at(std::ops::Bound::Unbounded);
-        all.filter_map(|(id, _)| Some((id.clone(), self.consumer_group(id)?))).collect()
+        all.filter_map(|(id, group)| match group.visible()? {
+            Group::Consumer(group) => Some((id.clone(), group.state.committed().clone())),
+            _ => None,
+        })
+        .collect()
     }
 }
 
 impl ConsumerGroup {
-    pub(super) fn snapshot(&self) -> GroupSnapshot {
-        GroupSnapshot(Box::new(self.state.committed().clone()))
-    }
-
     /// Describes the first difference from the group that the log gives. See [`crate::reload`].
     pub(in crate::group) fn compare(&self, loaded: &ConsumerGroup) -> Result<(), String> {
         let ConsumerGroup {
@@ -140,7 +90,7 @@ impl ConsumerGroup {
     pub(in crate::group) fn predecessor(&self) -> Option<&Group> {
         match &self.origin {
             Origin::New(predecessor) => predecessor.as_ref(),
-            Origin::Loaded | Origin::Stored => None,
+            Origin::Stored => None,
         }
     }
 

@@ -157,8 +157,8 @@ fn set_partitions(world: &mut World, topic: &str, id: u128, partitions: u32) {
 
 /// The number of partitions in each member's target.
 fn targets(world: &World) -> Vec<usize> {
-    let group = world.coordinator.consumer_group("g").expect("the group");
-    group.members().iter().map(|member| member.target.values().flatten().count()).collect()
+    let group = world.coordinator.describe_consumer_group("g").expect("the group");
+    group.members.iter().map(|member| member.target.values().flatten().count()).collect()
 }
 
 /// A group with four partitions, which has had no capacity for six more of the same topic, nor for another topic.

@@ -49,10 +49,10 @@ fn commit_next(world: &mut World) {
 
 /// The number of partitions in the committed target, and whether that is of the group epoch.
 fn target(world: &World) -> (usize, bool) {
-    let group = world.coordinator.consumer_group("g").expect("the group");
+    let group = world.coordinator.describe_consumer_group("g").expect("the group");
     let sizes =
-        group.members().into_iter().map(|member| member.target.values().map(BTreeSet::len).sum::<usize>());
-    (sizes.sum(), group.assignment_epoch() == group.epoch())
+        group.members.into_iter().map(|member| member.target.values().map(BTreeSet::len).sum::<usize>());
+    (sizes.sum(), group.assignment_epoch == group.epoch)
 }
 
 #[test]
@@ -97,7 +97,8 @@ fn a_new_coordinator_completes_half_a_target_before_it_hands_out_partitions() {
     let (partitions, is_complete) = target(&world);
     assert!(!is_complete && (1..PARTITIONS as usize).contains(&partitions));
 
-    let first = |world: &World| world.coordinator.consumer_group("g").expect("the group").members().remove(0);
+    let first =
+        |world: &World| world.coordinator.describe_consumer_group("g").expect("the group").members.remove(0);
     assert!(!first(&world).target.is_empty());
     // The member joins again, and is answered before any job has run.
     world.step(heartbeat(0, 0));

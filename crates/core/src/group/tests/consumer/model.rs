@@ -234,7 +234,7 @@ impl Run {
         let classic =
             self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
         let consumers =
-            self.world.coordinator.consumer_group(GROUP).into_iter().flat_map(|group| group.members());
+            self.world.coordinator.describe_consumer_group(GROUP).into_iter().flat_map(|group| group.members);
         let members: BTreeSet<_> = classic
             .map(|member| member.member_id)
             .chain(consumers.map(|consumer| consumer.member_id))

@@ -56,8 +56,8 @@ fn run(world: &mut World, jobs: usize) -> Vec<HeartbeatReply> {
 
 /// The number of topics in each member's target.
 fn targets(world: &World) -> Vec<usize> {
-    let group = world.coordinator.consumer_group("g").expect("the group");
-    group.members().iter().map(|member| member.target.len()).collect()
+    let group = world.coordinator.describe_consumer_group("g").expect("the group");
+    group.members.iter().map(|member| member.target.len()).collect()
 }
 
 #[test]

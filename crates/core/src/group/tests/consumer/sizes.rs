@@ -80,8 +80,8 @@ fn a_member_that_is_too_large_creates_no_group_and_changes_none() {
         send(&mut world, join("a"));
         assert!(is_refused(&send(&mut world, request)));
         drain(&mut world);
-        let group = world.coordinator.consumer_group("g").expect("the group");
-        assert_eq!((group.epoch(), group.members().len()), (2, 1));
+        let group = world.coordinator.describe_consumer_group("g").expect("the group");
+        assert_eq!((group.epoch, group.members.len()), (2, 1));
     }
 }
 
@@ -91,7 +91,7 @@ fn each_member_near_the_limit_is_either_refused_or_stored() {
         let mut world = world();
         let refused = is_refused(&send(&mut world, ConsumerHeartbeat { client_id: long(*len), ..join("a") }));
         drain(&mut world);
-        assert_eq!(world.coordinator.consumer_group("g").is_none(), refused);
+        assert_eq!(world.coordinator.describe_consumer_group("g").is_err(), refused);
         !refused
     };
     assert!((100..300).contains(&(LIMIT - 300..LIMIT).filter(is_stored).count()));
@@ -122,8 +122,9 @@ fn a_pattern_with_more_topics_than_a_batch_holds_keeps_those_that_it_has() {
         let created = world.set_topic(&format!("{}{number}", long(240)), Some((number, 1)));
         world.step(created);
     };
-    let target =
-        |world: &World| world.coordinator.consumer_group("g").expect("the group").members().remove(0).target;
+    let target = |world: &World| {
+        world.coordinator.describe_consumer_group("g").expect("the group").members.remove(0).target
+    };
     for number in 20..40 {
         create(&mut world, number);
     }
