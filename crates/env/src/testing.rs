@@ -105,8 +105,8 @@ impl HangingDisk {
     pub fn fail_next_sync(&self, path: &str) {
         #[cfg(madsim)]
         {
-            use crate::sim::disk::{DiskCtl, DiskOp, Failure, When};
-            let rule = Failure { op: DiskOp::Sync, path: path.into(), when: When::Next(1), errno: libc::EIO };
+            use crate::sim::disk::{DiskCtl, DiskOp, Failure};
+            let rule = Failure { op: DiskOp::Sync, path: path.into(), count: 1, errno: libc::EIO };
             DiskCtl::current().fail(crate::sim::node::current(), rule);
         }
         #[cfg(not(madsim))]

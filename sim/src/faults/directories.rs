@@ -11,7 +11,7 @@
 //! - No file system ignores the case of names.
 
 use norn_clients::broker_name;
-use norn_env::sim::disk::{DiskOp, Failure, When};
+use norn_env::sim::disk::{DiskOp, Failure};
 use norn_env::sim::DiskCtl;
 use serde::{Deserialize, Serialize};
 
@@ -105,8 +105,7 @@ impl FaultInjector {
         match mistake {
             Mistake::MissingDir => {
                 let op = DiskOp::Meta;
-                let when = When::Next(u64::MAX);
-                let rule = disks.fail(key, Failure { op, path: last, when, errno: libc::EACCES });
+                let rule = disks.fail(key, Failure { op, path: last, count: u64::MAX, errno: libc::EACCES });
                 Some(Box::new(move || {
                     let _ = disks.end_failure(key, rule);
                 }))

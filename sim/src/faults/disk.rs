@@ -1,6 +1,6 @@
 //! Disk faults.
 
-use norn_env::sim::disk::{DiskOp, Failure, When};
+use norn_env::sim::disk::{DiskOp, Failure};
 use norn_env::sim::{world, DiskCtl};
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +73,7 @@ impl FaultInjector {
             DiskVerb::Sync | DiskVerb::SegmentSync => DiskOp::Sync,
             DiskVerb::Meta => DiskOp::Meta,
         };
-        let failure = Failure { op, path, when: When::Next(count), errno: libc::EIO };
+        let failure = Failure { op, path, count, errno: libc::EIO };
         let rule = DiskCtl::current().fail(host.key, failure);
         self.wait_ms(for_ms).await;
 

@@ -14,7 +14,7 @@ use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceResul
 use norn_clients::workload::create_topics;
 use norn_env::clock;
 use norn_env::disk::Disk;
-use norn_env::sim::disk::{DiskCtl, DiskOp, Failure, When};
+use norn_env::sim::disk::{DiskCtl, DiskOp, Failure};
 use norn_env::sim::{node, simulate, world, NetCtl, Options, Stream};
 use norn_env::task::{self, Handle};
 use norn_log::dir::{DirConfig, DirExit, JournalConfig, LogDir};
@@ -60,7 +60,7 @@ impl Host {
 
 /// Lets the next sync of this node fail for a file whose path contains `path`.
 fn fail_a_sync_of(node: u64, path: &str) {
-    let failure = Failure { op: DiskOp::Sync, path: path.to_owned(), when: When::Next(1), errno: libc::EIO };
+    let failure = Failure { op: DiskOp::Sync, path: path.to_owned(), count: 1, errno: libc::EIO };
     DiskCtl::current().fail(node, failure);
 }
 
@@ -216,8 +216,7 @@ fn a_log_on_a_full_disk_gets_a_leader_and_a_durable_epoch() {
         let host = Host::new();
         let key = node::key(host.0);
         let op = DiskOp::Write;
-        let when = When::Probability(1.0);
-        let full = Failure { op, path: ".journal".to_owned(), when, errno: libc::ENOSPC };
+        let full = Failure { op, path: ".journal".to_owned(), count: u64::MAX, errno: libc::ENOSPC };
         let led = host.process(move |disk| async move {
             DiskCtl::current().fail(key, full.clone());
             let (mut log, _dir) = log(disk, FlushMode::Sync).await;

@@ -96,7 +96,6 @@ struct State {
     false_misses: f64,
     /// When each node last got a wrong 404 for a name.
     missed: BTreeMap<(u64, String), Instant>,
-    changes: u64,
 }
 
 impl State {
@@ -214,11 +213,6 @@ impl ObjectsCtl {
         self.state().objects = snapshot;
     }
 
-    /// The number of puts and deletes that have taken effect.
-    pub fn changes(&self) -> u64 {
-        self.state().changes
-    }
-
     /// Applies the changes that are due, and counts those that are still on their way. An observer must not call this.
     pub fn late_puts(&self) -> usize {
         self.apply_due();
@@ -272,7 +266,6 @@ impl ObjectsCtl {
     fn apply_next(&self, now: Instant) -> Option<Change> {
         let mut state = self.state();
         let QueuedChange { name, content, .. } = state.take_due(now)?;
-        state.changes += 1;
         let kind = match (state.objects.remove(&name), &content) {
             (_, None) => ChangeKind::Deleted,
             (Some(before), Some(bytes)) if before != *bytes => ChangeKind::Overwritten,

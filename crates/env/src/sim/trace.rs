@@ -3,7 +3,6 @@
 //! Two runs of one seed must end with the same hash. The hash is stored every [`CHAIN_EVERY`] events. So two runs
 //! that differ can be compared to find the first span that differs, which [`capture`] then records event by event.
 
-use std::fmt;
 use std::ops::Range;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -52,17 +51,11 @@ impl Event {
     }
 }
 
-/// The hash of a trace and the number of events in it. Prints as `0123456789abcdef@42`.
+/// The hash of a trace and the number of events in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceHash {
     pub hash: u64,
     pub events: u64,
-}
-
-impl fmt::Display for TraceHash {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}@{}", self.hash, self.events)
-    }
 }
 
 /// The state of the hash: two 64-bit lanes. Each step is a bijection of the state, and for one state an injection of

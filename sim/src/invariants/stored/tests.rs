@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use norn_env::disk::{Disk, Open};
-use norn_env::sim::disk::{DiskOp, Failure, When};
+use norn_env::sim::disk::{DiskOp, Failure};
 use norn_env::sim::{node, probes, simulate, Options};
 use norn_env::task::Handle;
 use norn_log::dir::{DirConfig, DirExit, JournalConfig, LogDir};
@@ -168,7 +168,7 @@ fn only_a_failure_explains_an_operation_that_leaves_a_name_unsynced() {
     let found = breaches(|| async {
         let (_dir, _task, mut log) = open().await;
         disk().open_file("t-0/excused", Open::Create).await.unwrap();
-        let failure = Failure { op: DiskOp::Sync, path: "t-0".into(), when: When::Next(1), errno: libc::EIO };
+        let failure = Failure { op: DiskOp::Sync, path: "t-0".into(), count: 1, errno: libc::EIO };
         DiskCtl::current().fail(node::current(), failure);
         disk().sync_dir("t-0").await.unwrap_err();
         clock::sleep(Duration::from_millis(1)).await;

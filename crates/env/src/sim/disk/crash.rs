@@ -17,14 +17,12 @@ use crate::sim::Stream;
 pub(super) struct Loss {
     pub(super) bytes: u64,
     pub(super) torn_writes: u64,
-    pub(super) names: u64,
 }
 
 impl Loss {
     pub(super) fn add(&mut self, other: Loss) {
         self.bytes += other.bytes;
         self.torn_writes += other.torn_writes;
-        self.names += other.names;
     }
 }
 
@@ -147,12 +145,7 @@ fn scatter(disk: &mut Image, dirty: Vec<Change>, survival: f64, rng: &Stream) ->
 
 /// Applies the surviving directory changes to the durable directories, which then replace the cached view. If a change is lost,
 /// so are later changes of the same names and files.
-pub(super) fn persist_some_names(
-    dirs: &mut BTreeMap<Ino, Dir>,
-    changes: Vec<DirChange>,
-    rng: &Stream,
-) -> Loss {
-    let mut loss = Loss::default();
+pub(super) fn persist_some_names(dirs: &mut BTreeMap<Ino, Dir>, changes: Vec<DirChange>, rng: &Stream) {
     let luck = if changes.is_empty() { Luck::Nothing } else { Luck::draw(changes.len(), rng) };
     let mut lost_places: BTreeSet<Place> = BTreeSet::new();
     let mut lost_inodes: BTreeSet<Ino> = BTreeSet::new();
@@ -168,7 +161,6 @@ pub(super) fn persist_some_names(
         if lucky && free {
             change.apply(dirs);
         } else {
-            loss.names += 1;
             lost_inodes.insert(change.ino());
             lost_places.extend(change.places().cloned());
         }
@@ -176,5 +168,4 @@ pub(super) fn persist_some_names(
     for dir in dirs.values_mut() {
         dir.names = dir.durable.clone();
     }
-    loss
 }

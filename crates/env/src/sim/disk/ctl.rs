@@ -357,7 +357,6 @@ mod tests {
 
     use madsim::runtime::Handle;
 
-    use super::super::When;
     use super::*;
     use crate::clock::sleep;
     use crate::disk::{Disk, Open};
@@ -374,8 +373,7 @@ mod tests {
             let ctl = DiskCtl::current();
             let key = node::current();
             let write = || write_x(Disk::open(Path::new("/data")).unwrap(), 1);
-            let rule =
-                || Failure { op: DiskOp::Write, path: "x".into(), when: When::Next(1), errno: libc::EIO };
+            let rule = || Failure { op: DiskOp::Write, path: "x".into(), count: 1, errno: libc::EIO };
             let first = ctl.fail(key, rule());
             let second = ctl.fail(key, rule());
             let low = ctl.limit(key, "/data", 8 << 10);
@@ -398,7 +396,7 @@ mod tests {
             let file = disk.open_file("x", Open::Create).await.unwrap();
             file.sync_data().await.unwrap();
             assert_eq!(disk.read_file("note").await.unwrap().unwrap(), "boot");
-            let rule = Failure { op: DiskOp::Sync, path: "/x".into(), when: When::Next(1), errno: libc::EIO };
+            let rule = Failure { op: DiskOp::Sync, path: "/x".into(), count: 1, errno: libc::EIO };
             DiskCtl::current().fail(node::current(), rule);
             file.write_at(0, vec!["lost".into()]).await.unwrap();
             assert_eq!(file.sync_data().await.unwrap_err().raw_os_error(), Some(libc::EIO));
@@ -412,8 +410,7 @@ mod tests {
             simulate(seed, Options::default(), || async {
                 let disk = Disk::open(Path::new("/data")).unwrap();
                 let file = disk.open_file("x", Open::Create).await.unwrap();
-                let rule =
-                    Failure { op: DiskOp::Sync, path: "/x".into(), when: When::Next(1), errno: libc::EIO };
+                let rule = Failure { op: DiskOp::Sync, path: "/x".into(), count: 1, errno: libc::EIO };
                 DiskCtl::current().fail(node::current(), rule);
                 file.write_at(0, vec!["lost".into()]).await.unwrap();
                 let (one, other) = futures::join!(file.sync_data(), file.sync_data());

@@ -64,22 +64,14 @@ impl Default for Latency {
     }
 }
 
-/// Which operations fail.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub enum When {
-    /// This many of the next operations.
-    Next(u64),
-    /// Each operation fails with this probability.
-    Probability(f64),
-}
-
 /// A rule that makes operations fail.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub op: DiskOp,
     /// Applies to paths that contain this text, or to all if it is empty.
     pub path: String,
-    pub when: When,
+    /// The number of operations that fail.
+    pub count: u64,
     /// The error, as `libc::EIO`.
     pub errno: i32,
 }
@@ -173,22 +165,17 @@ impl Faults {
     }
 
     /// The error that a rule injects into an operation.
-    pub(super) fn failure(&mut self, op: DiskOp, path: &str, rng: &Stream) -> Option<i32> {
+    pub(super) fn failure(&mut self, op: DiskOp, path: &str) -> Option<i32> {
         let mut errno = None;
         for Rule { failure, injected, .. } in &mut self.rules {
             if errno.is_some() || failure.op != op || !path.contains(&failure.path) {
                 continue;
             }
-            let fails = match &mut failure.when {
-                When::Next(0) => false,
-                When::Next(count) => {
-                    *count -= 1;
-                    true
-                }
-                When::Probability(probability) => rng.chance(*probability),
-            };
-            *injected += u64::from(fails);
-            errno = fails.then_some(failure.errno);
+            if failure.count > 0 {
+                failure.count -= 1;
+                *injected += 1;
+                errno = Some(failure.errno);
+            }
         }
         if errno.is_some() {
             self.failed.insert(path.to_owned());

@@ -258,7 +258,7 @@ impl File {
             {
                 return Ok(None);
             }
-            if let Some(code) = node.faults.failure(DiskOp::Read, &this.full, &node.rng) {
+            if let Some(code) = node.faults.failure(DiskOp::Read, &this.full) {
                 node.interruptions.failed = Some(Instant::now());
                 node.stats.failures += 1;
                 return Err(errno(code));
@@ -309,7 +309,6 @@ impl File {
             }
             node.show_write(&root, &full, ino, kind);
             node.stats.writes += 1;
-            node.stats.bytes_written += done;
             for (pos, bytes) in prefix(pos, &bufs, done) {
                 node.trace("write", &full, pos, &bytes);
             }

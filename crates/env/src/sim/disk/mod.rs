@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 pub use ctl::{DiskCopy, DiskCtl, DiskFile};
-pub use faults::{DiskOp, Failure, Latency, When};
+pub use faults::{DiskOp, Failure, Latency};
 pub(crate) use handle::{DirLock, Disk, File};
 pub use inspection::{ChangeKind, DiskStep, DiskView, Interruptions, Unsynced};
 pub use node::DiskStats;

@@ -26,8 +26,6 @@ use crate::sim::{Stream, World};
 pub struct DiskStats {
     /// Writes that took effect.
     pub writes: u64,
-    /// Bytes written.
-    pub bytes_written: u64,
     /// Successful syncs of data.
     pub syncs: u64,
     /// Successful syncs of directories.
@@ -42,8 +40,6 @@ pub struct DiskStats {
     pub bytes_lost: u64,
     /// Writes of which only a part survived.
     pub torn_writes: u64,
-    /// Creations, renames and removals that were lost.
-    pub names_lost: u64,
     /// Bits flipped at rest.
     pub bits_flipped: u64,
 }
@@ -168,7 +164,6 @@ impl Node {
     pub(super) fn count_loss(&mut self, loss: Loss) {
         self.stats.bytes_lost += loss.bytes;
         self.stats.torn_writes += loss.torn_writes;
-        self.stats.names_lost += loss.names;
     }
 
     /// A number that this node never uses again.

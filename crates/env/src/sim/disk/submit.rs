@@ -169,7 +169,7 @@ impl<T: Send + 'static, F: Effect<T>> Submitted<T, F> {
             if let Some(token) = self.token {
                 node.end(token);
             }
-            let failure = node.faults.failure(self.op, &self.path, &node.rng);
+            let failure = node.faults.failure(self.op, &self.path);
             let result = effect(node, failure);
             if failure.is_some()
                 || result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull)

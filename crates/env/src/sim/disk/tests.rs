@@ -13,7 +13,7 @@ use bytes::Bytes;
 use madsim::runtime::{Handle, Runtime};
 use madsim::task::NodeId;
 
-use super::{DiskCtl, DiskOp, Failure, Latency, When};
+use super::{DiskCtl, DiskOp, Failure, Latency};
 use crate::clock::{now, sleep};
 use crate::disk::{DirLock, Disk, File, Open, Space};
 use crate::sim::{install, node, trace, Options};
@@ -207,7 +207,7 @@ fn after_a_failed_sync_that_of_a_new_handle_succeeds_without_the_data() {
         let mut lost = 0;
         let mut shown = 0;
         for _ in 0..60 {
-            let fail = Failure { op: DiskOp::Sync, path: "/f".into(), when: When::Next(1), errno: libc::EIO };
+            let fail = Failure { op: DiskOp::Sync, path: "/f".into(), count: 1, errno: libc::EIO };
             let before = |disk: Disk| async move { drop(put_durably(&disk, "f", vec![b'a'; 4096]).await) };
             host.run(before).await;
             ctl.fail(host.key, fail);
@@ -239,7 +239,7 @@ fn failures_affect_the_named_paths_and_operations_only() {
         let ctl = DiskCtl::current();
         for op in [DiskOp::Write, DiskOp::Read] {
             let path = "topic-a".to_owned();
-            ctl.fail(host.key, Failure { op, path, when: When::Probability(1.0), errno: libc::EIO });
+            ctl.fail(host.key, Failure { op, path, count: u64::MAX, errno: libc::EIO });
         }
         host.run(|disk| async move {
             let a = disk.open_file("topic-a", Open::Create).await.unwrap();

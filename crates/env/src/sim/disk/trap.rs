@@ -60,7 +60,7 @@ mod tests {
 
     use super::*;
     use crate::disk::{Disk, Open};
-    use crate::sim::disk::{DiskOp, Failure, When};
+    use crate::sim::disk::{DiskOp, Failure};
     use crate::sim::{node, simulate, DiskCtl, Options};
 
     #[test]
@@ -70,7 +70,7 @@ mod tests {
                 let disk = Disk::open(Path::new("/data")).unwrap();
                 let inject = async {
                     let path = next_call(node::current(), |call, _| call == DiskCall::Remove).await.unwrap();
-                    let rule = Failure { op: DiskOp::Meta, path, when: When::Next(1), errno: libc::EIO };
+                    let rule = Failure { op: DiskOp::Meta, path, count: 1, errno: libc::EIO };
                     DiskCtl::current().fail(node::current(), rule);
                 };
                 let work = async {

@@ -352,7 +352,8 @@ impl Tree {
 
     /// Handles a power loss, which also ends the process and clears the page cache.
     pub(super) fn power_lost(&mut self, rng: &Stream) -> Loss {
-        let mut loss = crash::persist_some_names(&mut self.dirs, std::mem::take(&mut self.changes), rng);
+        crash::persist_some_names(&mut self.dirs, std::mem::take(&mut self.changes), rng);
+        let mut loss = Loss::default();
         for node in self.files.values_mut() {
             loss.add(node.content.power_lost(rng));
             node.links = 0;

@@ -157,7 +157,6 @@ impl State {
             listening.open && (listening.ip.is_unspecified() || listening.ip == to.ip())
         };
         let Some(listening) = listeners.get(&to.port()).filter(hears) else {
-            self.stats.refused += 1;
             return Syn::Refused;
         };
         if listening.queue.len() >= self.config.backlog {
@@ -169,7 +168,6 @@ impl State {
         let pipes = [Pipe::new(window(self), self.now), Pipe::new(window(self), self.now)];
         let conn = Conn { ends: [End::new(src, from), End::new(dst, to)], pipes };
         self.conns.insert(id, conn);
-        self.stats.connected += 1;
         self.trace.with_activity(|all| *all.connections_opened.entry((src, dst)).or_default() += 1);
 
         let host = self.hosts.get_mut(&dst).expect("looked up above");

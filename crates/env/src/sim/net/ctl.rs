@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,16 +12,11 @@ use crate::sim::world::{world, World};
 /// The statistics of the network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    pub connected: u64,
-    pub refused: u64,
-    pub chunks: u64,
     pub bytes: u64,
     /// Ends of connections that were reset.
     pub resets: u64,
     /// Connections that broke by [`NetConfig::reset_probability`].
     pub random_resets: u64,
-    /// The number of connection ends that were aborted after a retransmission timeout.
-    pub gave_up: u64,
 }
 
 /// A cut link.
@@ -74,11 +68,6 @@ impl NetCtl {
     /// Shows `tap` all bytes that are sent from now on. It must not use the network.
     pub fn tap(&self, tap: impl FnMut(Segment<'_>) + Send + 'static) {
         self.with(|state| state.tap = Some(Box::new(tap)));
-    }
-
-    /// Sets the latency between any two hosts, one way.
-    pub fn set_latency(&self, latency: Range<Duration>) {
-        self.configure(|config| config.latency = latency);
     }
 
     /// Cuts the link from `a` to `b`. Its sender keeps what it sends, which arrives after the link has healed.

@@ -71,7 +71,6 @@ impl State {
                     let digest = trace::digest(&bytes);
                     self.trace.fold(TraceEvent::Chunk { src, dst, conn: id, len, digest });
                     self.trace.record(|| Recorded::Arrived { conn: id, side, len });
-                    self.stats.chunks += 1;
                     self.stats.bytes += len;
                     pipe.receive(bytes);
                 }
@@ -175,7 +174,6 @@ impl State {
 
     fn give_up(&mut self, id: u64, side: Side, stall: u64) {
         if self.conns.get(&id).is_some_and(|conn| conn.pipes[side].stalled == Some(stall)) {
-            self.stats.gave_up += 1;
             self.fail(id, side, io::ErrorKind::TimedOut);
         }
     }
