@@ -40,13 +40,6 @@ impl Mode {
             _ => Mode::Enforce,
         }
     }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Mode::Enforce => "enforce",
-            Mode::Audit => "audit",
-        }
-    }
 }
 
 /// The sender of a request, and its address.

@@ -36,9 +36,7 @@ pub enum TimestampSource {
 #[derive(Clone, PartialEq, Debug)]
 pub struct TopicConfig {
     pub cleanup_policy: CleanupPolicy,
-    pub compression_type: String,
     pub delete_retention_ms: i64,
-    pub file_delete_delay_ms: i64,
     pub flush_mode: FlushMode,
     pub index_interval_bytes: i32,
     pub max_compaction_lag_ms: i64,
@@ -59,7 +57,6 @@ pub struct TopicConfig {
     /// The size limit of one segment file; `internal.segment.bytes` if that is set, as in Kafka's own tests.
     pub segment_bytes: i32,
     pub segment_index_bytes: i32,
-    pub segment_jitter_ms: i64,
     pub segment_ms: i64,
     /// `follower.replication.throttled.replicas`
     pub throttled_followers: ThrottledReplicas,
@@ -76,9 +73,7 @@ impl TopicConfig {
         let get = Typed { layers };
         let config = TopicConfig {
             cleanup_policy: get.cleanup_policy()?,
-            compression_type: get.text("compression.type")?,
             delete_retention_ms: get.long("delete.retention.ms")?,
-            file_delete_delay_ms: get.long("file.delete.delay.ms")?,
             flush_mode: match get.text("flush.mode")?.as_str() {
                 "async" if sync_intervals::unkept(layers).is_ok() => FlushMode::Async,
                 _ => FlushMode::Sync,
@@ -103,7 +98,6 @@ impl TopicConfig {
                 None => get.int("segment.bytes")?,
             },
             segment_index_bytes: get.int("segment.index.bytes")?,
-            segment_jitter_ms: get.long("segment.jitter.ms")?,
             segment_ms: get.long("segment.ms")?,
             throttled_followers: ThrottledReplicas::parse(&get.text(FOLLOWER_REPLICAS)?),
             throttled_leaders: ThrottledReplicas::parse(&get.text(LEADER_REPLICAS)?),

@@ -172,16 +172,6 @@ impl Tracker {
     ) -> Result<Vec<Offset>, Wait> {
         self.readiness.check(copied, began, quiet)
     }
-
-    /// As [`Self::final_ends`], with the wait as a line for the operator.
-    pub fn ready(
-        &self,
-        copied: &[Option<Copied>],
-        began: Instant,
-        quiet: Duration,
-    ) -> Result<Vec<Offset>, String> {
-        self.final_ends(copied, began, quiet).map_err(|wait| wait.to_string())
-    }
 }
 
 /// Whether the source may remove a tombstone of this topic within the time.

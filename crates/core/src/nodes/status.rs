@@ -94,7 +94,7 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
         let broker = image.broker(id);
         NodeStatus {
             id,
-            address: broker.and_then(|broker| broker.endpoints.get(listener)).map(address),
+            address: broker.and_then(|broker| broker.endpoints.get(listener)).map(Endpoint::address),
             rack: broker.and_then(|broker| broker.rack.clone()),
             state: match broker {
                 Some(broker) if broker.fenced => NodeState::Fenced,
@@ -109,15 +109,6 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
         }
     };
     ids.into_iter().map(status).collect()
-}
-
-fn address(endpoint: &Endpoint) -> String {
-    let Endpoint { host, port } = endpoint;
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
 }
 
 /// Returns the reasons why reassignments and node removals are blocked.

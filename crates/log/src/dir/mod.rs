@@ -95,7 +95,6 @@ pub struct DirReport {
     pub journal_frames: u64,
     /// Bytes that the replay of the journal wrote to segments.
     pub bytes_replayed: u64,
-    pub segments_replayed: usize,
 }
 
 /// How a directory was closed.
@@ -430,7 +429,6 @@ async fn last_process(
     }
     report.journal_frames = journal.frames;
     report.bytes_replayed = journal.bytes_written;
-    report.segments_replayed = journal.segments_written;
     Ok(LastProcess {
         next_sequence: plan.next_sequence,
         logs: plan.logs,

@@ -1,7 +1,6 @@
 //! Loads the client properties file that `--command-config` names.
 
 use std::borrow::Borrow;
-use std::ops::Deref;
 use std::path::Path;
 
 use norn_client::{ClientSettingsError, Connector};
@@ -42,14 +41,6 @@ impl ClientSettings {
 
     pub fn tls(&self) -> Option<&ClientTls> {
         self.connector.tls()
-    }
-}
-
-impl Deref for ClientSettings {
-    type Target = Connector;
-
-    fn deref(&self) -> &Connector {
-        &self.connector
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use x509_cert::der::{DateTime, Decode};
-use x509_cert::ext::pkix::{name::GeneralName, BasicConstraints, SubjectAltName};
+use x509_cert::ext::pkix::{name::GeneralName, SubjectAltName};
 use x509_cert::time::Time;
 use x509_cert::SubjectPublicKeyInfo;
 
@@ -22,7 +22,6 @@ pub struct Certificate {
     pub not_after_ms: i64,
     /// The DNS names and IP addresses among the subject's alternative names.
     pub alt_names: Vec<String>,
-    pub is_authority: bool,
     pub(super) key_info: SubjectPublicKeyInfo,
 }
 
@@ -39,7 +38,6 @@ impl Certificate {
         // Ignore alternative names that cannot be parsed. TLS ignores unknown kinds of names, so such a certificate must still
         // yield its subject.
         let alt_names = signed.get_extension::<SubjectAltName>().ok().flatten();
-        let constraints = signed.get_extension::<BasicConstraints>().ok().flatten();
         Ok(Certificate {
             subject: java_name(signed.subject()).map_err(malformed)?,
             issuer: java_name(signed.issuer()).map_err(malformed)?,
@@ -47,7 +45,6 @@ impl Certificate {
             not_before_ms: millis(signed.validity().not_before),
             not_after_ms: millis(signed.validity().not_after),
             alt_names: alt_names.iter().flat_map(|(_, names)| &names.0).filter_map(host).collect(),
-            is_authority: constraints.is_some_and(|(_, constraints)| constraints.ca),
             key_info: signed.subject_public_key_info().clone(),
         })
     }

@@ -63,12 +63,6 @@ impl PrincipalRules {
     }
 }
 
-impl Default for PrincipalRules {
-    fn default() -> PrincipalRules {
-        PrincipalRules { text: "DEFAULT".to_owned(), rules: vec![Rule::Default] }
-    }
-}
-
 impl PartialEq for PrincipalRules {
     fn eq(&self, other: &PrincipalRules) -> bool {
         self.text == other.text

@@ -158,12 +158,11 @@ fn an_elliptic_curve_key_without_its_public_point_is_completed() {
 
 #[test]
 fn a_certificate_has_its_facts() {
-    let Issued { ca, own, .. } = issue();
+    let Issued { own, .. } = issue();
     let facts = Certificate::parse(own.der()).unwrap();
     assert_eq!((facts.subject.as_str(), facts.issuer.as_str(), facts.version), ("CN=node", "CN=ca", 3));
     assert_eq!(date(facts.not_after_ms), "2040-01-02T00:00:00Z");
     assert_eq!(facts.alt_names, ["localhost", "::1"]);
-    assert!(!facts.is_authority && Certificate::parse(ca.der()).unwrap().is_authority);
 }
 
 /// The expected names are the output of JDK 25.

@@ -3,7 +3,7 @@
 use super::*;
 use crate::metadata::FeatureLevel;
 
-fn formed() -> Cluster {
+pub(super) fn formed() -> Cluster {
     let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });

@@ -416,7 +416,7 @@ proptest! {
 
             let has_all = copies.is_some() && here == source;
             let is_quiet = ends[1..].ends_with(&[source; 3]);
-            prop_assert_eq!(tracker.ready(&copied, now, Duration::from_secs(2)).is_ok(), has_all && is_quiet);
+            prop_assert_eq!(tracker.final_ends(&copied, now, Duration::from_secs(2)).is_ok(), has_all && is_quiet);
             prop_assert!(ends[tracker.caught_up_at().0 as usize / 1000] <= here);
             prop_assert_eq!(tracker.caught_up_at() == wall, has_all);
             if has_all && wall.since(before) > 5000 && ends[before.0 as usize / 1000] < source {

@@ -1,19 +1,10 @@
 //! Changes of client quotas, and the quota on created and deleted partitions.
 
+use super::groups::formed;
 use super::*;
-use crate::metadata::FeatureLevel;
 use crate::quota::{Payer, QuotaChange};
 
 const THROTTLED: Option<ErrorCode> = Some(ErrorCode::ThrottlingQuotaExceeded);
-
-fn formed() -> Cluster {
-    let level = FeatureLevel::LOWEST_SERVED;
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    let features = level.and_below();
-    cluster.start(Request::RegisterBroker(Registration { features, ..registration(1, 1, &[]) }));
-    cluster
-}
 
 /// Sets or removes the mutation rate of alice.
 fn set_rate(rate: Option<f64>, validate_only: bool) -> Request {

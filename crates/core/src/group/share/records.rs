@@ -59,14 +59,6 @@ pub enum ShareRecord {
 }
 
 impl ShareRecord {
-    pub fn is_tombstone(&self) -> bool {
-        use ShareRecord::{Assignment, Epoch, Member, Stored};
-        matches!(
-            self,
-            Member { value: None, .. } | Assignment { value: None, .. } | Epoch(None) | Stored(None)
-        )
-    }
-
     /// Returns the approximate encoded size, without the group id.
     pub fn bytes(&self) -> usize {
         match self {
