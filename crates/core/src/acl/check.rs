@@ -44,13 +44,18 @@ pub struct Explanation {
 }
 
 /// The reason for a [`Decision`], or the fact that the broker has no authorizer.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, strum::Display)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
+    #[strum(to_string = "the broker has no authorizer (authorizer.class.name)")]
     NoAuthorizer,
+    #[strum(to_string = "the principal is in super.users")]
     SuperUser,
+    #[strum(to_string = "the ACL {0}")]
     Acl(Acl),
+    #[strum(to_string = "the resource has no ACL, so allow.everyone.if.no.acl.found decides")]
     NoAclForResource,
+    #[strum(to_string = "the resource has ACLs, and none of them allows this")]
     NoMatchingAcl,
 }
 
@@ -61,20 +66,6 @@ impl From<Decision<'_>> for Reason {
             Decision::Acl(acl) => Reason::Acl(acl.clone()),
             Decision::NoAclForResource { .. } => Reason::NoAclForResource,
             Decision::NoMatchingAcl => Reason::NoMatchingAcl,
-        }
-    }
-}
-
-impl fmt::Display for Reason {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Reason::NoAuthorizer => f.write_str("the broker has no authorizer (authorizer.class.name)"),
-            Reason::SuperUser => f.write_str("the principal is in super.users"),
-            Reason::Acl(acl) => write!(f, "the ACL {acl}"),
-            Reason::NoAclForResource => {
-                f.write_str("the resource has no ACL, so allow.everyone.if.no.acl.found decides")
-            }
-            Reason::NoMatchingAcl => f.write_str("the resource has ACLs, and none of them allows this"),
         }
     }
 }

@@ -1,35 +1,22 @@
 //! Which kinds of resources have settings (ListConfigResources, KIP-1142).
 
 use norn_protocol::ErrorCode;
+use strum::VariantArray;
 
 /// A kind of resource that can be listed (`ConfigResource.Type`).
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, VariantArray)]
 pub enum ConfigResourceType {
-    Topic,
-    Broker,
-    BrokerLogger,
-    ClientMetrics,
-    Group,
+    Topic = 2,
+    Broker = 4,
+    BrokerLogger = 8,
+    ClientMetrics = 16,
+    Group = 32,
 }
 
 impl ConfigResourceType {
-    const ALL: [ConfigResourceType; 5] = [
-        ConfigResourceType::Topic,
-        ConfigResourceType::Broker,
-        ConfigResourceType::BrokerLogger,
-        ConfigResourceType::ClientMetrics,
-        ConfigResourceType::Group,
-    ];
-
     /// Kafka's number.
     pub fn code(self) -> i8 {
-        match self {
-            ConfigResourceType::Topic => 2,
-            ConfigResourceType::Broker => 4,
-            ConfigResourceType::BrokerLogger => 8,
-            ConfigResourceType::ClientMetrics => 16,
-            ConfigResourceType::Group => 32,
-        }
+        self as i8
     }
 }
 
@@ -38,7 +25,7 @@ impl ConfigResourceType {
 pub fn config_resource_types(version: i16, requested: &[i8]) -> Result<Vec<ConfigResourceType>, ErrorCode> {
     let known = match version {
         0 => &[ConfigResourceType::ClientMetrics][..],
-        _ => &ConfigResourceType::ALL,
+        _ => ConfigResourceType::VARIANTS,
     };
     if requested.iter().any(|code| !known.iter().any(|kind| kind.code() == *code)) {
         return Err(ErrorCode::UnsupportedVersion);

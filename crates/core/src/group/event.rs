@@ -26,7 +26,8 @@ pub struct AppendToken(pub u64);
 pub struct JobId(pub(super) u64);
 
 /// An event for the coordinator.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case")]
 pub enum Event {
     Join {
         slot: Slot,
@@ -96,22 +97,8 @@ impl Event {
     /// The event's name in trace lines.
     pub fn name(&self) -> &'static str {
         match self {
-            Self::Join { .. } => "join",
-            Self::Sync { .. } => "sync",
-            Self::Heartbeat { .. } => "heartbeat",
-            Self::Leave { .. } => "leave",
-            Self::ConsumerHeartbeat { .. } => "consumer-heartbeat",
-            Self::Computed { .. } => "computed",
-            Self::Share(event) => event.name(),
-            Self::TopicsChanged(_) => "topics-changed",
-            Self::CommitOffsets { .. } => "commit-offsets",
-            Self::CopyOffsets { .. } => "copy-offsets",
-            Self::DeleteOffsets { .. } => "delete-offsets",
-            Self::DeleteGroup { .. } => "delete-group",
-            Self::EndTransaction { .. } => "end-transaction",
-            Self::TopicsDeleted => "topics-deleted",
-            Self::Appended { .. } => "appended",
-            Self::DeadlineReached => "deadline-reached",
+            Self::Share(event) => event.into(),
+            event => event.into(),
         }
     }
 

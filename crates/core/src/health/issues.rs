@@ -4,7 +4,6 @@
 mod invariants;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::NodeId;
@@ -24,19 +23,11 @@ const BLOCKED_FOR: Duration = Duration::from_secs(5);
 const CAUSE_CHARS_MAX: usize = 300;
 
 /// A kind of connection between two nodes.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, strum::Display)]
 pub enum Link {
     Raft,
+    #[strum(to_string = "replication")]
     Replication,
-}
-
-impl fmt::Display for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Link::Raft => "Raft",
-            Link::Replication => "replication",
-        })
-    }
 }
 
 /// A node's observations at one moment, from which its health issues are derived.

@@ -9,35 +9,23 @@ use std::fmt;
 /// Kafka's type of a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigType {
-    Boolean,
-    String,
-    Int,
-    Short,
-    Long,
-    Double,
-    List,
-    Class,
-    Password,
+    Boolean = 1,
+    String = 2,
+    Int = 3,
+    Short = 4,
+    Long = 5,
+    Double = 6,
+    List = 7,
+    Class = 8,
+    Password = 9,
 }
 
 impl ConfigType {
     /// The number that DescribeConfigs gives for it (KIP-569).
     pub fn code(self) -> i8 {
-        match self {
-            ConfigType::Boolean => 1,
-            ConfigType::String => 2,
-            ConfigType::Int => 3,
-            ConfigType::Short => 4,
-            ConfigType::Long => 5,
-            ConfigType::Double => 6,
-            ConfigType::List => 7,
-            ConfigType::Class => 8,
-            ConfigType::Password => 9,
-        }
+        self as i8
     }
-}
 
-impl ConfigType {
     /// The largest integer of the type.
     fn number_max(self) -> Option<i64> {
         match self {

@@ -8,25 +8,18 @@ use super::config_def::{ConfigDef, ConfigMap};
 /// The layer that a value comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigSource {
-    Topic,
-    Group,
-    DynamicBroker,
-    DynamicDefaultBroker,
-    StaticBroker,
-    Default,
+    Topic = 1,
+    DynamicBroker = 2,
+    DynamicDefaultBroker = 3,
+    StaticBroker = 4,
+    Default = 5,
+    Group = 8,
 }
 
 impl ConfigSource {
     /// The number that DescribeConfigs gives for it.
     pub fn code(self) -> i8 {
-        match self {
-            ConfigSource::Topic => 1,
-            ConfigSource::DynamicBroker => 2,
-            ConfigSource::DynamicDefaultBroker => 3,
-            ConfigSource::StaticBroker => 4,
-            ConfigSource::Default => 5,
-            ConfigSource::Group => 8,
-        }
+        self as i8
     }
 }
 

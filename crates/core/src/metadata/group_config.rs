@@ -202,7 +202,8 @@ fn iso_duration(text: &str) -> Option<Duration> {
 }
 
 /// In which directions a group with members may change its protocol (`group.consumer.migration.policy`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, strum::EnumString)]
+#[strum(ascii_case_insensitive)]
 pub enum MigrationPolicy {
     #[default]
     Bidirectional,
@@ -215,13 +216,7 @@ pub enum MigrationPolicy {
 impl MigrationPolicy {
     /// The policy with this name, in any case.
     pub fn named(name: &str) -> Option<MigrationPolicy> {
-        match name.to_ascii_lowercase().as_str() {
-            "bidirectional" => Some(MigrationPolicy::Bidirectional),
-            "upgrade" => Some(MigrationPolicy::Upgrade),
-            "downgrade" => Some(MigrationPolicy::Downgrade),
-            "disabled" => Some(MigrationPolicy::Disabled),
-            _ => None,
-        }
+        name.parse().ok()
     }
 
     pub fn allows_upgrade(self) -> bool {

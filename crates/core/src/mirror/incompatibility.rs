@@ -16,7 +16,8 @@ const FIXED_BYTES: usize = 48;
 const TOPIC_BYTES: usize = 3;
 
 /// The kind of an incompatibility, which is the first part of its name.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::EnumString, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase")]
 pub enum IncompatibilityKind {
     /// Another topic has the name here, or one that collides with it.
     Taken,
@@ -39,23 +40,11 @@ pub enum IncompatibilityKind {
 impl IncompatibilityKind {
     /// Returns whether `word` is the name of a kind.
     pub(super) fn exists(word: &str) -> bool {
-        use IncompatibilityKind::{Acls, Format, Group, Records, Rejected, Replicas, Setting, Taken};
-        [Taken, Rejected, Format, Setting, Replicas, Records, Group, Acls]
-            .iter()
-            .any(|kind| kind.word() == word)
+        word.parse::<IncompatibilityKind>().is_ok()
     }
 
     pub fn word(self) -> &'static str {
-        match self {
-            IncompatibilityKind::Taken => "taken",
-            IncompatibilityKind::Rejected => "rejected",
-            IncompatibilityKind::Format => "format",
-            IncompatibilityKind::Setting => "setting",
-            IncompatibilityKind::Replicas => "replicas",
-            IncompatibilityKind::Records => "records",
-            IncompatibilityKind::Group => "group",
-            IncompatibilityKind::Acls => "acls",
-        }
+        self.into()
     }
 }
 

@@ -23,7 +23,7 @@ pub struct Producer {
 }
 
 /// Kafka's `TransactionState`, with its numbers, but without the two states that no log has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
 pub enum State {
     /// The producer has begun no transaction yet.
     Empty = 0,
@@ -47,14 +47,7 @@ impl State {
 
     /// The name in responses.
     pub fn name(self) -> &'static str {
-        match self {
-            State::Empty => "Empty",
-            State::Ongoing => "Ongoing",
-            State::PrepareCommit => "PrepareCommit",
-            State::PrepareAbort => "PrepareAbort",
-            State::CompleteCommit => "CompleteCommit",
-            State::CompleteAbort => "CompleteAbort",
-        }
+        self.into()
     }
 
     /// Whether Kafka has a state of this name.

@@ -93,7 +93,8 @@ impl ShareHeartbeat {
     }
 }
 
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, strum::IntoStaticStr)]
+#[strum(serialize_all = "kebab-case", prefix = "share-")]
 pub enum ShareEvent {
     Heartbeat {
         slot: Slot,
@@ -129,17 +130,6 @@ impl ShareEvent {
     pub fn add_partitions(slot: Slot, group: Arc<str>, partitions: &[PartitionKey]) -> ShareEvent {
         let offsets = partitions.iter().map(|key| (*key, Some(KEEP_START))).collect();
         ShareEvent::AlterOffsets { slot, group, offsets }
-    }
-
-    /// The kind of event, for logs.
-    pub fn name(&self) -> &'static str {
-        match self {
-            ShareEvent::Heartbeat { .. } => "share heartbeat",
-            ShareEvent::AlterOffsets { .. } => "alter share offsets",
-            ShareEvent::DeleteOffsets { .. } => "delete share offsets",
-            ShareEvent::Assigned { .. } => "share group assigned",
-            ShareEvent::StatesChanged { .. } => "share states changed",
-        }
     }
 
     pub fn group(&self) -> Option<&str> {
