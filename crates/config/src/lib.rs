@@ -1,6 +1,6 @@
 //! The broker's settings. `table` defines Kafka's settings and Norn's own. Files, environment variables and flags provide values
-//! in layers, which are combined into the typed [`Config`]. This module does no I/O: the callers read the files and the
-//! environment.
+//! in layers, which are combined into the typed [`Config`]. Callers read the configuration files and the environment. Only
+//! [`security`] does I/O: it reads key stores, and calls token providers.
 //!
 //! An unknown name is an error. A setting of Kafka 4 that Norn does not support (`unsupported`) is a warning. It is an error if
 //! ignoring it would make the broker less safe than requested.

@@ -1,7 +1,7 @@
-//! Everything that depends on the outside world: time, randomness, tasks, network and disk.
+//! Everything that depends on the outside world: time, randomness, tasks, network, disk and object stores.
 //!
 //! Each type has two back ends: the operating system in production, and a deterministic simulation under `--cfg
-//! madsim`. Code above this crate never asks which build it is in.
+//! madsim`. Above this crate, only the binary and the simulator ask which build they are in.
 //!
 //! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 

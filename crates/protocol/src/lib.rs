@@ -1,6 +1,6 @@
-//! Kafka's protocol: frames, request and response headers, API versions, record batches, and codecs for the two most
-//! frequent messages (Produce requests, Fetch responses). Without runtime, clock and I/O, so that the broker, its
-//! tools and simulated clients can share it.
+//! Kafka's protocol: frames, request and response headers, API versions, record batches, topic names, and codecs for the
+//! messages with records (Produce requests, Fetch and ShareFetch responses). Without runtime, clock and I/O, so that the
+//! broker, its tools and the simulator can share it.
 //!
 //! The `kafka-protocol` crate encodes and decodes all other messages. [`layout`] checks requests before that crate
 //! decodes them, because its decoders reserve memory for unchecked lengths.

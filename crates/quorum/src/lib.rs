@@ -3,7 +3,7 @@
 //! The commands are opaque: this crate knows bytes, not topics. A proposal is answered once its command is durable
 //! and applied here. The `core` decides as a pure state machine. The `driver` is the task around it, which never
 //! waits for the disk. The `writer` task owns the WAL, and a `snapshot` is written by a task of its own.
-//! `transport` is the interface to other nodes. The broker has the connections.
+//! `transport` is the interface to other nodes. The `node` crate has the connections.
 //!
 //! Only the API in docs/embedding.md is stable. Any version may change or remove the other public items.
 
