@@ -1,5 +1,5 @@
-//! The client's side of the protocol, without I/O: encodes requests and decodes responses, for tools, tests and
-//! simulated clients. A wrong length in a response can abort the process, unless it is decoded by [`decode_checked`].
+//! The client's side of the protocol, without I/O: encodes requests and decodes responses, for tools and
+//! tests. A wrong length in a response can abort the process, unless it is decoded by [`decode_checked`].
 
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::{Decodable, Request, StrBytes};

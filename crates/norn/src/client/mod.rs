@@ -1,4 +1,4 @@
-//! Helpers that the commands use on top of [`norn_broker::client`]: client settings, leader and offset lookups, and retries
+//! Helpers that the commands use on top of [`norn_client`]: client settings, leader and offset lookups, and retries
 //! during a broker's startup or a leader change. They work with any Kafka broker.
 
 mod commits;

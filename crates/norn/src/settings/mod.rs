@@ -1,4 +1,4 @@
-//! Reads settings from a configuration file, `NORN_*` variables and `--set`. `norn_broker::config` validates and combines
+//! Reads settings from a configuration file, `NORN_*` variables and `--set`. `norn_config` validates and combines
 //! them.
 
 pub mod kafka_opts;

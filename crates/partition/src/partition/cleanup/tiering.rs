@@ -1,4 +1,4 @@
-//! A partition's knowledge of its records in the object store. It never waits for the store: `crate::tier` uploads the records,
+//! A partition's knowledge of its records in the object store. It never waits for the store: `norn_tier` uploads the records,
 //! and decides when local ones may be deleted.
 
 use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};

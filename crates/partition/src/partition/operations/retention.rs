@@ -199,7 +199,7 @@ fn needs_discard(log: &PartitionLog, state: &PartitionState) -> bool {
 }
 
 /// Returns the offset from which all records must be kept. In a tiered partition, only the leader decides what expires, in
-/// `crate::tier`.
+/// `norn_tier`.
 fn retention_limit(log: &PartitionLog, state: &PartitionState) -> Offset {
     if state.tiering.is_on() {
         log.start()

@@ -118,7 +118,7 @@ pub(in crate::partition) fn lacks_producers(log: &PartitionLog, state: &Partitio
 }
 
 /// Must be called before the log accepts a batch, and before its first snapshot. Records in the producer state whether it lacks
-/// batches that are in the object store. A follower then asks its leader for them, and a leader gets them from `crate::tier`.
+/// batches that are in the object store. A follower then asks its leader for them, and a leader gets them from `norn_tier`.
 pub(in crate::partition) fn complete_producers(log: &mut PartitionLog, state: &mut PartitionState) {
     let is_reset = lacks_producers(log, state);
     let noted = state.producers.unknown_below();
