@@ -4,6 +4,8 @@ Tests that are marked `full` run earlier releases: NORN_TEST_TIERED_BINARY names
 """
 
 import os
+import socket
+import struct
 import subprocess
 from collections.abc import Callable
 from pathlib import Path
@@ -14,7 +16,7 @@ from commands import Commands
 from mirrored import QUICK, Mirror
 from stored_data import AWAITS_UPGRADE, Fixture, upgrade_if_awaited
 from stored_tiers import Tiers
-from voters import bootstrap
+from voters import VOTERS, bootstrap
 from waiting import TIMEOUT_S, wait_for
 
 WAY_OUT = "`norn cluster upgrade --to 8`"
@@ -64,6 +66,37 @@ def test_a_dead_node_is_exempted_and_returns_after_the_upgrade(stored: Fixture) 
         with late:
             wait_until_healthy(late.bootstrap)
             Tiers([*nodes, late]).check()
+
+
+def serves_anonymous_call(node: Broker) -> bool:
+    """Makes a gRPC call as version 0.3 does, without the header that names the caller. Only a served call gets a DATA frame."""
+    data, headers, settings = 0, 1, 4
+    end_stream, end_headers = 1, 4
+
+    def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+        return len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+
+    fields = {":method": "POST", ":scheme": "http", ":path": "/norn.Quorum/LogEnd", "content-type": "application/grpc"}
+    literals = "".join(f"\0{chr(len(name))}{name}{chr(len(value))}{value}" for name, value in fields.items())
+    empty_message = bytes(5)
+    ports = {int(voter.split("@")[0]): int(voter.split(":")[1]) for voter in node.settings[VOTERS].split(",")}
+    with socket.create_connection(("127.0.0.1", ports[node.id]), TIMEOUT_S) as peer, peer.makefile("rb") as frames:
+        peer.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(settings, 0, 0, b""))
+        peer.sendall(frame(headers, end_headers, 1, literals.encode()) + frame(data, end_stream, 1, empty_message))
+        while True:
+            length, kind, flags, _ = struct.unpack(">3sBBI", frames.read(9))
+            frames.read(int.from_bytes(length, "big"))
+            if kind == data or (kind == headers and flags & end_stream):
+                return kind == data
+
+
+def test_a_waiting_node_serves_the_calls_of_brokers_that_do_not_identify_themselves(stored: Fixture) -> None:
+    with stored.launched() as nodes:
+        nodes[0].wait_for_log(AWAITS_UPGRADE)
+        assert serves_anonymous_call(nodes[0])
+        upgrade_if_awaited(nodes)
+        nodes[0].wait_until_ready()
+        assert not serves_anonymous_call(nodes[0])
 
 
 def install(node: Broker, binary: str | Path) -> None:

@@ -39,7 +39,7 @@
 use std::{collections::BTreeSet, io};
 
 use futures::future::join_all;
-use norn_core::metadata::Endpoint;
+use norn_core::metadata::{Endpoint, FeatureLevel};
 use norn_env::{
     clock::{self, Duration, Instant},
     select,
@@ -273,6 +273,12 @@ impl PeerContext {
         }
         let member = self.processes.borrow().member_of(node, incarnation).cloned();
         member.is_some_and(|member| !self.addresses.borrow().members().has_ended(&member))
+    }
+
+    /// Whether a call that does not identify its process may be served. Brokers before version 0.4 send such calls, and a node
+    /// that waits for the upgrade may be their controller.
+    pub fn admits_anonymous_caller(&self) -> bool {
+        !self.image.borrow().has_level(FeatureLevel::LOWEST_SERVED)
     }
 
     /// Whether a call of this process may be served. A call may overtake both the handshake and the registration of its sender.

@@ -29,7 +29,7 @@ pub(crate) use services::{Services, Slot};
 /// The headers that name the target of a call. The cluster header is missing until the caller knows the cluster id.
 const TO_NODE: &str = "norn-node-id";
 const TO_CLUSTER: &str = "norn-cluster-id";
-/// The header with the caller's node id and incarnation, separated by a slash. A call without it is refused.
+/// The header with the caller's node id and incarnation, separated by a slash. Nodes before version 0.4 send none.
 const FROM: &str = "norn-caller";
 /// The status of a call that reached a node other than its target, and was not executed.
 const MISDIRECTED: tonic::Code = tonic::Code::FailedPrecondition;

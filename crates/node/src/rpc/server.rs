@@ -110,7 +110,7 @@ async fn dispatch(request: http::Request<Body>, context: Arc<PeerContext>) -> ht
     let route = context.services.route(request.uri().path());
     let is_admitted = match caller_of(request.headers()) {
         Some((node, incarnation)) => context.admits_caller(node, incarnation, deadline).await,
-        None => false,
+        None => context.admits_anonymous_caller(),
     };
     if !is_admitted {
         return Status::permission_denied("the caller is not known as a node of this cluster").into_http();
