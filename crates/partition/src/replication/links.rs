@@ -97,7 +97,7 @@ impl Links {
         &self.tails
     }
 
-    /// Like [`Routes::send`], for rare messages.
+    /// Like `Routes::send`, for rare messages.
     pub fn send(&self, node: NodeId, message: ToReplica) {
         self.to(node).send(self.dir, message);
     }
