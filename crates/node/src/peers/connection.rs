@@ -81,7 +81,7 @@ pub enum Piece {
 }
 
 impl Piece {
-    pub fn len(&self) -> usize {
+    pub fn size(&self) -> usize {
         match self {
             Piece::Bytes(bytes) => bytes.len(),
             Piece::Cached(range) => range.len(),
@@ -221,7 +221,7 @@ impl FrameSink {
     /// Adds a frame of `head` and `pieces`, without copying long ones. A piece in a file is sent at once, after the bytes queued before it.
     /// The connection has to end after an error, or if the future is dropped.
     pub async fn push_pieces(&mut self, head: Bytes, pieces: Vec<Piece>) -> io::Result<()> {
-        self.begin_frame(head.len() + pieces.iter().map(Piece::len).sum::<usize>());
+        self.begin_frame(head.len() + pieces.iter().map(Piece::size).sum::<usize>());
         self.add(head);
         for piece in pieces {
             match piece {

@@ -100,7 +100,7 @@ struct Frames {
 
 impl Frames {
     fn push(&mut self, fields: Bytes, records: Vec<Piece>) {
-        self.bytes += fields.len() + records.iter().map(Piece::len).sum::<usize>();
+        self.bytes += fields.len() + records.iter().map(Piece::size).sum::<usize>();
         self.frames.push((fields, records));
     }
 }
@@ -368,7 +368,7 @@ async fn next_records(
                     RecordSource::SendFile
                 }
             };
-            context.metrics.replicated_out(source, piece.len());
+            context.metrics.replicated_out(source, piece.size());
         }
         return Ok(Some((pieces, last)));
     }
