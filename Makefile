@@ -157,7 +157,7 @@ lint-docs: ## build the libraries' documentation in target/lint-docs, and fail o
 	RUSTDOC=$(CURDIR)/tests/scripts/rustdoc.sh $(STAMP) $(CARGO) test $(BROKER) --doc --no-fail-fast
 
 deny: ## check the dependencies' advisories and licences; ARGS=licenses skips the download of advisories
-	program=$$(tests/scripts/install-tool.sh cargo-deny 0.19.0 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
+	program=$$(tests/scripts/install-tool.sh cargo-deny 0.22.3 --debug) && "$$program" --locked check $(or $(ARGS),advisories licenses)
 
 lint-python: tools ## run ruff and mypy
 	tests/scripts/lint-python.sh

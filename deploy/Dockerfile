@@ -1,5 +1,5 @@
 # docker build -f deploy/Dockerfile -t norn .
-ARG BUILDER=rust:1.95-slim-bookworm
+ARG BUILDER=rust:1.100-slim-bookworm
 ARG BASE=debian:bookworm-slim
 
 FROM $BUILDER AS build

@@ -24,7 +24,7 @@ jobs:
       - uses: actions/checkout@v6
       - if: github.event_name == 'push'
         run: deploy/release/check-version.sh "$GITHUB_REF_NAME"
-      - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
@@ -48,7 +48,7 @@ jobs:
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v6
-      - run: rustup toolchain install 1.95.0 --profile minimal && rustup default 1.95.0
+      - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - name: install Rosetta, for the protoc that the raft crate bundles
         run: arch -x86_64 /usr/bin/true || sudo softwareupdate --install-rosetta --agree-to-license
       - run: cargo build --locked -p norn --bin norn

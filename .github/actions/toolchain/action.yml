@@ -5,8 +5,8 @@ runs:
   steps:
     - shell: bash
       run: |
-        rustup toolchain install 1.95.0 --profile minimal --component clippy,rustfmt,llvm-tools
-        rustup default 1.95.0
+        rustup toolchain install 1.100.1 --profile minimal --component clippy,rustfmt,llvm-tools
+        rustup default 1.100.1
         echo CARGO_INCREMENTAL=0 >> "$GITHUB_ENV"
         # The tests of link faults make network namespaces of their own.
         sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0

@@ -10,21 +10,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 /// zeroes record buffers, which costs a twelfth of the CPU time. `MIMALLOC_PURGE_DELAY` overrides the delay.
 #[cfg(not(madsim))]
 fn keep_free_memory() {
-    use std::ffi::{c_int, c_long};
-
-    /// `mi_option_purge_delay`, which the crate does not name, and its default in milliseconds.
-    const PURGE_DELAY: (c_int, c_long) = (15, 1_000);
-    extern "C" {
-        fn mi_option_get(option: c_int) -> c_long;
-        fn mi_option_set_default(option: c_int, value: c_long);
-    }
-    // SAFETY: these calls take no pointers, and run before any other thread starts. The comparison with the known default avoids
-    // changing a different option in another mimalloc version.
-    unsafe {
-        if mi_option_get(PURGE_DELAY.0) == PURGE_DELAY.1 {
-            mi_option_set_default(PURGE_DELAY.0, 10_000);
-        }
-    }
+    // SAFETY: this call takes no pointers, and runs before any other thread starts.
+    unsafe { mimalloc::sys::mi_option_set_default(mimalloc::sys::mi_option_purge_delay, 10_000) };
 }
 
 #[cfg(not(madsim))]

@@ -91,7 +91,7 @@ impl FreeSpace {
     /// Subtracts the size of appended records.
     pub fn appended(&self, bytes: u64) {
         // Relaxed, because readers need only an approximate value.
-        let _ = self.0.bytes.fetch_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+        let _ = self.0.bytes.try_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
     }
 
     /// Measures the free space until the task is dropped. Also keeps a reserve file of `reserve_bytes`, and frees it when the

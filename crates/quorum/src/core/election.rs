@@ -12,7 +12,7 @@ use crate::config::QuorumConfig;
 use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Raft, StateRole, INVALID_ID};
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 use rand_xoshiro::SplitMix64;
 
 /// The ticks between the campaigns of two followers after their leader's process has exited. Simultaneous campaigns could split

@@ -136,7 +136,7 @@ impl Finder<'_> {
 
     /// Adds a bug for each of these values of a condition, and then the bugs within the condition.
     fn condition(&mut self, condition: &Expr, values: &[bool]) {
-        if !matches!(condition, Expr::Let(_) | Expr::Lit(_)) {
+        if !binds_names(condition) && !matches!(condition, Expr::Lit(_)) {
             for value in values {
                 self.add(condition.span(), Change::Constant(*value));
             }
@@ -271,7 +271,7 @@ impl Visit<'_> for Finder<'_> {
         if is_conditional(&arm.attrs) {
             return;
         }
-        if let Some((_, guard)) = &arm.guard {
+        if let syn::Pat::Guard(syn::PatGuard { guard, .. }) = &arm.pat {
             if self.contains(guard.span(), &BUILD_SWITCHES) {
                 return;
             }
@@ -302,6 +302,15 @@ impl Visit<'_> for Finder<'_> {
 /// Whether an item is only in some builds. The crates may not ask for the simulator's build, so these are those of tests.
 fn is_conditional(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| attribute.path().is_ident("cfg") || attribute.path().is_ident("test"))
+}
+
+/// Whether a condition has a `let`, and so cannot be replaced as a whole.
+fn binds_names(condition: &Expr) -> bool {
+    match condition {
+        Expr::Let(_) => true,
+        Expr::Binary(chain) => binds_names(&chain.left) || binds_names(&chain.right),
+        _ => false,
+    }
 }
 
 /// Whether the code around this statement is likely to compile without it.
