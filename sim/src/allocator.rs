@@ -19,29 +19,25 @@ struct Allocator {
 impl Allocator {
     #[inline(always)]
     fn chosen(&self) -> &dyn GlobalAlloc {
-        if *self.is_randomised.get_or_init(crate::run::aslr) {
-            &System
-        } else {
-            &MiMalloc
-        }
+        if *self.is_randomised.get_or_init(crate::run::aslr) { &System } else { &MiMalloc }
     }
 }
 
 // SAFETY: all calls of a process go to the same allocator.
 unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        self.chosen().alloc(layout)
+        unsafe { self.chosen().alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        self.chosen().alloc_zeroed(layout)
+        unsafe { self.chosen().alloc_zeroed(layout) }
     }
 
     unsafe fn realloc(&self, ptr: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        self.chosen().realloc(ptr, layout, new_size)
+        unsafe { self.chosen().realloc(ptr, layout, new_size) }
     }
 
     unsafe fn dealloc(&self, ptr: *mut u8, layout: Layout) {
-        self.chosen().dealloc(ptr, layout);
+        unsafe { self.chosen().dealloc(ptr, layout) }
     }
 }

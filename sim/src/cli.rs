@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use clap::{Args, Parser, Subcommand};
 
 use crate::corpus::{self, CorpusCommand};
@@ -13,13 +13,13 @@ use crate::diff::{self, DiffArgs};
 use crate::follow::{self, TraceArgs};
 use crate::histories::{self, CheckArgs, ExportArgs};
 use crate::mutants::{self, MutantsArgs};
-use crate::replay::{replay, ReplayArgs};
-use crate::report::{Finding, Report, Verdict, REPORT_MARK};
-use crate::run::{run, RunOptions};
+use crate::replay::{ReplayArgs, replay};
+use crate::report::{Finding, REPORT_MARK, Report, Verdict};
+use crate::run::{RunOptions, run};
 use crate::shrink::{self, ShrinkArgs};
 use crate::sweep::child::Job;
 use crate::sweep::shard::{self, MergeArgs};
-use crate::sweep::{self, determinism, SweepArgs};
+use crate::sweep::{self, SweepArgs, determinism};
 use crate::tape::{Fork, Tape, TapeError};
 use crate::timeline::{self, ReportArgs};
 use crate::when::{self, WhenArgs};

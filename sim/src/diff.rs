@@ -8,10 +8,10 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use clap::Args;
 
-use crate::cli::{Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which};
 use crate::sweep::child::Job;
 use crate::sweep::first_difference::FirstDifference;
 use crate::tape::Tape;

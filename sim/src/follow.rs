@@ -8,11 +8,11 @@ use clap::Args;
 use norn_clients::workload::names;
 use tracing::Level;
 
-use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which, stall_limit};
 use crate::replay::history::RecordPosition;
 use crate::report::Verdict;
 use crate::run::logs::LogLine;
-use crate::run::{run, RunOptions};
+use crate::run::{RunOptions, run};
 
 /// Selects a scenario, and what to follow in it.
 #[derive(Debug, Args)]
@@ -106,11 +106,7 @@ fn broker_lines(thing: &Thing, log: &[(String, LogLine)]) -> Vec<String> {
     let text =
         |(node, line): &(String, LogLine)| format!("{:11.6}s {node}: {}", line.at.as_secs_f64(), line.text());
     let lines = listed.map(text).collect();
-    if has_it {
-        lines
-    } else {
-        vec![]
-    }
+    if has_it { lines } else { vec![] }
 }
 
 struct Follower {

@@ -4,14 +4,14 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::PathBuf;
 
-use anyhow::{anyhow, bail, Result};
+use anyhow::{Result, anyhow, bail};
 use clap::Args;
 use norn_clients::check::file::{HistoryFile, ReadError};
-use norn_clients::check::{violations, Event, Stats};
+use norn_clients::check::{Event, Stats, violations};
 
-use crate::cli::{print_findings, stall_limit, Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which, print_findings, stall_limit};
 use crate::report::{Finding, Verdict};
-use crate::run::{report_of, run, RunOptions};
+use crate::run::{RunOptions, report_of, run};
 use crate::timeline::{self, Timeline};
 use crate::world::Outcome;
 

@@ -73,6 +73,8 @@ fn main() -> std::process::ExitCode {
 
 #[cfg(not(madsim))]
 fn main() -> std::process::ExitCode {
-    eprintln!("norn-sim must be built with RUSTFLAGS='--cfg madsim' (and a target directory of its own): make build-sim");
+    eprintln!(
+        "norn-sim must be built with RUSTFLAGS='--cfg madsim' (and a target directory of its own): make build-sim"
+    );
     std::process::ExitCode::from(2)
 }

@@ -241,7 +241,9 @@ impl Report {
     pub fn line(&self) -> String {
         let id = self.id();
         let Self { verdict, hash, events, virtual_s, wall_s, judged_percent, .. } = self;
-        format!("{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%")
+        format!(
+            "{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%"
+        )
     }
 
     /// The key that groups equal failures: the checker and its message, without numbers and names.

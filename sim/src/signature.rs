@@ -67,11 +67,7 @@ fn partition(word: &str) -> Option<String> {
 }
 
 fn plain(word: &str) -> String {
-    if is_id(word) {
-        "ID".to_owned()
-    } else {
-        NUMBER.replace_all(word, "#").into_owned()
-    }
+    if is_id(word) { "ID".to_owned() } else { NUMBER.replace_all(word, "#").into_owned() }
 }
 
 /// Whether `word` is a UUID, in hex or as Kafka prints it, or a long hexadecimal number.

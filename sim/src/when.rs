@@ -6,12 +6,12 @@
 use std::fmt;
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use clap::Args;
 
-use crate::cli::{Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which};
 use crate::report::Verdict;
-use crate::run::{run, RunOptions};
+use crate::run::{RunOptions, run};
 use crate::shrink::Symptom;
 use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs, pool};

@@ -3,8 +3,8 @@
 use std::{error::Error, net::SocketAddr};
 
 use norn_broker::{
-    config::{Config, Layer, Source},
     Broker, BrokerError, Monitor, StartStep,
+    config::{Config, Layer, Source},
 };
 use norn_env::task;
 use tokio::sync::watch;

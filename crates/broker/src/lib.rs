@@ -12,10 +12,10 @@ mod server;
 
 pub use api::Loggers;
 pub use health::{
-    GroupLags, LoadSnapshot, Monitor, NodeSnapshot, StartStep, TopSeries, TopicLoad, CONTROLLERS_TAG,
-    HEALTH_ISSUES_TAG,
+    CONTROLLERS_TAG, GroupLags, HEALTH_ISSUES_TAG, LoadSnapshot, Monitor, NodeSnapshot, StartStep, TopSeries,
+    TopicLoad,
 };
-pub use lifecycle::{clear_refusal, start, start_with_loggers, Broker};
+pub use lifecycle::{Broker, clear_refusal, start, start_with_loggers};
 pub use log_filter::expand_log_filter;
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};
 pub use norn_config as config;

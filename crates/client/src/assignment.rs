@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::brokers::{by_topic, Partition};
+use super::brokers::{Partition, by_topic};
 
 const VERSION: i16 = 0;
 const NO_USER_DATA: i32 = -1;

@@ -10,7 +10,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
-use norn_protocol::client::{topic_name, ResponseError};
+use norn_protocol::client::{ResponseError, topic_name};
 use norn_protocol::{ApiKey, StrBytes};
 
 use super::connection::{Connection, Listing};
@@ -247,11 +247,7 @@ pub fn addresses(list: &str) -> Vec<String> {
 
 /// An address as [`Connection::open`] takes it.
 pub fn host_port(host: &str, port: i32) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 /// Converts a string for a Kafka request.

@@ -16,7 +16,7 @@ use norn_env::task;
 use norn_env::tls::{ClientTls, HandshakeError};
 use norn_protocol::client::{decode_checked, decode_response, encode_request};
 use norn_protocol::frame::{FrameError, FrameReader};
-use norn_protocol::{private, versions, ApiKey, ErrorCode, StrBytes};
+use norn_protocol::{ApiKey, ErrorCode, StrBytes, private, versions};
 
 use super::connector::Connector;
 use super::deadline::response_timeout;
@@ -51,11 +51,9 @@ const TLS_ALERT: usize = 0x1503;
 
 const NEEDS_TLS: &str =
     "its listener expects TLS: pass --command-config with security.protocol=SSL or SASL_SSL";
-const MAY_NEED_TLS: &str =
-    "is it the PLAINTEXT listener of a Kafka broker? For a listener with TLS, pass --command-config with \
+const MAY_NEED_TLS: &str = "is it the PLAINTEXT listener of a Kafka broker? For a listener with TLS, pass --command-config with \
                             security.protocol=SSL or SASL_SSL";
-const MAY_LACK_TLS: &str =
-    "if its listener has no TLS, set security.protocol=PLAINTEXT or SASL_PLAINTEXT. If it has TLS, it may \
+const MAY_LACK_TLS: &str = "if its listener has no TLS, set security.protocol=PLAINTEXT or SASL_PLAINTEXT. If it has TLS, it may \
      require a client certificate in ssl.keystore.location, or not trust this client's certificate; the \
      broker's log says why";
 

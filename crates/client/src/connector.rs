@@ -4,15 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use norn_config::{
-    security::keys::{revocation_lists, KeyStore, Platform, TrustStore},
     Layer,
+    security::keys::{KeyStore, Platform, TrustStore, revocation_lists},
 };
 use norn_env::task;
 use norn_env::tls::{ClientTls, HostCheck, TlsOptions};
 
 use super::login::Login;
 use super::login_settings;
-use super::properties::{read_file, ClientSettingsError, Properties};
+use super::properties::{ClientSettingsError, Properties, read_file};
 
 /// The settings of a client's connections. The default, used by CLI commands, is plaintext without a login. Cheap to clone.
 #[derive(Clone)]

@@ -74,11 +74,7 @@ impl ClientError {
     /// The output of a command for several items, or [`ClientError::Partial`] if there are errors.
     pub fn partial(output: String, errors: Vec<ClientError>) -> Result<String, ClientError> {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        if errors.is_empty() {
-            Ok(output)
-        } else {
-            Err(ClientError::Partial { output, errors })
-        }
+        if errors.is_empty() { Ok(output) } else { Err(ClientError::Partial { output, errors }) }
     }
 
     /// Converts the error code and message of a response. `what` is the beginning of the resulting error message.
@@ -160,11 +156,7 @@ impl ClientError {
 pub fn printable(text: &str) -> String {
     let mut printable = String::with_capacity(text.len());
     for c in text.chars() {
-        if c.is_control() {
-            printable.extend(c.escape_default())
-        } else {
-            printable.push(c)
-        }
+        if c.is_control() { printable.extend(c.escape_default()) } else { printable.push(c) }
     }
     printable
 }

@@ -2,7 +2,7 @@
 
 use norn_core::acl::{Operation, ResourceType};
 
-use super::error::{printable, ClientError};
+use super::error::{ClientError, printable};
 
 /// An operation on a resource.
 #[derive(Clone, Copy, Debug)]
@@ -31,11 +31,7 @@ impl<'a> Grant<'a> {
 
     /// Returns `other` if `code` is the authorization error for its resource type, and otherwise this permission.
     pub fn or(self, other: Grant<'a>, code: i16) -> Grant<'a> {
-        if other.resource_type.denial().code() == code {
-            other
-        } else {
-            self
-        }
+        if other.resource_type.denial().code() == code { other } else { self }
     }
 
     /// Like [`ClientError::check`], but names this permission if the code is its authorization error.
@@ -100,7 +96,9 @@ mod tests {
                 .or(Grant::group(Operation::Read, "it's"), code.code());
             grant.check(|| "x".to_owned(), code.code(), None).unwrap_err().to_string()
         };
-        assert!(text(ErrorCode::TopicAuthorizationFailed).ends_with("--operation describe-configs --topic t"));
+        assert!(
+            text(ErrorCode::TopicAuthorizationFailed).ends_with("--operation describe-configs --topic t")
+        );
         assert!(text(ErrorCode::GroupAuthorizationFailed).ends_with(r"--operation read --group 'it'\''s'"));
         assert!(!text(ErrorCode::UnknownTopicOrPartition).contains("acl"));
     }

@@ -18,10 +18,10 @@ mod session;
 mod token;
 mod token_cache;
 
-pub use brokers::{addresses, by_topic, host_port, str_bytes, ByTopic, Client, Partition};
+pub use brokers::{ByTopic, Client, Partition, addresses, by_topic, host_port, str_bytes};
 pub use connection::Connection;
 pub use connector::{Configured, Connector};
 pub use deadline::until;
-pub use error::{printable, ClientError};
+pub use error::{ClientError, printable};
 pub use grant::Grant;
-pub use properties::{named_file, ClientSettingsError};
+pub use properties::{ClientSettingsError, named_file};

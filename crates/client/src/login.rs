@@ -1,7 +1,7 @@
 //! A client's credentials, and its messages in a SASL exchange.
 
-use base64::engine::general_purpose::STANDARD_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use norn_config::Secret;
 use norn_core::metadata::ScramMechanism;
 use norn_env::{crypto, task};
@@ -23,9 +23,13 @@ pub enum LoginError {
     NoSasl,
     #[error("its listener does not offer {mechanism}{}", mechanism_advice(offered))]
     Mechanism { mechanism: &'static str, offered: String },
-    #[error("the password is wrong, or user {user} has no credential for {mechanism}; check --command-config. The broker says: {said}")]
+    #[error(
+        "the password is wrong, or user {user} has no credential for {mechanism}; check --command-config. The broker says: {said}"
+    )]
     Password { user: String, mechanism: &'static str, said: String },
-    #[error("the broker does not accept the token; its log says whether issuer, audience, signature or expiry is wrong. It says: {0}")]
+    #[error(
+        "the broker does not accept the token; its log says whether issuer, audience, signature or expiry is wrong. It says: {0}"
+    )]
     TokenRejected(String),
     #[error(transparent)]
     Token(#[from] TokenError),

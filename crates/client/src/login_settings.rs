@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 
 use norn_config::{
-    jaas,
+    Secret, jaas,
     security::{
         keys::{Platform, TrustStore},
         oauth::Endpoint,
     },
-    Secret,
 };
 use norn_core::metadata::ScramMechanism;
 
-use super::login::{Login, IAM_ADVICE, IAM_MECHANISM};
+use super::login::{IAM_ADVICE, IAM_MECHANISM, Login};
 use super::properties::{ClientSettingsError, Properties, TOKEN_URL};
 use super::token::{ClientCredentials, TokenSource, Tokens};
 

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use norn_config::{
-    check_not_joined,
+    Layer, Source, check_not_joined,
     file::SettingsError,
     jaas::JaasError,
     security::{
         keys::{SettingError, StoreError},
         oauth::Endpoint,
     },
-    shown_name, Layer, Source,
+    shown_name,
 };
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::tls::TlsError;

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use norn_config::sasl::scram_hash;
 use norn_core::metadata::ScramMechanism;
 use norn_env::crypto;

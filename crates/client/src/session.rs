@@ -18,8 +18,7 @@ use super::login::{Login, LoginError};
 
 /// The cap on a session's lifetime. A broker may name a lifetime that would overflow an `Instant`.
 const SESSION_MAX: Duration = Duration::from_secs(24 * 3600);
-const MAY_NEED_LOGIN: &str =
-    "its listener probably expects a login: pass --command-config with security.protocol=SASL_SSL or \
+const MAY_NEED_LOGIN: &str = "its listener probably expects a login: pass --command-config with security.protocol=SASL_SSL or \
                               SASL_PLAINTEXT, sasl.mechanism and sasl.jaas.config";
 
 /// An open connection.

@@ -3,14 +3,14 @@
 use std::io;
 use std::path::PathBuf;
 
-use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use base64::Engine;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use norn_config::{
+    Secret,
     security::{
         keys::{Platform, TrustStore},
         oauth::{Endpoint, FetchError, Form},
     },
-    Secret,
 };
 use norn_env::budget::Budget;
 use norn_env::clock::{self, Duration};
@@ -62,11 +62,7 @@ fn is_refusal(error: &FetchError) -> bool {
 }
 
 fn advice(error: &FetchError) -> &'static str {
-    if is_refusal(error) {
-        "; check the client id, its secret, the scope and the audience"
-    } else {
-        ""
-    }
+    if is_refusal(error) { "; check the client id, its secret, the scope and the audience" } else { "" }
 }
 
 /// Where tokens come from.

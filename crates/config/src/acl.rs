@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::acl::{Authorization, Mode, Policy, Principal, MODE_SETTING};
+use norn_core::acl::{Authorization, MODE_SETTING, Mode, Policy, Principal};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};

@@ -2,7 +2,7 @@
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
-use super::identity::{has_role, node_id, CLUSTER_ID};
+use super::identity::{CLUSTER_ID, has_role, node_id};
 use super::listener::{self, Listener, NamedEndpoint, SecurityProtocol};
 use super::peer_port::peer_tls;
 use super::quorum::{self, Quorum};
@@ -69,11 +69,7 @@ pub(super) fn listeners(
         errors.push(invalid(values, "listeners", AT_LEAST_ONE));
     }
     errors.extend(check_inter_broker(values, &stated));
-    if errors.is_empty() {
-        Ok(open)
-    } else {
-        Err(errors)
-    }
+    if errors.is_empty() { Ok(open) } else { Err(errors) }
 }
 
 /// Checks the listeners of a dedicated controller.
@@ -89,8 +85,9 @@ fn check_none_for_clients(
     let Some(NamedEndpoint { name, .. }) = for_clients else {
         return Ok(());
     };
-    let allowed =
-        format!("a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role");
+    let allowed = format!(
+        "a list of names in controller.listener.names, since process.roles lacks broker: remove {name}, or add that role"
+    );
     Err(vec![invalid(values, "listeners", allowed)])
 }
 

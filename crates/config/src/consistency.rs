@@ -3,7 +3,7 @@
 use norn_core::metadata::list;
 
 use super::error::{ConfigError, Warning};
-use super::identity::{has_role, METADATA_LOG_DIR};
+use super::identity::{METADATA_LOG_DIR, has_role};
 use super::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use super::source::Source;
 use super::table::settings;

@@ -9,8 +9,8 @@ use super::principals;
 use super::secret::may_show;
 use super::table::settings;
 use super::typed::Config;
-use super::unsupported::{fixed_settings, FixedSetting};
-use super::values::{synonyms, Values};
+use super::unsupported::{FixedSetting, fixed_settings};
+use super::values::{Values, synonyms};
 
 /// Dynamic values by name, from the metadata image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

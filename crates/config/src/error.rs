@@ -11,7 +11,9 @@ pub enum ConfigError {
     #[error("{at}: unknown setting {name}{}", Hint(nearest))]
     Unknown { at: Source, name: String, nearest: Option<String> },
     /// An unknown name, which is not shown since it may be a part of the secret above it.
-    #[error("{at}: this line follows {secret}, and is not a setting; if it continues that value, end the line above with a backslash")]
+    #[error(
+        "{at}: this line follows {secret}, and is not a setting; if it continues that value, end the line above with a backslash"
+    )]
     AfterSecret { at: Source, secret: String },
     /// A topic-level setting was used instead of the broker setting for its default.
     #[error("{at}: {name} is a setting of topics; the default for all topics is {broker_name}")]

@@ -103,10 +103,10 @@ impl TlsSettings {
 
 pub(super) fn check(values: &Values, errors: &mut Vec<ConfigError>) {
     // An invalid shared setting has been reported for the listeners.
-    if let Err(error) = TlsSettings::for_http(values) {
-        if !errors.contains(&*error) {
-            errors.push(*error);
-        }
+    if let Err(error) = TlsSettings::for_http(values)
+        && !errors.contains(&*error)
+    {
+        errors.push(*error);
     }
 }
 

@@ -8,7 +8,7 @@ use norn_core::{
     metadata::Image, nodes::InternalFactors, share_state::SHARE_STATE_TOPIC, txn::TRANSACTION_STATE_TOPIC,
 };
 
-use super::{identity::has_role, Config};
+use super::{Config, identity::has_role};
 
 /// Kafka's default. A cluster with fewer brokers gets fewer replicas.
 const UNLESS_SET: usize = 3;
@@ -69,11 +69,7 @@ impl InternalReplicas {
 impl Config {
     pub fn internal_topics(&self) -> InternalTopics {
         let min_isr = |setting: &str, value: i32| {
-            if self.values.is_stated(setting) {
-                MinIsr::Set(value)
-            } else {
-                MinIsr::ByFactor
-            }
+            if self.values.is_stated(setting) { MinIsr::Set(value) } else { MinIsr::ByFactor }
         };
         let share_state = &self.group_protocols.share_state;
         InternalTopics {

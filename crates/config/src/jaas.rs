@@ -109,11 +109,7 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, sign: char, expected: &'static str) -> Result<(), JaasError> {
-        if self.take(sign)? {
-            Ok(())
-        } else {
-            Err(self.lacks(expected))
-        }
+        if self.take(sign)? { Ok(()) } else { Err(self.lacks(expected)) }
     }
 
     /// Parses a bare word or a quoted string.

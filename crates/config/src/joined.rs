@@ -3,7 +3,7 @@
 //! The embedded setting has no effect, even if it is a security setting. It may also contain a secret, which would be printed
 //! with the value. Such a value is therefore rejected before anything else reads it.
 
-use norn_core::metadata::{mentions_secret, ConfigType};
+use norn_core::metadata::{ConfigType, mentions_secret};
 
 use super::secret::kind;
 use super::table::settings;
@@ -70,7 +70,9 @@ pub fn check_not_joined(name: &str, value: &str) -> Result<(), String> {
         None if is_shown && mentions_secret(value) => "a password or a login module".to_owned(),
         None => return Ok(()),
     };
-    Err(format!("a value of its own, but it contains {what}: remove the backslash at the end of its line, or separate the two"))
+    Err(format!(
+        "a value of its own, but it contains {what}: remove the backslash at the end of its line, or separate the two"
+    ))
 }
 
 /// Returns the text after the first unquoted semicolon, or an empty string if the whole value is a list of login modules.

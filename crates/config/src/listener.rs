@@ -120,8 +120,7 @@ pub(super) struct NamedEndpoint {
 }
 
 /// The allowed values of a list of listeners, as the end of a sentence that starts with "must be".
-pub(super) const ALLOWED: &str =
-    "NAME://host:port, such as PLAINTEXT://127.0.0.1:9092, several separated by commas, \
+pub(super) const ALLOWED: &str = "NAME://host:port, such as PLAINTEXT://127.0.0.1:9092, several separated by commas, \
                                   each name and each port once";
 
 /// Parses a list of `NAME://host:port`. `None` if it is malformed or contains a name or an address twice.

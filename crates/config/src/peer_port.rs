@@ -14,7 +14,7 @@ use super::listener::{Listener, SecurityProtocol};
 use super::posture::{asks_for_security, is_secured};
 use super::principals::{entries, user_of};
 use super::quorum::Quorum;
-use super::tls::{TlsSettings, KEY_STORE, TRUST_STORE};
+use super::tls::{KEY_STORE, TRUST_STORE, TlsSettings};
 use super::values::Values;
 use crate::security::keys::PrincipalRules;
 
@@ -48,7 +48,9 @@ impl PeerRules {
     /// Returns advice on how to make nodes accept a certificate with this subject.
     pub fn advice(subject: &str) -> &'static str {
         match subject {
-            "" => "a node needs a subject, so reissue the certificate with one, such as CN=node (commonName in cert-manager)",
+            "" => {
+                "a node needs a subject, so reissue the certificate with one, such as CN=node (commonName in cert-manager)"
+            }
             _ => "add User: and the subject to peer.principals",
         }
     }

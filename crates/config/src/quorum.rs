@@ -51,10 +51,11 @@ impl Quorum {
             };
             is_at(advertised) || is_at(bind) || is_bound
         };
-        if self.voters.is_empty() && self.bootstrap_servers.iter().all(is_own) {
-            if let Some(own) = self.bootstrap_servers.drain(..).next() {
-                self.voters.insert(node, own);
-            }
+        if self.voters.is_empty()
+            && self.bootstrap_servers.iter().all(is_own)
+            && let Some(own) = self.bootstrap_servers.drain(..).next()
+        {
+            self.voters.insert(node, own);
         }
     }
 }
@@ -169,11 +170,12 @@ fn controller_listener(values: &Values, voters: &BTreeMap<i32, Endpoint>, node: 
         .into_iter()
         .filter(|listener| names.iter().any(|name| name.eq_ignore_ascii_case(&listener.name)))
         .min_by_key(|listener| own.is_some_and(|own| own.port != listener.endpoint.port))?;
-    if let Some(own) = own {
-        if bind.port == 0 && voters.len() > 1 {
-            // The other voters can only find this node on its port in the voter list.
-            bind.port = own.port;
-        }
+    if let Some(own) = own
+        && bind.port == 0
+        && voters.len() > 1
+    {
+        // The other voters can only find this node on its port in the voter list.
+        bind.port = own.port;
     }
 
     let stated = parse("advertised.listeners")

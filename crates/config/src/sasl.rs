@@ -314,7 +314,7 @@ fn users_of(modules: &[LoginModule]) -> Result<PlainUsers, String> {
             _ => {
                 return Err(format!(
                     "Norn runs no Java classes, and {class:?} is none of Kafka's login modules"
-                ))
+                ));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use norn_core::metadata::{mentions_secret, ConfigType};
+use norn_core::metadata::{ConfigType, mentions_secret};
 
 use super::error::{ConfigError, Warning};
 use super::scoped;
@@ -140,7 +140,7 @@ mod tests {
     use norn_core::metadata::UpdateMode;
 
     use super::*;
-    use crate::{settings, unsupported, Config};
+    use crate::{Config, settings, unsupported};
 
     const SECRET: &str = "Hunter2x";
 

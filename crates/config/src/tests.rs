@@ -204,7 +204,9 @@ fn an_unsupported_setting_with_kafkas_default_causes_no_warning() {
     );
     assert_eq!(
         warnings("group.coordinator.threads=8"),
-        ["server.properties:1: group.coordinator.threads = \"8\" has no effect: Norn runs all tasks on one pool of num.network.threads"]
+        [
+            "server.properties:1: group.coordinator.threads = \"8\" has no effect: Norn runs all tasks on one pool of num.network.threads"
+        ]
     );
 }
 
@@ -258,8 +260,7 @@ log.retention.check.interval.ms=300000
 
 #[test]
 fn listeners_follow_kafkas_rules() {
-    let malformed =
-        "must be NAME://host:port, such as PLAINTEXT://127.0.0.1:9092, several separated by commas, each \
+    let malformed = "must be NAME://host:port, such as PLAINTEXT://127.0.0.1:9092, several separated by commas, each \
                      name and each port once";
     for value in
         ["127.0.0.1:9092", "PLAINTEXT://h", "PLAINTEXT://h:99999", "A://h:1,A://h:2", "A://h:1,B://h:1"]
@@ -387,7 +388,9 @@ fn with_two_values_in_a_file_the_later_is_used_with_a_warning() {
     let text = "num.partitions=1\nnum.partitions=2";
     assert_eq!(
         warnings(text),
-        ["server.properties:2: num.partitions was already set at server.properties:1; the later value is used"]
+        [
+            "server.properties:2: num.partitions was already set at server.properties:1; the later value is used"
+        ]
     );
     assert_eq!(config(file(text)).topics.num_partitions, 2);
 }

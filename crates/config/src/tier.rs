@@ -6,7 +6,7 @@ use norn_env::objects::ObjectStore;
 
 use super::error::{ConfigError, Warning};
 use super::findings::invalid;
-use super::secret::{shown_name, Secret, HIDDEN};
+use super::secret::{HIDDEN, Secret, shown_name};
 use super::typed::Config;
 use super::values::Values;
 

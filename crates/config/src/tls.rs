@@ -7,7 +7,7 @@ use norn_env::tls::{self, ClientAuth, HostCheck};
 
 use super::error::{ConfigError, Warning};
 use super::findings::{invalid, note, unsupported};
-use super::listener::{parse_list, Listener, SecurityProtocol};
+use super::listener::{Listener, SecurityProtocol, parse_list};
 use super::values::Values;
 use crate::security::keys::{KeyStore, PrincipalRules, SettingError, TrustStore};
 
@@ -236,7 +236,9 @@ fn without_tls(values: &Values, listeners: &[Listener], of_peers: Option<&Listen
             .into_iter()
             .filter(has_key)
             .chain(is_required(&own).then_some(CLIENT_AUTH));
-        let reason = format!("listener {name} has no TLS; give it SSL or SASL_SSL in listener.security.protocol.map, or remove the setting");
+        let reason = format!(
+            "listener {name} has no TLS; give it SSL or SASL_SSL in listener.security.protocol.map, or remove the setting"
+        );
         errors.extend(
             asking.filter(|key| own.stated_name(key) != *key).map(|key| unsupported(&own, key, &reason)),
         );
@@ -262,7 +264,9 @@ fn notes_of(values: &Values, listener: &str, settings: &TlsSettings) -> Vec<Warn
     }
     if values.protocol_of(listener).is_some_and(|protocol| ignores_client_auth(&values, protocol)) {
         let prefix = format!("listener.name.{}", listener.to_ascii_lowercase());
-        let text = format!("as in Kafka, listener {listener} ignores it, since it uses SASL; {prefix}.{CLIENT_AUTH} would apply");
+        let text = format!(
+            "as in Kafka, listener {listener} ignores it, since it uses SASL; {prefix}.{CLIENT_AUTH} would apply"
+        );
         notes.push(note(&values, CLIENT_AUTH, text));
     }
     notes

@@ -229,11 +229,7 @@ impl Config {
         };
         super::values::reject_unknown_for_listeners(listeners.iter().any(is_secured), &warnings, &mut errors);
         redaction.apply(&mut errors, &mut warnings);
-        if errors.is_empty() {
-            Ok((Config::build(values, listeners, quorum), warnings))
-        } else {
-            Err(errors)
-        }
+        if errors.is_empty() { Ok((Config::build(values, listeners, quorum), warnings)) } else { Err(errors) }
     }
 
     /// Returns this configuration with dynamic changes applied. Invalid changes are ignored, because changes are validated when

@@ -4,15 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use norn_core::metadata::{list, ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS};
+use norn_core::metadata::{ConfigDef, ConfigError as CoreError, ConfigMap, Synonym, TOPIC_CONFIGS, list};
 
 use super::error::{ConfigError, Warning};
 use super::joined::{check_not_joined, is_for_security};
-use super::listener::{parse_list, parse_protocol_map, SecurityProtocol};
+use super::listener::{SecurityProtocol, parse_list, parse_protocol_map};
 use super::principals;
 use super::scoped::{self, Scope};
-use super::secret::{shown_name, HIDDEN};
-use super::source::{env_of_property, Layer, Source};
+use super::secret::{HIDDEN, shown_name};
+use super::source::{Layer, Source, env_of_property};
 use super::table::{setting, settings, threads};
 use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
 
@@ -231,10 +231,10 @@ impl Values {
     pub(super) fn effective_value(&self, setting: &'static ConfigDef) -> Option<(Synonym, &str)> {
         let mut best: Option<(Synonym, &Stated)> = None;
         for synonym in synonyms(setting) {
-            if let Some(stated) = self.stated.get(synonym.name) {
-                if best.is_none_or(|(_, old)| stated.source.rank() > old.source.rank()) {
-                    best = Some((synonym, stated));
-                }
+            if let Some(stated) = self.stated.get(synonym.name)
+                && best.is_none_or(|(_, old)| stated.source.rank() > old.source.rank())
+            {
+                best = Some((synonym, stated));
             }
         }
         match best {

@@ -2,9 +2,9 @@
 
 mod invariants;
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::Batch;
 use norn_protocol::types::{LeaderEpoch, Offset};
-use norn_protocol::ErrorCode;
 
 use crate::metadata::TopicConfig;
 use crate::producer::{
@@ -116,7 +116,7 @@ impl Admission<'_> {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
 
     use super::*;

@@ -1,10 +1,10 @@
 //! Validates produced records against their topic's settings (Kafka's `LogValidator.validateRecord`). Pure.
 
-use norn_protocol::batch::{validate_records, Batch, BatchError, BatchHeader, RecordInfo, TimestampType};
 use norn_protocol::ErrorCode;
+use norn_protocol::batch::{Batch, BatchError, BatchHeader, RecordInfo, TimestampType, validate_records};
 
-use crate::metadata::{TimestampSource, TopicConfig};
 use crate::Millis;
+use crate::metadata::{TimestampSource, TopicConfig};
 
 /// Kafka's `RecordBatch.NO_TIMESTAMP`.
 const NO_TIMESTAMP: i64 = -1;
@@ -108,11 +108,7 @@ impl InvalidRecords {
 
     /// Kafka's `LogValidator.processRecordErrors`.
     pub fn error_code(&self) -> ErrorCode {
-        if self.timestamps {
-            ErrorCode::InvalidTimestamp
-        } else {
-            ErrorCode::InvalidRecord
-        }
+        if self.timestamps { ErrorCode::InvalidTimestamp } else { ErrorCode::InvalidRecord }
     }
 
     /// Kafka's error message for the batch. `partition` has the form `topic-0`.
@@ -210,7 +206,7 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record, CLIENT_BUFFER_MAX};
+    use norn_protocol::batch::{BatchOptions, CLIENT_BUFFER_MAX, Record, build_batch};
     use norn_protocol::compression::Compression;
 
     use super::*;

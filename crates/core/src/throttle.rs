@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use crate::metadata::{list, ConfigMap, Image, Partition};
+use crate::metadata::{ConfigMap, Image, Partition, list};
 use crate::token_bucket::TokenBucket;
 
 pub const LEADER_RATE: &str = "leader.replication.throttled.rate";
@@ -165,11 +165,7 @@ impl Sources {
     pub fn of(image: &Image, follower: NodeId) -> Sources {
         let source = |partition: &Partition| {
             let is_behind = partition.replicas.contains(&follower) && !partition.is_electable(follower);
-            if is_behind {
-                partition.leader
-            } else {
-                None
-            }
+            if is_behind { partition.leader } else { None }
         };
         let mut of_listed = BTreeSet::new();
         for topic in image.topics() {

@@ -7,7 +7,7 @@ use std::fmt;
 use std::future::Future;
 use std::panic::Location;
 use std::pin::Pin;
-use std::task::{ready, Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -234,11 +234,7 @@ pub fn shutdown() -> (ShutdownTrigger, Shutdown) {
 
 /// The cores that this process may use. Always two in simulation, where a run must not depend on its machine.
 pub fn cores() -> usize {
-    if cfg!(madsim) {
-        2
-    } else {
-        std::thread::available_parallelism().map_or(1, usize::from)
-    }
+    if cfg!(madsim) { 2 } else { std::thread::available_parallelism().map_or(1, usize::from) }
 }
 
 /// The default number of threads that run a node's tasks. Disks have their own threads, and the kernel does most of the work,

@@ -48,17 +48,13 @@ pub fn decode_lossy(content: &[u8]) -> String {
     decode(content).unwrap_or_else(|_| {
         let text = String::from_utf8_lossy(content);
         // A file in UTF-16 to which another program has appended is still readable without its NULs.
-        if is_utf16(content) {
-            text.replace('\0', "")
-        } else {
-            text.into_owned()
-        }
+        if is_utf16(content) { text.replace('\0', "") } else { text.into_owned() }
     })
 }
 
 /// Returns the valid prefix of `content`, and whether that prefix is the whole content.
 fn from_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> (String, bool) {
-    let units = content.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+    let units = content.as_chunks().0.iter().map(|pair| unit(*pair));
     let text: String = char::decode_utf16(units).map_while(Result::ok).collect();
     let is_whole = 2 * text.encode_utf16().count() == content.len();
     (text, is_whole)

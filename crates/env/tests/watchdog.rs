@@ -7,7 +7,7 @@
     reason = "the test blocks a thread on purpose"
 )]
 
-use std::sync::mpsc::{sync_channel, Receiver};
+use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::Duration;
 
 use norn_env::{task, watchdog};

@@ -6,7 +6,7 @@ use norn_env::{
     budget::{Budget, Permit},
     task,
 };
-use norn_protocol::batch::{scan_records, Batch, CLIENT_BUFFER_MAX, HEADER_LEN};
+use norn_protocol::batch::{Batch, CLIENT_BUFFER_MAX, HEADER_LEN, scan_records};
 use norn_protocol::compression::{Compression, Decompressor};
 use norn_protocol::types::Offset;
 

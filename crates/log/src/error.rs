@@ -23,7 +23,9 @@ pub enum LogError {
     #[error("directory {path} belongs to topic id {found}, not {expected}")]
     OtherTopic { path: String, found: TopicId, expected: TopicId },
     /// The directory holds a log without a valid `partition.metadata`; see [`crate::dir::LogDir::identify`].
-    #[error("the topic of the log in directory {path} is unknown, since its partition.metadata is missing or corrupt")]
+    #[error(
+        "the topic of the log in directory {path} is unknown, since its partition.metadata is missing or corrupt"
+    )]
     Unidentified { path: String },
     /// The log has lost durable records, and cannot be repaired in place; see [`crate::dir::LogDir::discard_lost`].
     #[error("{path} has lost records: {what}")]

@@ -4,8 +4,8 @@
 //! is written, so that Norn 0.2 refuses the directory exactly if it would misread it.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use norn_env::budget::{Budget, Permit};
 use norn_env::disk::Disk;

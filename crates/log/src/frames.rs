@@ -96,7 +96,7 @@ pub fn scan(bytes: &Bytes, start: usize, first: Option<u64>) -> Scan {
             }
             // An old frame, which the ring has not overwritten yet.
             Read::Frame(frame) if expected.is_some_and(|sequence| frame.sequence < sequence) => {
-                break Tail::Clean
+                break Tail::Clean;
             }
             Read::Frame(frame) => break Tail::Corrupt { next: frame.at },
             Read::Newer(version) => break Tail::Newer { version },

@@ -49,7 +49,7 @@ pub use partition::{
     Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
     Visit, Visitor, WrittenBatch,
 };
+pub use segment::Segment;
 pub use segment::reader::FileRange;
 pub use segment::recovery_scan::CorruptRange;
-pub use segment::timestamps::{first_record_since, largest_timestamp_since, TimestampedOffset};
-pub use segment::Segment;
+pub use segment::timestamps::{TimestampedOffset, first_record_since, largest_timestamp_since};

@@ -72,11 +72,7 @@ mod tests {
             let tries = AtomicUsize::new(0);
             let operation = || async {
                 tries.fetch_add(1, Relaxed);
-                if disk.exists(FILE).await? {
-                    Err(io::ErrorKind::StorageFull.into())
-                } else {
-                    Ok(7)
-                }
+                if disk.exists(FILE).await? { Err(io::ErrorKind::StorageFull.into()) } else { Ok(7) }
             };
             keep(&disk, 1 << 16).await.unwrap();
             keep(&disk, 1 << 16).await.unwrap();

@@ -1,7 +1,7 @@
 //! Batches for the tests of this crate.
 
 use bytes::Bytes;
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
+use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 /// A batch of `count` records with values of `value_len` bytes, the record at offset `o` stamped `1000 + o`.

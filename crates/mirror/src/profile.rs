@@ -9,11 +9,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use norn_client::{named_file, printable, ClientSettingsError, Connector};
+use norn_client::{ClientSettingsError, Connector, named_file, printable};
 use norn_config::{
-    file::{self, providers, SettingsError},
-    security::keys::{Platform, SettingError},
     Layer,
+    file::{self, SettingsError, providers},
+    security::keys::{Platform, SettingError},
 };
 use norn_env::{files, text};
 

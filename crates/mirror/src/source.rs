@@ -4,13 +4,13 @@
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use kafka_protocol::messages::{MetadataRequest, MetadataResponse};
-use norn_client::{addresses, printable, until, Client, ClientError, ClientSettingsError, Connector};
-use norn_config::{security::keys::Platform, Config};
+use norn_client::{Client, ClientError, ClientSettingsError, Connector, addresses, printable, until};
+use norn_config::{Config, security::keys::Platform};
 use norn_env::{
     clock::{self, Duration, Instant},
     sync::Mutex,
 };
-use norn_protocol::{frame::FrameError, ErrorCode};
+use norn_protocol::{ErrorCode, frame::FrameError};
 
 use super::profile::{Inputs, Profile};
 
@@ -164,10 +164,10 @@ impl Sources {
         let opened =
             Box::pin(find_cluster(addresses(&profile.address), profile.connector.clone(), cluster)).await;
         // The system's certificate authorities are not among a profile's inputs, so the next attempt must read them again.
-        if matches!(opened, Err(ClientError::Tls { .. })) {
-            if let Some(known) = self.known.lock().get_mut(name) {
-                known.profile = None;
-            }
+        if matches!(opened, Err(ClientError::Tls { .. }))
+            && let Some(known) = self.known.lock().get_mut(name)
+        {
+            known.profile = None;
         }
         opened
     }

@@ -2,10 +2,10 @@
 
 use std::{borrow::Cow, collections::BTreeMap, fmt, sync::Arc};
 
-use norn_config::{setting, Config};
+use norn_config::{Config, setting};
 use norn_core::metadata::{
-    unkept_sync_interval, ConfigDef, ConfigLayers, ConfigMap, Image, RetentionDefaults, Topic, TopicConfig,
-    TOPIC_CONFIGS,
+    ConfigDef, ConfigLayers, ConfigMap, Image, RetentionDefaults, TOPIC_CONFIGS, Topic, TopicConfig,
+    unkept_sync_interval,
 };
 use norn_core::throttle::Rates;
 use norn_env::clock::Duration;
@@ -222,10 +222,10 @@ impl EffectiveConfig {
         self.forget_deleted(image);
 
         let layers = self.topic_layers(image, &topic.configs);
-        if let Err(cause) = unkept_sync_interval(&layers) {
-            if self.is_new_problem(topic.id, Problem::Synced, cause.to_string()) {
-                warn!(topic = %topic.name, "the topic is synced as with flush.mode=sync: {cause}");
-            }
+        if let Err(cause) = unkept_sync_interval(&layers)
+            && self.is_new_problem(topic.id, Problem::Synced, cause.to_string())
+        {
+            warn!(topic = %topic.name, "the topic is synced as with flush.mode=sync: {cause}");
         }
         if let Some(warning) =
             self.new_warning(topic.id, layers.topic.iter(), |name| TOPIC_CONFIGS.get(name).ok())
@@ -252,10 +252,10 @@ impl EffectiveConfig {
         if let Some(agreed) = RetentionDefaults::agreed(image) {
             agreed.extend(&mut config, &layers);
         }
-        if let Some(overruled) = OverruledRetention::of(image, self.node) {
-            if self.is_new_problem(TopicId::NONE, Problem::Overruled, overruled.to_string()) {
-                warn!("{overruled}. This is expected during a rolling restart that changes them");
-            }
+        if let Some(overruled) = OverruledRetention::of(image, self.node)
+            && self.is_new_problem(TopicId::NONE, Problem::Overruled, overruled.to_string())
+        {
+            warn!("{overruled}. This is expected during a rolling restart that changes them");
         }
         match topic.mirrored() {
             // A mirrored topic's log start follows that of its source.

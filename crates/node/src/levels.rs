@@ -9,8 +9,7 @@ use tracing::info;
 pub const EXEMPT_TAG: i32 = 0x4E4F_524F;
 
 /// The state of a node whose cluster is below [`FeatureLevel::LOWEST_SERVED`], and the ways out of it.
-pub const AWAITING_UPGRADE: &str =
-    "waiting for feature level 8, below which this build serves no clients: once every node runs version 0.6 or later, run \
+pub const AWAITING_UPGRADE: &str = "waiting for feature level 8, below which this build serves no clients: once every node runs version 0.6 or later, run \
      `norn cluster upgrade --to 8`, with `--exempt ID` for a dead node. Or restart this node with its former build";
 
 const _: () = assert!(FeatureLevel::LOWEST_SERVED.0 == 8);

@@ -10,7 +10,7 @@ use norn_core::{
     share::Acks,
     share_state::{Progress, ShareKey},
 };
-use norn_log::{epoch_cache::EpochCache, LogId};
+use norn_log::{LogId, epoch_cache::EpochCache};
 use norn_protocol::{
     batch::Batch,
     types::{BrokerEpoch, LeaderEpoch, NodeId, Offset, TopicId},

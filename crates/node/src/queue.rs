@@ -4,7 +4,7 @@ use norn_env::{
     clock::{self, Instant},
     task,
 };
-use tokio::sync::mpsc::{error::TrySendError, Sender};
+use tokio::sync::mpsc::{Sender, error::TrySendError};
 
 /// Why a message is not in the queue.
 #[derive(Debug)]

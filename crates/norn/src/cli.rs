@@ -30,7 +30,7 @@ use crate::target::{Bootstrap, CommandConfig};
 use crate::tier::{self, TierCommand};
 use crate::topic::{self, TopicCommand};
 use crate::transaction::{self, TransactionCommand};
-use crate::upgrade::{upgrade, UpgradeArgs};
+use crate::upgrade::{UpgradeArgs, upgrade};
 use crate::user::{self, UserCommand};
 
 const EXAMPLES: &str = "\

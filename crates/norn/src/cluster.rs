@@ -15,8 +15,8 @@ use norn_core::metadata::Endpoint;
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use crate::client::{host_port, str_bytes, Client, ClientError, Grant};
-use crate::columns::{count, Columns, Format};
+use crate::client::{Client, ClientError, Grant, host_port, str_bytes};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::health_issues;
 

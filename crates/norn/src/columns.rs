@@ -29,11 +29,7 @@ impl Format {
 
     /// Returns one line of JSON if `--json` was given, and otherwise the text.
     pub fn either(self, json: impl FnOnce() -> Value, text: impl FnOnce() -> String) -> String {
-        if self.json {
-            format!("{}\n", json())
-        } else {
-            text()
-        }
+        if self.json { format!("{}\n", json()) } else { text() }
     }
 }
 

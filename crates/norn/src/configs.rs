@@ -8,7 +8,7 @@ use norn_core::{acl::Operation, metadata::TOPIC_CONFIGS};
 use norn_protocol::StrBytes;
 use serde_json::json;
 
-use crate::client::{str_bytes, Client, ClientError, Connection, Grant};
+use crate::client::{Client, ClientError, Connection, Grant, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::output::{printable, warn};
 

@@ -20,16 +20,22 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 pub enum WaitsError {
     #[error("{0} is not a valid address: use HOST:PORT, with the node's http.port")]
     Address(String),
-    #[error("could not reach {address}: {source}; is this the http.port of a running node? If the port uses TLS, write https://HOST:PORT")]
+    #[error(
+        "could not reach {address}: {source}; is this the http.port of a running node? If the port uses TLS, write https://HOST:PORT"
+    )]
     Io { address: String, source: io::Error },
     #[error(
         "{0} does not answer within {TIMEOUT:?}. If a task blocks the node's executor, the node's log has its stack: look for \"has \
          not yielded\""
     )]
     Silent(String),
-    #[error("{0} has no wait-for report; is this the http.port of a Norn node? If the port uses TLS, write https://HOST:PORT")]
+    #[error(
+        "{0} has no wait-for report; is this the http.port of a Norn node? If the port uses TLS, write https://HOST:PORT"
+    )]
     NoReport(String),
-    #[error("{0} shows its report only to a client with a certificate: set ssl.keystore.location in --command-config")]
+    #[error(
+        "{0} shows its report only to a client with a certificate: set ssl.keystore.location in --command-config"
+    )]
     Forbidden(String),
     #[error("TLS with {address} failed: {source}")]
     Tls { address: String, source: io::Error },

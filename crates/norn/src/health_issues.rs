@@ -9,7 +9,7 @@ use kafka_protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use norn_broker::HEALTH_ISSUES_TAG;
 use norn_env::clock::{self, Duration};
 
-use crate::client::{host_port, ClientSettings, Connection};
+use crate::client::{ClientSettings, Connection, host_port};
 
 /// The timeout for a node's response. A node that hangs is reported by the other nodes.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -2,7 +2,7 @@
 
 use norn_env::clock::{self, Duration};
 use norn_env::task::{self, Handle, Shutdown};
-use tokio::signal::unix::{signal, SignalKind};
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::failed::Failed;
 

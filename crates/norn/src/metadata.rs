@@ -12,9 +12,9 @@ use norn_core::metadata::{
 use norn_core::quota::{Entity, Rates};
 use norn_env::disk::Disk;
 use norn_node::controller::{StoredMetadata, StoredMetadataError};
-use norn_protocol::types::{format_uuid, LeaderEpoch, NodeId};
+use norn_protocol::types::{LeaderEpoch, NodeId, format_uuid};
 use serde::Serialize;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 /// Why the metadata cannot be shown.

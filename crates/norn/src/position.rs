@@ -1,7 +1,7 @@
 //! Parses a position in a partition: an offset, a distance from the end, or a time.
 
-use time::format_description::well_known::Rfc3339;
 use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// The forms of a position, for help and errors.
 pub const FORMS: &str = "\

@@ -7,9 +7,9 @@ use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryDat
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::{AlterClientQuotasRequest, DescribeClientQuotasRequest};
 use norn_core::acl::Operation;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::client::{str_bytes, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::printable;

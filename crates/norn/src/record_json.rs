@@ -1,11 +1,11 @@
 //! The JSON line format of a record, which `consume` and `log dump` write and `produce` reads. Bytes that are not UTF-8 go into a
 //! separate Base64 field, so that every record round-trips unchanged.
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use norn_protocol::batch::{Header, Record};
 use norn_protocol::StrBytes;
+use norn_protocol::batch::{Header, Record};
 use serde::{Deserialize, Serialize};
 
 #[derive(Serialize, Deserialize)]
@@ -37,7 +37,9 @@ struct HeaderField {
 /// The reason why a line is not a valid record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordJsonError {
-    #[error("{0}; a record looks like {{\"key\":\"k\",\"value\":\"v\",\"headers\":[{{\"key\":\"h\",\"value\":\"x\"}}]}}")]
+    #[error(
+        "{0}; a record looks like {{\"key\":\"k\",\"value\":\"v\",\"headers\":[{{\"key\":\"h\",\"value\":\"x\"}}]}}"
+    )]
     Syntax(#[from] serde_json::Error),
     #[error("{0}Base64 is not Base64: {1}")]
     Base64(&'static str, base64::DecodeError),

@@ -158,8 +158,13 @@ fn describe(plan: &Plan) -> String {
 fn describe_rebootstrap(bootstrap: &Rebootstrap) -> Vec<String> {
     let Rebootstrap { node, last_term, last_index, former_level, lost, partitions, state } = bootstrap;
     let mut lines = vec![
-        format!("Node {node} has the newest metadata, up to entry {last_index} of term {last_term}, and becomes the only voter."),
-        format!("Nodes that count as lost: {}.", if lost.is_empty() { "none".to_owned() } else { list(lost) }),
+        format!(
+            "Node {node} has the newest metadata, up to entry {last_index} of term {last_term}, and becomes the only voter."
+        ),
+        format!(
+            "Nodes that count as lost: {}.",
+            if lost.is_empty() { "none".to_owned() } else { list(lost) }
+        ),
     ];
     let level = state.image().feature_level();
     if level > *former_level {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use norn_env::clock::Duration;
 
-use crate::client::{while_silent, Client, ClientError, ClientSettings, ClientSettingsError};
+use crate::client::{Client, ClientError, ClientSettings, ClientSettingsError, while_silent};
 
 const BOOTSTRAP: &str = "127.0.0.1:9092";
 

@@ -6,9 +6,9 @@ use kafka_protocol::messages::describe_transactions_response::TransactionState;
 use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequest, TransactionalId};
 use norn_core::acl::Operation;
 use norn_env::clock;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::client::{str_bytes, until_ready, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes, until_ready};
 use crate::columns::{Columns, Format};
 use crate::output::printable;
 use crate::target::Bootstrap;
@@ -162,8 +162,8 @@ fn open_part(state: &TransactionState, now_ms: i64) -> Option<(i64, Columns)> {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::describe_transactions_response::TopicData;
     use kafka_protocol::messages::TopicName;
+    use kafka_protocol::messages::describe_transactions_response::TopicData;
 
     use super::*;
 

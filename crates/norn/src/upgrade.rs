@@ -6,7 +6,7 @@ use norn_core::acl::Operation;
 use norn_core::admin::NORN_VERSION;
 use norn_node::levels::EXEMPT_TAG;
 
-use crate::client::{str_bytes, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes};
 
 /// The request's timeout, which is below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;

@@ -17,7 +17,7 @@ use norn_env::{crypto, files};
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use crate::client::{scram, str_bytes, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, scram, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn};

@@ -103,11 +103,7 @@ impl Cluster {
         wait_for("three healthy brokers", || {
             cluster.assert_running();
             let (status, output, _) = cluster.try_run("cluster health", "");
-            if status.success() && output.contains("3 brokers") {
-                Some(())
-            } else {
-                None
-            }
+            if status.success() && output.contains("3 brokers") { Some(()) } else { None }
         });
         cluster
     }

@@ -25,8 +25,8 @@ use norn_node::{
     status::SharedStatus,
 };
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, PartitionId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, PartitionId},
 };
 use tokio::sync::oneshot::error::TryRecvError;
 use tonic::Status;

@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use crate::response::EncodeError;
 use crate::wire::{Reader, WireError};
-use crate::{layout, ApiKey};
+use crate::{ApiKey, layout};
 
 const SIZE_LEN: usize = 4;
 

@@ -6,11 +6,11 @@ pub mod share;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::ApiKey;
 use crate::response::EncodeError;
 use crate::topic::TopicName;
 use crate::types::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerId, TopicId};
 use crate::wire::put_uvarint;
-use crate::ApiKey;
 
 const THROTTLE_FROM: i16 = 1;
 const TRANSACTIONS_FROM: i16 = 4;

@@ -6,8 +6,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::wire::{Reader, WireError};
 use crate::ApiKey;
+use crate::wire::{Reader, WireError};
 
 /// Returns the version in which the crate decodes and encodes the messages of `version`.
 pub(crate) const fn codec_version(key: ApiKey, version: i16) -> i16 {

@@ -5,11 +5,11 @@
 use bytes::Bytes;
 use kafka_protocol::protocol::StrBytes;
 
+use crate::ApiKey;
 use crate::layout::ELEMENTS_MAX;
 use crate::request::{RequestError, RequestHead};
 use crate::types::{PartitionIndex, TopicId};
 use crate::wire::{Reader, WireError};
-use crate::ApiKey;
 
 const TRANSACTIONS_FROM: i16 = 3;
 const FLEXIBLE_FROM: i16 = 9;
@@ -202,11 +202,7 @@ impl Decoder<'_> {
     }
 
     fn tags(&mut self) -> Result<(), WireError> {
-        if self.flexible {
-            self.reader.skip_tags()
-        } else {
-            Ok(())
-        }
+        if self.flexible { self.reader.skip_tags() } else { Ok(()) }
     }
 }
 

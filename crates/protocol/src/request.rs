@@ -8,7 +8,7 @@ use thiserror::Error;
 
 use crate::versions::{self, ApiVersionRange};
 use crate::wire::{Reader, WireError};
-use crate::{layout, legacy, ApiKey};
+use crate::{ApiKey, layout, legacy};
 
 /// A decoded request header with the encoded body.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,7 +8,7 @@ use kafka_protocol::protocol::Encodable;
 use thiserror::Error;
 
 pub use self::entries::Entries;
-use crate::{legacy, ApiKey};
+use crate::{ApiKey, legacy};
 
 const SIZE_LEN: usize = 4;
 

@@ -2,8 +2,8 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::wire::{Reader, WireError};
 use crate::ApiKey;
+use crate::wire::{Reader, WireError};
 
 /// Sets the throttle time of a response. `frame` includes the size prefix; of a Fetch response, the first part is
 /// enough. The frame stays as it is if its version has no such field.
@@ -77,11 +77,7 @@ impl Skipper<'_> {
     }
 
     fn tags(&mut self) -> Result<(), WireError> {
-        if self.flexible {
-            self.reader.skip_tags()
-        } else {
-            Ok(())
-        }
+        if self.flexible { self.reader.skip_tags() } else { Ok(()) }
     }
 
     /// Skips an array of structures.

@@ -4,9 +4,9 @@
 
 use std::fmt;
 
+use base64::Engine;
 use base64::alphabet::URL_SAFE;
 use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
-use base64::Engine;
 use uuid::Uuid;
 
 pub use kafka_protocol::ResponseError as ErrorCode;

@@ -1,7 +1,7 @@
 //! The quorum's errors: startup errors, fatal errors while running, and errors of single proposals and reads.
 
 use crate::members::Refusal;
-use norn_log::wal::{WalError, REMEDY};
+use norn_log::wal::{REMEDY, WalError};
 use std::io;
 
 /// An error of the state machine that ends the quorum: a command or snapshot that this build does not know, or that
@@ -34,7 +34,9 @@ pub enum QuorumError {
     )]
     NotAMember { dir: String, found: Vec<u64>, node_id: u64 },
     /// The log is missing, although the data directory once contained one.
-    #[error("the metadata log {dir} is missing. {REMEDY}. To start an empty cluster, move the contents of all log.dirs away")]
+    #[error(
+        "the metadata log {dir} is missing. {REMEDY}. To start an empty cluster, move the contents of all log.dirs away"
+    )]
     LogMissing { dir: String },
     /// The WAL ends before frames that this node has synced.
     #[error(

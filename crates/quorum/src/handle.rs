@@ -1,8 +1,8 @@
 //! The handle of a running quorum: to propose, to read, to watch its status and to close it.
 
 use std::future::Future;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use norn_env::clock::{self, Instant};
@@ -74,7 +74,7 @@ impl Quorum {
         &self,
         command: Bytes,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + use<> {
         self.send(command, None, deadline)
     }
 
@@ -86,7 +86,7 @@ impl Quorum {
         term: u64,
         command: Bytes,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + use<> {
         self.send(command, Some(term), deadline)
     }
 
@@ -95,7 +95,7 @@ impl Quorum {
         command: Bytes,
         term: Option<u64>,
         deadline: Instant,
-    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Bytes, ProposeError>> + Send + use<> {
         norn_env::observe!(crate::Observation::Proposed { term, command: command.clone() });
         let response = if term.is_some() && self.has_rejected.load(Relaxed) {
             Err(ProposeError::Busy)

@@ -11,7 +11,7 @@ use crate::replicated::Replicated;
 use crate::snapshot::SnapshotFiles;
 use crate::synced_end::SyncedEnd;
 use crate::transport::{self, Peers};
-use crate::{driver, recovery, startup, writer, QuorumExit, StateMachine};
+use crate::{QuorumExit, StateMachine, driver, recovery, startup, writer};
 use norn_env::disk::Disk;
 use norn_env::rand;
 use norn_env::task::{self, Handle};

@@ -146,7 +146,7 @@ pub(crate) async fn note_end(disk: &Disk, error: &QuorumError) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tests::{soon, Log};
+    use crate::tests::{Log, soon};
     use norn_env::testing::run;
 
     const LINEAGE: Lineage = Lineage { recovery: 2, initial_voters: 3 };

@@ -1,9 +1,9 @@
 //! The whole replicated state: the quorum's membership, and the application's state machine. The first chunk of a snapshot holds
 //! the membership, and all others belong to the application.
 
+use crate::StateMachine;
 use crate::error::Fatal;
 use crate::members::Members;
-use crate::StateMachine;
 use bytes::Bytes;
 
 /// The quorum's membership, together with the application's state machine.

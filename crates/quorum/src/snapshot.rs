@@ -48,7 +48,7 @@ fn file_name(index: u64) -> String {
     numbered_name::format(PREFIX, index, "")
 }
 
-fn disk_error(operation: &'static str, file: &str) -> impl FnOnce(std::io::Error) -> QuorumError {
+fn disk_error(operation: &'static str, file: &str) -> impl FnOnce(std::io::Error) -> QuorumError + use<> {
     let file = file.to_owned();
     move |source| QuorumError::SnapshotDisk { operation, file, source }
 }

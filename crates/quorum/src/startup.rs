@@ -1,6 +1,7 @@
 //! Startup of the metadata log: replays the WAL, renames a received snapshot that the WAL records as installed, and restores the
 //! state machine. A directory without a log gets one once [`crate::bootstrap`] has determined the initial voters.
 
+use crate::StateMachine;
 use crate::config::QuorumConfig;
 use crate::error::QuorumError;
 use crate::members::{InitialVoters, Members};
@@ -9,7 +10,6 @@ use crate::replay::{self, Replay, ReplayError, Replayed};
 use crate::replicated::Replicated;
 use crate::snapshot::{self, Snapshot};
 use crate::synced_end::SyncedEnd;
-use crate::StateMachine;
 use norn_env::disk::Disk;
 use norn_log::wal::{Wal, WalError, WalRecovery};
 use raft::eraftpb::{HardState, SnapshotMetadata};

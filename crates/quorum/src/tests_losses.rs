@@ -1,6 +1,6 @@
 //! A start with a log that has lost what was synced.
 
-use super::tests::{config, soon, Log};
+use super::tests::{Log, config, soon};
 use super::*;
 use norn_env::disk::Open;
 use norn_env::testing::run;

@@ -1,6 +1,6 @@
 //! Three quorums with real tasks and directories, connected in memory.
 
-use super::tests::{config, soon, Log};
+use super::tests::{Log, config, soon};
 use super::*;
 use norn_env::clock;
 use norn_env::disk::Open;

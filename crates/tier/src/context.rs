@@ -21,7 +21,7 @@ use norn_node::{
 };
 use norn_partition::{objects::Objects, partition::PartitionService};
 use norn_protocol::types::TopicId;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tracing::info;
 use uuid::Uuid;
 

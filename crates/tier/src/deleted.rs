@@ -17,11 +17,11 @@ use norn_protocol::types::TopicId;
 use tracing::info;
 
 use super::{
+    TierContext,
     error::TierError,
     reporter::{GaugePart, Reporter},
     retired::RetiredFolder,
-    scan::{partitions_of, taken_topics, FolderScan},
-    TierContext,
+    scan::{FolderScan, partitions_of, taken_topics},
 };
 
 const PARTITIONS_AT_ONCE: usize = 8;

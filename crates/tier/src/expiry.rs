@@ -15,7 +15,7 @@ use tracing::info;
 
 use super::{
     error::TierError,
-    led::{segments_from, spans_from, LedPartition, Snapshot},
+    led::{LedPartition, Snapshot, segments_from, spans_from},
     probe::while_mounted,
     reporter::{GaugePart, Reporter},
 };

@@ -34,7 +34,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use norn_core::{
     controller::{ConfigEdit, ConfigOp, ConfigTarget, Request, ResourceEdits, Response, Wanted},
     metadata::{FeatureLevel, Tier},
-    tier::{newest_manifest, Adoption, FormatError, Manifest, ObjectId, ObjectName, TierChange},
+    tier::{Adoption, FormatError, Manifest, ObjectId, ObjectName, TierChange, newest_manifest},
 };
 use norn_env::clock;
 use norn_log::LogView;
@@ -46,7 +46,7 @@ use super::{
     error::TierError,
     footers::{find_epochs, gather},
     forks,
-    led::{local_batch, segments_from, LedPartition, Snapshot},
+    led::{LedPartition, Snapshot, local_batch, segments_from},
     probe::{check_marker, while_mounted},
 };
 

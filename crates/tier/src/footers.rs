@@ -8,7 +8,7 @@ use super::{
     error::TierError,
     forks,
     led::LedPartition,
-    store::{manifest_ids, Store},
+    store::{Store, manifest_ids},
 };
 
 /// Returns the newest readable manifest including all forks, and the objects that it does not list.

@@ -3,20 +3,20 @@
 use norn_core::{
     metadata::Tier,
     tier::{
-        cluster_folder, fork_id, is_fork_of, Amendments, Comparison, Dropped, Manifest, ObjectId, Prefix,
+        Amendments, Comparison, Dropped, Manifest, ObjectId, Prefix, cluster_folder, fork_id, is_fork_of,
     },
 };
 use norn_env::clock;
 use norn_log::LogView;
-use norn_protocol::types::{parse_uuid, Offset, TopicId};
+use norn_protocol::types::{Offset, TopicId, parse_uuid};
 use tracing::warn;
 
 use super::{
+    TierContext,
     error::TierError,
-    led::{local_batch, segments_from, LedPartition, Snapshot},
+    led::{LedPartition, Snapshot, local_batch, segments_from},
     probe::while_mounted,
     store::{manifest_ids, put_manifest},
-    TierContext,
 };
 
 /// The maximum number of forks per partition and owner epoch.

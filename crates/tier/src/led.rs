@@ -2,7 +2,7 @@
 
 use std::{
     ops::Range,
-    sync::{atomic::AtomicBool, Arc},
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use norn_protocol::{
     types::{LeaderEpoch, Offset, PartitionIndex},
 };
 
-use super::{error::TierError, store::delete_as_owner, TierContext};
+use super::{TierContext, error::TierError, store::delete_as_owner};
 
 /// A position beyond any log, for reads that are limited by offsets instead.
 pub(super) const WHOLE_LOG: FilePosition = FilePosition { segment: Offset(i64::MAX), byte: 0 };

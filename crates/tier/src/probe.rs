@@ -4,11 +4,11 @@
 use std::future::Future;
 
 use bytes::Bytes;
-use futures::future::{join3, join_all};
+use futures::future::{join_all, join3};
 use norn_core::{
     controller::{Failure, Request, TierRequest},
     metadata::{Image, TIERED_SETTING},
-    tier::{closed_name, generations::trial_name, store_folder, topic_folder, FencingToken, ObjectName},
+    tier::{FencingToken, ObjectName, closed_name, generations::trial_name, store_folder, topic_folder},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -20,13 +20,13 @@ use norn_node::{
     rpc::{CallResult, Handler, ProbeStoreRequest, ProbeStoreResponse},
 };
 use norn_protocol::{
-    types::{NodeId, TopicId},
     ErrorCode,
+    types::{NodeId, TopicId},
 };
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{error::TierError, TierContext};
+use super::{TierContext, error::TierError};
 
 /// A store that takes longer than this for a few bytes counts as unreachable.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

@@ -5,10 +5,10 @@
 
 use bytes::Bytes;
 use norn_core::{
+    Millis,
     metadata::Image,
     producer::{ProducerTable, Rewind, StoredProducers, Trust},
     tier::{Manifest, ObjectId},
-    Millis,
 };
 use norn_env::backoff::Backoff;
 use norn_env::{
@@ -23,11 +23,11 @@ use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
 use super::{
+    TierContext,
     error::TierError,
     led::{LedPartition, Snapshot, WHOLE_LOG},
     probe::{check_marker, while_mounted},
     reporter::Reporter,
-    TierContext,
 };
 
 /// The timeout of a request to the partition.

@@ -99,12 +99,10 @@ async fn follow_outage(service: Arc<PartitionService>, store: Uuid, task_interva
             controller.image().store_reach(controller.node()),
             StoreReach::Unknown | StoreReach::Earlier
         );
-        if is_lasting || is_new {
-            if let Err(error) = report_lack(&service, store, is_lasting).await {
-                debug!(
-                    "the controller was not told that this broker cannot reach the remote storage: {error}"
-                );
-            }
+        if (is_lasting || is_new)
+            && let Err(error) = report_lack(&service, store, is_lasting).await
+        {
+            debug!("the controller was not told that this broker cannot reach the remote storage: {error}");
         }
         task::idle(|| "the next search for a broker with the store".into(), clock::idle_for(pause)).await;
     }

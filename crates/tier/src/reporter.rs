@@ -7,7 +7,7 @@ use norn_env::stall::Awaited;
 use norn_node::status::TierWork;
 use prometheus_client::metrics::gauge::Gauge;
 
-use super::{error::TierError, TierContext};
+use super::{TierContext, error::TierError};
 
 /// One task's contribution to a gauge.
 pub(super) struct GaugePart {

@@ -5,11 +5,11 @@ use norn_core::tier::{Amendments, Manifest, ObjectId, ObjectName, Prefix};
 use norn_env::{clock, objects::Listed, task};
 
 use super::{
+    TierContext,
     error::TierError,
     forks,
     probe::while_mounted,
-    store::{delete_as_owner, manifest_ids, names_of, put_manifest, LONG_OBJECTS},
-    TierContext,
+    store::{LONG_OBJECTS, delete_as_owner, manifest_ids, names_of, put_manifest},
 };
 
 /// One listing of the folder. A purge does not delete objects that were uploaded after the listing.

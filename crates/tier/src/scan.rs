@@ -9,17 +9,17 @@ use norn_core::{
     controller::TierRequest,
     health::Partitions,
     metadata::Image,
-    tier::{cluster_folder, is_fork, taken_folder, topic_folder, ObjectName, Prefix},
+    tier::{ObjectName, Prefix, cluster_folder, is_fork, taken_folder, topic_folder},
 };
 use norn_env::{
     clock::{self, Instant},
     objects::Listed,
 };
-use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionIndex, TopicId, parse_uuid};
 use tracing::{info, warn};
 
 use super::{
-    error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder, TierContext,
+    TierContext, error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder,
 };
 
 /// The number of names that are read from a folder that has no topic.

@@ -1,6 +1,6 @@
 //! Reads the small checksummed objects that restores and group coordinators write.
 
-use norn_core::tier::{api::Source, restoring::Taken, taken_name, FormatError};
+use norn_core::tier::{FormatError, api::Source, restoring::Taken, taken_name};
 use norn_env::{objects::StoreErrorKind, task};
 
 use super::{error::TierError, store::Store};

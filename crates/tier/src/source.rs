@@ -12,15 +12,15 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_log::ReadError;
 use norn_partition::partition::View;
 use norn_protocol::{
-    batch::{empty_batch, BatchHeader, BatchIter},
-    types::Offset,
     ErrorCode,
+    batch::{BatchHeader, BatchIter, empty_batch},
+    types::Offset,
 };
 use tracing::error;
 
 use super::{
     error::TierError,
-    led::{segments_from, LedPartition, Snapshot, WHOLE_LOG},
+    led::{LedPartition, Snapshot, WHOLE_LOG, segments_from},
 };
 
 /// The bytes that are read and verified at once.

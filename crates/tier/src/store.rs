@@ -5,8 +5,8 @@ use std::ops::Range;
 use bytes::{Buf, Bytes};
 use norn_config::TierSettings;
 use norn_core::tier::{
-    verify_chunks, Chunk, Footer, FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
-    Prefix, MANIFEST_BYTES_MAX,
+    Chunk, Footer, FormatError, MANIFEST_BYTES_MAX, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
+    Prefix, verify_chunks,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -19,9 +19,9 @@ use norn_protocol::{batch::BatchIter, types::Offset};
 use prometheus_client::metrics::counter::Counter;
 
 use super::{
+    TierContext,
     error::TierError,
     probe::{put_while_mounted, while_mounted},
-    TierContext,
 };
 
 /// The maximum number of names per delete request, so that the request completes within its deadline.
@@ -168,11 +168,7 @@ impl Store {
         let len = range.end - range.start;
         let first = self.objects.get(name, range.clone(), self.objects.deadline_for(len)).await?;
         let second = self.objects.get(name, range, self.objects.deadline_for(len)).await?;
-        if first == second {
-            Ok(first)
-        } else {
-            Err(TierError::Garbled(name.to_owned()))
-        }
+        if first == second { Ok(first) } else { Err(TierError::Garbled(name.to_owned())) }
     }
 
     /// Reads a range, or else a whole manifest, until `decode` accepts it.

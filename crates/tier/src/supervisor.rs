@@ -16,11 +16,11 @@ use tokio::sync::Notify;
 use uuid::Uuid;
 
 use super::{
-    copier,
+    TierContext, copier,
     deleted::{purge_deleted, resume_deletions},
     expiry,
     led::LedPartition,
-    owner, producers, TierContext,
+    owner, producers,
 };
 
 struct LeaderTask {

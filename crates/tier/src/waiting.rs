@@ -11,7 +11,7 @@ use norn_core::{
 use norn_env::sync::Mutex;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
-use super::{led::LedPartition, reporter::GaugePart, TierContext};
+use super::{TierContext, led::LedPartition, reporter::GaugePart};
 
 /// One broker's knowledge of pending deletions. No lock is held across an await.
 #[derive(Default)]

@@ -28,7 +28,7 @@ use clap::Parser;
 use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::{CheckContext, Event, FaultSpan, History};
 use norn_clients::workload::share_plan::SharePlan;
-use norn_clients::workload::{names, ClientMisbehaviour, Phase, Plan, Role, Workload, WorldShape};
+use norn_clients::workload::{ClientMisbehaviour, Phase, Plan, Role, Workload, WorldShape, names};
 use norn_env::seeded::Stream;
 use norn_env::task::{self, Tasks};
 use norn_env::{clock, wait_report};
@@ -176,11 +176,11 @@ fn plan(args: &Args) -> Plan {
         topic.configs.remove("flush.mode");
         topic.sync = true;
         // Kafka refuses a batch that is larger than a segment.
-        if args.kafka {
-            if let Some(bytes) = topic.configs.get_mut("internal.segment.bytes") {
-                let drawn: u32 = bytes.parse().unwrap_or(0);
-                *bytes = drawn.max(KAFKA_SEGMENT_BYTES_MIN).to_string();
-            }
+        if args.kafka
+            && let Some(bytes) = topic.configs.get_mut("internal.segment.bytes")
+        {
+            let drawn: u32 = bytes.parse().unwrap_or(0);
+            *bytes = drawn.max(KAFKA_SEGMENT_BYTES_MIN).to_string();
         }
     }
     if let Some(session_ms) = args.group_session_ms {

@@ -3,13 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cli::in_file;
 use crate::report::{Report, Verdict};
-use crate::tape::{layout, Tape};
+use crate::tape::{Tape, layout};
 
 /// A file of the corpus.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -6,12 +6,12 @@ mod reschedule;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure, Result};
+use anyhow::{Result, bail, ensure};
 use clap::{Args, Subcommand};
 
-use self::entry::{is_as_expected, outcome, Entry, Finds};
+use self::entry::{Entry, Finds, is_as_expected, outcome};
 use self::reschedule::RescheduleArgs;
-use crate::cli::{files_in, Which};
+use crate::cli::{Which, files_in};
 use crate::mutants;
 use crate::notes::Note;
 use crate::probes;

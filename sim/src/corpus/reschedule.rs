@@ -6,8 +6,8 @@ use anyhow::Result;
 use clap::Args;
 use norn_env::sync::Mutex;
 
-use super::entry::{is_as_expected, Entry};
-use super::{load_entries, reaches, Case, WALL_LIMIT_S};
+use super::entry::{Entry, is_as_expected};
+use super::{Case, WALL_LIMIT_S, load_entries, reaches};
 use crate::cli::STALL_LIMIT_S;
 use crate::report::Verdict;
 use crate::sweep::child::Job;

@@ -28,17 +28,17 @@ use norn_clients::check::Flip;
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::clock;
 use norn_env::sim::disk::DiskFile;
-use norn_env::sim::{world, DiskCtl};
-use norn_log::dir::{data_directory_of, recorded_recovery_points, RecoveryPoint};
+use norn_env::sim::{DiskCtl, world};
+use norn_log::LogId;
+use norn_log::dir::{RecoveryPoint, data_directory_of, recorded_recovery_points};
 use norn_log::frames::{self, Tail};
 use norn_log::segment::SegmentName;
-use norn_log::LogId;
 use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 use norn_protocol::types::PartitionIndex;
 
-use super::injector::FaultInjector;
 use super::Fault;
-use crate::world::{segment_name, stored_batches, topic_id, BrokerHost, FRAME_AT};
+use super::injector::FaultInjector;
+use crate::world::{BrokerHost, FRAME_AT, segment_name, stored_batches, topic_id};
 
 /// Position of the CRC within a batch. It covers everything after it.
 const CRC_AT: usize = 17;
@@ -245,14 +245,15 @@ impl FaultInjector {
         if let Some(file) = choose(&candidates, log, file).or(pick(&others, file).copied()) {
             let lost: Vec<BatchHeader> =
                 file.batches(host.key).into_iter().map(|(_, header)| header).collect();
-            if let (Some(first), Some(last)) = (lost.first(), lost.last()) {
-                if self.valid_copies(broker, file, &lost) > 0 && !self.may_discard_last_copy(broker, file) {
-                    let offsets = first.base_offset.0..=last.last_offset().0;
-                    self.count(fault);
-                    self.note_corrupted(broker, file, offsets, 0, 0);
-                    disks.remove(host.key, &file.path);
-                    disks.sync_all(host.key);
-                }
+            if let (Some(first), Some(last)) = (lost.first(), lost.last())
+                && self.valid_copies(broker, file, &lost) > 0
+                && !self.may_discard_last_copy(broker, file)
+            {
+                let offsets = first.base_offset.0..=last.last_offset().0;
+                self.count(fault);
+                self.note_corrupted(broker, file, offsets, 0, 0);
+                disks.remove(host.key, &file.path);
+                disks.sync_all(host.key);
             }
         }
         self.wait_ms(down_ms).await;

@@ -14,11 +14,11 @@ use norn_core::tier::SILENT_CHECKS;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::DiskCtl;
 
-use super::injector::FaultInjector;
 use super::Fault;
-use crate::tape::{set_listeners, BrokerNode, Serves};
+use super::injector::FaultInjector;
+use crate::tape::{BrokerNode, Serves, set_listeners};
 use crate::world::tier::times::Times;
-use crate::world::{addresses, host_numbers, on_host, tier, BrokerHost, Newest};
+use crate::world::{BrokerHost, Newest, addresses, host_numbers, on_host, tier};
 
 /// The index of the first copy's host.
 const FIRST_HOST: usize = 40;

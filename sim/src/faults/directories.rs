@@ -11,15 +11,15 @@
 //! - No file system ignores the case of names.
 
 use norn_clients::broker_name;
-use norn_env::sim::disk::{DiskOp, Failure};
 use norn_env::sim::DiskCtl;
+use norn_env::sim::disk::{DiskOp, Failure};
 use serde::{Deserialize, Serialize};
 
+use super::Fault;
 use super::files::protected_len;
 use super::injector::FaultInjector;
-use super::Fault;
 use crate::report::Finding;
-use crate::world::{metadata_logs, BrokerHost};
+use crate::world::{BrokerHost, metadata_logs};
 
 /// A function that undoes an operator error.
 type Repair = Box<dyn FnOnce() + Send>;

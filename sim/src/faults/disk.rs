@@ -1,12 +1,12 @@
 //! Disk faults.
 
 use norn_env::sim::disk::{DiskOp, Failure};
-use norn_env::sim::{world, DiskCtl};
+use norn_env::sim::{DiskCtl, world};
 use serde::{Deserialize, Serialize};
 
+use super::Fault;
 use super::active::Target;
 use super::injector::FaultInjector;
-use super::Fault;
 
 /// The disk operations that can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

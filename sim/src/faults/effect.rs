@@ -8,7 +8,7 @@ use norn_env::sim::disk::Latency;
 use norn_protocol::types::PartitionId;
 
 use super::fail_points::{LATE_SWAP, NO_HIGH_WATERMARK};
-use super::{operator, Fault};
+use super::{Fault, operator};
 use crate::tape::{Tape, World};
 use crate::world::BrokerHost;
 
@@ -201,11 +201,7 @@ fn delay(fault: &Fault, world: &World, hosts: &[BrokerHost]) -> Duration {
         _ => return OUTAGE,
     };
     let stall_timeout = fault.broker().map_or(STEP_MAX, |broker| hosts[broker].stall_timeout() / 2);
-    if delay / DELAYED_STEPS < STEP_MAX.min(stall_timeout) {
-        delay
-    } else {
-        OUTAGE
-    }
+    if delay / DELAYED_STEPS < STEP_MAX.min(stall_timeout) { delay } else { OUTAGE }
 }
 
 /// How long the last delayed step may outlast a fault with this `delay`.

@@ -6,8 +6,8 @@ use std::time::Duration;
 use norn_env::sim::probes::{self, FailRule};
 use norn_env::sim::{NetCtl, Stream};
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 
 /// A `fail_point!` of the broker, and the faults that suit it.
 pub struct FailPoint {

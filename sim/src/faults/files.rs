@@ -3,16 +3,16 @@
 
 use bytes::Bytes;
 use norn_env::clock;
-use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
+use norn_env::sim::disk::DiskFile;
 use norn_log::dir::ACCEPT_LOSS_FILE;
 use norn_log::frames;
 use serde::{Deserialize, Serialize};
 
+use super::Fault;
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
-use super::Fault;
-use crate::world::{topic_id, BrokerHost, Exit};
+use crate::world::{BrokerHost, Exit, topic_id};
 
 const HEAD_LEN: u64 = 64;
 

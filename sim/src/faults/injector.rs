@@ -12,7 +12,7 @@ use norn_env::{clock, sim};
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
-use super::{operator, store, tls, Fault, Unclean};
+use super::{Fault, Unclean, operator, store, tls};
 use crate::tape::Timed;
 use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};

@@ -1,12 +1,12 @@
 //! Faults of the network links between a broker and clients or another broker.
 
-use norn_env::sim::{node, NetCtl};
+use norn_env::sim::{NetCtl, node};
 use serde::{Deserialize, Serialize};
 
 use self::Direction::{Both, FromBroker, ToBroker};
+use super::Fault;
 use super::active::Target::{self, Cut, Loss, Slow, Throttle};
 use super::injector::FaultInjector;
-use super::Fault;
 
 /// The direction in which a link is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

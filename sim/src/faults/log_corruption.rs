@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
 use super::{Fault, FileKind};
-use crate::world::{metadata_logs, topic_id, BrokerHost};
+use crate::world::{BrokerHost, metadata_logs, topic_id};
 
 /// Which files of a log are corrupted, relative to one file that is chosen at random from all files of the broker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,31 +108,31 @@ impl FaultInjector {
         self.wait_ms(down_ms).await;
 
         let images = metadata_logs::images_of_others(&self.brokers, broker).await;
-        if let Some(images) = images {
-            if self.keeps_evidence(broker) && !host.is_running() {
-                DiskCtl::current().sync_all(host.key);
-                let mut files = files_of_logs(host);
-                let logs: BTreeSet<&str> = files
-                    .iter()
-                    .filter(|(path, bytes)| has_records(path, bytes))
-                    .map(|(path, _)| dir_of(path))
-                    .collect();
-                let logs = logs
-                    .into_iter()
-                    .filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
-                let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
+        if let Some(images) = images
+            && self.keeps_evidence(broker)
+            && !host.is_running()
+        {
+            DiskCtl::current().sync_all(host.key);
+            let mut files = files_of_logs(host);
+            let logs: BTreeSet<&str> = files
+                .iter()
+                .filter(|(path, bytes)| has_records(path, bytes))
+                .map(|(path, _)| dir_of(path))
+                .collect();
+            let logs =
+                logs.into_iter().filter(|dir| images.iter().all(|image| self.is_spare(broker, dir, image)));
+            let logs: BTreeSet<String> = logs.map(str::to_owned).collect();
 
-                // A loss is easiest to see in the topics that keep all records, or the last of each key.
-                let is_kept =
-                    |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
-                let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
-                files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
-                if let Some(dir) = corrupt(host, &files, &older, scope, harm, choice) {
-                    tracing::info!(target: "norn_sim::fault", "corrupted the log in {dir}");
-                    self.count(fault);
-                    let corrupted = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
-                    self.log(|log| log.corrupt_logs.extend(corrupted));
-                }
+            // A loss is easiest to see in the topics that keep all records, or the last of each key.
+            let is_kept =
+                |path: &String| path.contains("/t0-") || path.contains(&format!("/{COMPACTED_TOPIC}-"));
+            let is_aimed = choice >> 8 & 1 == 0 && logs.iter().any(is_kept);
+            files.retain(|path, _| logs.contains(dir_of(path)) && (!is_aimed || is_kept(path)));
+            if let Some(dir) = corrupt(host, &files, &older, scope, harm, choice) {
+                tracing::info!(target: "norn_sim::fault", "corrupted the log in {dir}");
+                self.count(fault);
+                let corrupted = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
+                self.log(|log| log.corrupt_logs.extend(corrupted));
             }
         }
         host.allow_start();

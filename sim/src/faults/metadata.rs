@@ -6,17 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use norn_clients::broker_name;
 use norn_env::clock;
-use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
+use norn_env::sim::disk::DiskFile;
 use norn_log::dir::METADATA_DIR;
 use serde::{Deserialize, Serialize};
 
+use super::Fault;
 use super::bit_flip::pick;
 use super::files::protected_len;
 use super::injector::FaultInjector;
-use super::Fault;
 use crate::report::Finding;
-use crate::world::{metadata_logs, BrokerHost};
+use crate::world::{BrokerHost, metadata_logs};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a bit stays flipped in a running node's snapshot. The follower requests the snapshot during this time.

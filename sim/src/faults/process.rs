@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_env::clock;
-use norn_env::sim::{node, world, ClockCtl};
+use norn_env::sim::{ClockCtl, node, world};
 
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
-use super::operator::{level_max, LEVEL_MAX};
-use super::{clean_shutdown, Fault};
+use super::operator::{LEVEL_MAX, level_max};
+use super::{Fault, clean_shutdown};
 
 impl FaultInjector {
     /// Kills the broker, if it runs, and restarts it. This may interrupt a clean shutdown.

@@ -4,8 +4,8 @@ use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 use serde::{Deserialize, Serialize};
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 
 /// A role that selects a fault's target. The node with this role and broker 0 swap places in the fault. A partition is named like
 /// its log directory.

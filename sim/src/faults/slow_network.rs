@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use norn_env::sim::{NetCtl, Stream};
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 
 /// The kinds of these faults. Only clusters have them.
 pub const KINDS: [&str; 3] = ["peer-throttle", "slow-resolver", "dead-address"];

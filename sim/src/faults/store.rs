@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use norn_env::sim::objects::ObjectFaults;
-use norn_env::sim::{world, Stream};
+use norn_env::sim::{Stream, world};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 use crate::world::tier::store;
 
 /// The prefix of the names of all faults of the store.

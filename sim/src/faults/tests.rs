@@ -10,23 +10,23 @@ use bytes::Bytes;
 use madsim::runtime::{Handle as Runtime, NodeHandle};
 use madsim::task::NodeId;
 use norn_clients::check::History;
-use norn_clients::client::{produce_request, ClientOptions, Cluster, ProduceResult, VersionChoice};
+use norn_clients::client::{ClientOptions, Cluster, ProduceResult, VersionChoice, produce_request};
 use norn_clients::workload::create_topics;
 use norn_env::clock;
 use norn_env::disk::Disk;
 use norn_env::sim::disk::{DiskCtl, DiskOp, Failure};
-use norn_env::sim::{node, simulate, world, NetCtl, Options, Stream};
+use norn_env::sim::{NetCtl, Options, Stream, node, simulate, world};
 use norn_env::task::{self, Handle};
 use norn_log::dir::{DirConfig, DirExit, JournalConfig, LogDir};
 use norn_log::wal::{Record, Wal, WalConfig};
 use norn_log::{FlushMode, LogConfig, LogId, PartitionLog};
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record as Message};
+use norn_protocol::batch::{Batch, BatchOptions, Record as Message, build_batch};
 use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use uuid::Uuid;
 
 use super::injector::FaultInjector;
 use super::{Direction, Fault};
-use crate::tape::{broker_ip, Tape, Timed};
+use crate::tape::{Tape, Timed, broker_ip};
 use crate::world::{BrokerHost, Clients};
 
 /// A simulated host that runs one process at a time.

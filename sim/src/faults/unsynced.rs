@@ -11,8 +11,8 @@ use std::time::Duration;
 use norn_env::clock;
 use norn_env::sim::{DiskCtl, Stream};
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 use crate::tape::BrokerNode;
 
 /// A fault waits for each kind of change with odds of one in this number. Otherwise the most frequent kind would always come first.
@@ -71,7 +71,7 @@ mod tests {
 
     use madsim::runtime::Handle;
     use norn_env::disk::{Disk, Open};
-    use norn_env::sim::{simulate, Options};
+    use norn_env::sim::{Options, simulate};
 
     use super::*;
     use crate::tape::Tape;

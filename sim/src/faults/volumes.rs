@@ -6,10 +6,10 @@
 //! - The operator never accepts the loss of a journal that had records. A node that refuses to start gets its journal back.
 
 use bytes::Bytes;
-use norn_env::sim::{world, DiskCtl};
+use norn_env::sim::{DiskCtl, world};
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 use crate::world::{BrokerHost, Exit};
 
 const JOURNAL_DIR: &str = ".journal";

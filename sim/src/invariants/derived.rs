@@ -5,14 +5,14 @@
 
 use std::collections::BTreeMap;
 
+use norn_core::Millis;
 use norn_core::producer::ProducerTable;
 use norn_core::replica::EpochEnd;
-use norn_core::Millis;
 use norn_node::observation::DerivedObservation;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::{ensure, Checked};
+use super::{Checked, ensure};
 use crate::report::Finding;
 
 const CHECK: &str = "partition-reload";

@@ -16,10 +16,10 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use norn_env::sim::DiskCtl;
 use norn_log::dir::JournalFrames;
-use norn_log::{numbered_name, FileChange, FlushMode, LastProcessFound, LogObservation, Observation};
+use norn_log::{FileChange, FlushMode, LastProcessFound, LogObservation, Observation, numbered_name};
 use norn_protocol::types::{Offset, PartitionId, PartitionIndex};
 
-use super::{ensure, Checked};
+use super::{Checked, ensure};
 
 /// The data directories, by the key of their host and their root.
 #[derive(Default)]
@@ -272,11 +272,11 @@ fn absolute(root: &Path, path: &str) -> String {
 mod tests {
 
     use norn_env::disk::Disk;
-    use norn_env::sim::{node, probes, simulate, Options};
+    use norn_env::sim::{Options, node, probes, simulate};
     use norn_env::sync::Mutex;
     use norn_log::dir::{DirConfig, JournalConfig, LogDir};
     use norn_log::{LogConfig, LogId, PartitionLog};
-    use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
+    use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
     use norn_protocol::types::{LeaderEpoch, TopicId};
 
     use super::*;

@@ -10,7 +10,7 @@ use std::time::Duration;
 use norn_node::observation::GroupObservation;
 use norn_protocol::types::Offset;
 
-use super::{ensure, Checked, Process};
+use super::{Checked, Process, ensure};
 
 /// How long a coordinator may outlast its replica when no fault delays it.
 const ENDS_WITHIN: Duration = Duration::from_secs(10);

@@ -8,8 +8,8 @@
 
 mod causes;
 
-use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 
 pub(super) use self::causes::QuorumMoment;
 use self::causes::{Change, Transition};
-use super::{ensure, Checked, Process};
+use super::{Checked, Process, ensure};
 use crate::faults::injector::FaultLog;
 use crate::faults::{Direction, Fault};
 
@@ -136,11 +136,7 @@ impl LeaderAckCheck {
         }
 
         if !image.serves(former, leader) {
-            if is_from_isr {
-                Change::Failover(leader)
-            } else {
-                Change::Vacancy(leader)
-            }
+            if is_from_isr { Change::Failover(leader) } else { Change::Vacancy(leader) }
         } else if is_replaced && is_planned == Some(true) {
             Change::Handover
         } else {

@@ -7,7 +7,7 @@
 
 use norn_core::metadata::{Batch, FeatureLevel, Record, State};
 
-use super::{ensure, Checked};
+use super::{Checked, ensure};
 
 const CHECKER: &str = "feature-level";
 /// The kinds of records of feature level 8, each with its highest tag. All have version 1.

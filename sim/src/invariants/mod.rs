@@ -43,7 +43,7 @@ use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
-use self::restarts::{RestartCheck, DISK_FAULTS};
+use self::restarts::{DISK_FAULTS, RestartCheck};
 use self::shares::ShareCheck;
 use self::stored::StoredCheck;
 use self::tier::TierCheck;
@@ -68,11 +68,7 @@ const CORRUPTIONS: [&str; 7] =
 type Checked = Result<(), Finding>;
 
 fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
-    if holds {
-        Ok(())
-    } else {
-        Err(Finding::new(checker, detail()))
-    }
+    if holds { Ok(()) } else { Err(Finding::new(checker, detail())) }
 }
 
 /// One process of a broker.
@@ -164,11 +160,7 @@ impl Invariants {
     /// The Raft terms of a cluster so far.
     pub fn terms(&self) -> Option<Terms> {
         let cluster = self.0.lock();
-        if cluster.broker_count > 1 {
-            cluster.quorum.terms()
-        } else {
-            None
-        }
+        if cluster.broker_count > 1 { cluster.quorum.terms() } else { None }
     }
 }
 
@@ -218,11 +210,7 @@ impl Cluster {
             Some(observation) if self.broker_count == 1 => {
                 let checked = self.check_broker(process, observation, |_| false);
                 // A single broker continues with whatever a fault has left of its logs.
-                if checked.is_err() && fault_log.lock().any(&CORRUPTIONS) {
-                    Ok(())
-                } else {
-                    checked
-                }
+                if checked.is_err() && fault_log.lock().any(&CORRUPTIONS) { Ok(()) } else { checked }
             }
             Some(observation) => {
                 self.note_causes(host, observation, fault_log);

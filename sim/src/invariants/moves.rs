@@ -4,7 +4,7 @@
 use norn_core::metadata::Partition;
 use norn_protocol::types::NodeId;
 
-use super::{ensure, Checked};
+use super::{Checked, ensure};
 
 const CHECKER: &str = "move-complete";
 

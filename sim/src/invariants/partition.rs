@@ -28,7 +28,7 @@ use norn_core::replica::{EpochEnd, ReplicaState};
 use norn_node::observation::ReplicaObservation;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
-use super::{ensure, Checked, Process};
+use super::{Checked, Process, ensure};
 
 /// The history of one partition, as far as the checks need it.
 #[derive(Default)]

@@ -17,7 +17,7 @@ use norn_quorum::promise::ReadStep;
 use norn_quorum::{InitialVoters, Member, Members, Observation, Status};
 
 use super::leader_acks::QuorumMoment;
-use super::{ensure, Checked, Process};
+use super::{Checked, Process, ensure};
 use crate::report::Terms;
 
 /// How long a leader may outlast the election of its successor: two election timeouts, and time for late responses.

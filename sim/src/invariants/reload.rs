@@ -11,15 +11,15 @@
 use std::any::Any;
 use std::collections::BTreeMap;
 
-use norn_core::reload::{compacted, Logged, Reload};
+use norn_core::reload::{Logged, Reload, compacted};
 use norn_core::{group, share_state, txn};
 use norn_env::clock;
 use norn_env::sim::Stream;
 use norn_node::observation::{CoordinatorObservation, DerivedObservation, Observation};
-use norn_protocol::batch::{Record, Records, DECOMPRESSED_MAX};
+use norn_protocol::batch::{DECOMPRESSED_MAX, Record, Records};
 use norn_protocol::types::TopicId;
 
-use super::{in_partition, Checked};
+use super::{Checked, in_partition};
 use crate::report::Finding;
 
 /// The number of newest records that stay as they are. Older ones are compacted for good, which bounds the cost of a load.

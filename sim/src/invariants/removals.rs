@@ -6,7 +6,7 @@ use norn_core::metadata::Image;
 use norn_protocol::types::NodeId;
 use norn_quorum::{Member, Members};
 
-use super::{ensure, Checked};
+use super::{Checked, ensure};
 
 const CHECKER: &str = "removal-lasts";
 

@@ -10,7 +10,7 @@ use norn_core::metadata::PartitionEpoch;
 use norn_core::replica::ReplicaState;
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 
-use super::{ensure, Checked, Process};
+use super::{Checked, Process, ensure};
 
 /// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
 pub(super) const DISK_FAULTS: [&str; 15] = [
@@ -69,11 +69,7 @@ impl RestartCheck {
             Some(former) if former.incarnation == incarnation => {
                 // A data directory drops the high watermarks of a new log until its first group commit is done.
                 let is_recorded = has != former.state.high_watermark && former.state.flushed > Offset::ZERO;
-                if is_recorded {
-                    has
-                } else {
-                    former.kept
-                }
+                if is_recorded { has } else { former.kept }
             }
             _ => Offset::ZERO,
         };

@@ -224,9 +224,11 @@ fn all_voters_found_one_cluster_whose_raft_ids_are_unique() {
         quorum(vec![(1, 0, OfQuorum::Members(with_learner(5))), (2, 0, OfQuorum::Members(members))])
     };
     assert_eq!(after(bootstrapped(&[1, 2], 1)), None);
-    assert!([bootstrapped(&[1], 1), bootstrapped(&[1, 2], 2), with_learner(6)]
-        .into_iter()
-        .all(|members| after(members).is_some()));
+    assert!(
+        [bootstrapped(&[1], 1), bootstrapped(&[1, 2], 2), with_learner(6)]
+            .into_iter()
+            .all(|members| after(members).is_some())
+    );
 }
 
 #[test]

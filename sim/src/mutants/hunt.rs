@@ -139,11 +139,7 @@ fn suffices(mutant: &Mutant, report: &Report) -> bool {
 
 /// Runs a seed in the way that can detect the mutant: nondeterminism needs two runs.
 fn run(mutant: &Mutant, job: &Job) -> Report {
-    if mutant.lists(Verdict::Nondeterminism.name()) {
-        determinism::run(job)
-    } else {
-        job.run_confirmed()
-    }
+    if mutant.lists(Verdict::Nondeterminism.name()) { determinism::run(job) } else { job.run_confirmed() }
 }
 
 /// The listed check that failed: a checker, or the verdict itself. A panic does not count as the failure that it may

@@ -25,7 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use clap::Args;
 use norn_env::sync::Mutex;
 
@@ -34,11 +34,11 @@ pub use self::hunt::Builds;
 use self::hunt::Hunter;
 use self::patch::Mutant;
 use self::search::{Search, Status};
-pub use self::tree::root as source_root;
 use self::tree::Tree;
+pub use self::tree::root as source_root;
 use crate::cli::in_file;
 use crate::notes::Note;
-use crate::report::{Report, RunId, Verdict, COMMIT};
+use crate::report::{COMMIT, Report, RunId, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
 use crate::sweep::{self, jobs, pool};

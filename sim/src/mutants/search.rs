@@ -88,12 +88,11 @@ impl<'a> Search<'a> {
 
     /// The next run, and whether it counts.
     pub fn next(&self) -> Option<(RunId, bool)> {
-        if let Some(run) = self.stored.clone() {
-            if !self.trials.iter().any(|trial| trial.run == run)
-                && !self.begun.contains(&(run.clone(), false))
-            {
-                return Some((run, false));
-            }
+        if let Some(run) = self.stored.clone()
+            && !self.trials.iter().any(|trial| trial.run == run)
+            && !self.begun.contains(&(run.clone(), false))
+        {
+            return Some((run, false));
         }
         let goes_on = match self.status() {
             Status::Undecided => true,
@@ -151,10 +150,10 @@ impl<'a> Search<'a> {
             return Status::Blunt;
         }
         let misses = |trial: &&Trial| trial.detection().is_none() && trial.outcome != Outcome::FailsAnyway;
-        if self.mutant.everywhere {
-            if let Some(trial) = self.trials.iter().find(misses) {
-                return Status::Missed(trial.run.clone());
-            }
+        if self.mutant.everywhere
+            && let Some(trial) = self.trials.iter().find(misses)
+        {
+            return Status::Missed(trial.run.clone());
         }
         let is_spent = self.trials.iter().filter(|trial| trial.is_counted).count() >= self.runs.len();
         match (self.first_detection().is_some(), is_spent) {

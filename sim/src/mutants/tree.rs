@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use anyhow::{anyhow, ensure, Context, Result};
+use anyhow::{Context, Result, anyhow, ensure};
 
 use super::patch::Mutant;
 use crate::cli::in_file;
@@ -47,7 +47,7 @@ pub fn compare<A: ?Sized, B: ?Sized>(
 "#;
 
 const MACRO_MANIFEST: &str =
-    "[package]\nname = \"norn-mutant\"\nversion = \"0.1.0\"\nedition = \"2021\"\npublish = false\n";
+    "[package]\nname = \"norn-mutant\"\nversion = \"0.1.0\"\nedition = \"2024\"\npublish = false\n";
 
 /// The crates that patches may change.
 pub const CRATES: [&str; 13] = [

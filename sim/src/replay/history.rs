@@ -226,11 +226,7 @@ fn sent(span: Span) -> String {
 
 /// The topic's id, if several topics may have its name.
 fn id(tp: &TopicPartition) -> String {
-    if tp.id.is_nil() {
-        String::new()
-    } else {
-        format!(" [{}]", tp.id)
-    }
+    if tp.id.is_nil() { String::new() } else { format!(" [{}]", tp.id) }
 }
 
 #[cfg(test)]

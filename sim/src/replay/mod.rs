@@ -9,9 +9,9 @@ use anyhow::Result;
 use clap::Args;
 
 use self::history::RecordPosition;
-use crate::cli::{print_findings, stall_limit, warn_of_unknown_probes, Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which, print_findings, stall_limit, warn_of_unknown_probes};
 use crate::report::Verdict;
-use crate::run::{run, RunOptions};
+use crate::run::{RunOptions, run};
 
 /// The default filter for log lines.
 const PHASES_AND_FAULTS: &str = "off,norn_sim=info";

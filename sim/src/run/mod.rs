@@ -14,10 +14,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use madsim::runtime::Runtime;
-use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::check::History;
+use norn_clients::check::file::{FaultLine, HistoryFile, Run};
 use norn_clients::workload::names::with_names;
-use norn_env::sim::{self, trace, Options};
+use norn_env::sim::{self, Options, trace};
 use norn_env::sync::Mutex;
 use norn_env::task;
 
@@ -245,7 +245,7 @@ pub fn report_of(seed: u64, outcome: Result<Outcome, ConfigRejected>) -> Report 
     let outcome = match outcome {
         Ok(outcome) => outcome,
         Err(rejected) => {
-            return Report::bare(seed, Verdict::Harness, Finding::new("harness", rejected.to_string()))
+            return Report::bare(seed, Verdict::Harness, Finding::new("harness", rejected.to_string()));
         }
     };
     let verdict = match outcome.findings.iter().map(|finding| finding.checker.as_str()).next() {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use norn_env::sim::node;
-use norn_env::wait_report::{is_stuck, snapshot, summarise, TaskWait, WaitKind};
+use norn_env::wait_report::{TaskWait, WaitKind, is_stuck, snapshot, summarise};
 use serde::Serialize;
 
 /// The lines of the report that show the cause and the tasks next to it.

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use clap::Args;
 
 use self::reduction::Part;
@@ -152,11 +152,7 @@ fn removed(before: &Tape, small: &Tape) -> String {
         .iter()
         .filter(|topic| small.clients.topics.iter().all(|kept| kept.name != topic.name));
     all.extend(topics.map(|topic| format!("topic {}", topic.name)));
-    if all.is_empty() {
-        "nothing".to_owned()
-    } else {
-        all.join(", ")
-    }
+    if all.is_empty() { "nothing".to_owned() } else { all.join(", ") }
 }
 
 #[cfg(test)]

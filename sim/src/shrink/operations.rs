@@ -52,7 +52,7 @@ mod tests {
     use norn_clients::check::Event;
 
     use super::*;
-    use crate::run::{run, RunOptions};
+    use crate::run::{RunOptions, run};
 
     /// A tape of one idempotent producer and 16 s without faults.
     fn producer() -> Tape {

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use norn_env::sync::{Mutex, MutexGuard};
 use tempfile::TempDir;
 
-use super::reduction::{shortened, Part};
+use super::reduction::{Part, shortened};
 use super::simplification::Simplification;
 use super::symptom::Symptom;
 use super::{ddmin, suspects};

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use crate::tape::{Onset, Tape, STORE_URL};
+use crate::tape::{Onset, STORE_URL, Tape};
 
 /// Settings that identify a broker, or that the client plan or the final checks rely on.
 const NEEDED: [&str; 27] = [

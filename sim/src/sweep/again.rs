@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::child::{Job, MUTANT_VAR};
-use crate::report::{Verdict, COMMIT};
+use crate::report::{COMMIT, Verdict};
 
 /// The full hash of this binary's commit. `None` if the tree had changes or no repository.
 const FULL_COMMIT: Option<&str> = option_env!("NORN_FULL_COMMIT");

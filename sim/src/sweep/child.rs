@@ -5,17 +5,17 @@ use std::io::Read;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, Result};
+use anyhow::{Result, anyhow};
 use norn_env::sync::{Mutex, MutexGuard};
 
 use super::again::Origin;
 use super::interrupt;
-use crate::report::{Finding, Report, RunId, Verdict, REPORT_MARK};
-use crate::run::{seconds, ASK_PERSONA};
+use crate::report::{Finding, REPORT_MARK, Report, RunId, Verdict};
+use crate::run::{ASK_PERSONA, seconds};
 use crate::tape::Fork;
 
 /// The environment variable that enables a mutant.

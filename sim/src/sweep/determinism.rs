@@ -28,8 +28,7 @@ pub fn run(job: &Job) -> Report {
         Compared::Same => first,
         Compared::SecondHung => second,
         Compared::NotRandomised => {
-            let detail =
-                "address randomisation was off in both runs, so their identical traces do not prove \
+            let detail = "address randomisation was off in both runs, so their identical traces do not prove \
                  determinism";
             first.verdict = Verdict::Harness;
             first.findings.insert(0, Finding::new("harness", detail));

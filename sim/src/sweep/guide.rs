@@ -14,7 +14,7 @@ use norn_env::sim::Stream;
 use crate::faults::Fault;
 use crate::probes;
 use crate::report::{Report, RunId, Verdict};
-use crate::tape::{focus, Aim, Fork, More, Reseed, Tape, World};
+use crate::tape::{Aim, Fork, More, Reseed, Tape, World, focus};
 
 /// The ways to choose a run.
 #[derive(Clone, Copy, PartialEq)]

@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, Result};
+use anyhow::{Result, bail};
 use clap::Args;
 use norn_env::sync::Mutex;
 use serde::Serialize;
@@ -36,8 +36,8 @@ use self::progress::Progress;
 use self::shard::{End, Shard};
 use self::summary::Summary;
 use crate::cli::in_file;
-use crate::report::{Report, RunId, Verdict, COMMIT};
-use crate::tape::{is_dense, MIXED_FROM};
+use crate::report::{COMMIT, Report, RunId, Verdict};
+use crate::tape::{MIXED_FROM, is_dense};
 
 /// The seed of the idle world, which makes hardly any random choices.
 const IDLE_SEED: u64 = 1;

@@ -11,13 +11,15 @@ pub fn first(jobs: usize, count: usize, test: impl Fn(usize) -> bool + Sync) -> 
     let found = AtomicUsize::new(usize::MAX);
     std::thread::scope(|threads| {
         for _ in 0..jobs.min(count) {
-            threads.spawn(|| loop {
-                let item = next.fetch_add(1, Relaxed);
-                if item >= count.min(found.load(Relaxed)) {
-                    return;
-                }
-                if test(item) {
-                    found.fetch_min(item, Relaxed);
+            threads.spawn(|| {
+                loop {
+                    let item = next.fetch_add(1, Relaxed);
+                    if item >= count.min(found.load(Relaxed)) {
+                        return;
+                    }
+                    if test(item) {
+                        found.fetch_min(item, Relaxed);
+                    }
                 }
             });
         }

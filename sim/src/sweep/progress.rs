@@ -33,11 +33,7 @@ impl Progress {
         }
         self.shown = Instant::now();
         self.line_open = self.terminal;
-        if self.terminal {
-            eprint!("\r\x1b[K{}", line())
-        } else {
-            eprintln!("{}", line())
-        }
+        if self.terminal { eprint!("\r\x1b[K{}", line()) } else { eprintln!("{}", line()) }
     }
 
     /// Clears the line before other output.

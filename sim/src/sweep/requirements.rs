@@ -72,11 +72,7 @@ pub(super) fn lacking_probes(probes: &BTreeMap<String, u64>, seeds: usize) -> Ve
     let unmet: Vec<_> =
         probes.iter().filter(|(_, hits)| **hits == 0).map(|(name, _)| name.as_str()).collect();
     let has_common = unmet.len() > probes.len() / RARE_PROBES_ONE_IN;
-    if is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) {
-        unmet
-    } else {
-        vec![]
-    }
+    if is_too_few(0, seeds, if has_common { COMMON_SHARE } else { RARE_SHARE }) { unmet } else { vec![] }
 }
 
 /// Returns the probes that too few seeds hit. `met_in` has the number of seeds that hit each probe.

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
-use super::tally::{costs, Cost, FaultCount, Tally};
+use super::tally::{Cost, FaultCount, Tally, costs};
 use crate::probes::RARE_PREFIX;
 use crate::report::{Finding, Report, Verdict};
-use crate::tape::{is_dense, Class};
+use crate::tape::{Class, is_dense};
 
 /// Failures with the same signature.
 #[derive(Clone, Debug, Serialize)]
@@ -208,7 +208,9 @@ impl Summary {
         }
 
         let Self { acked_median, fetched_median, commits_median, faults_median, .. } = self;
-        println!("median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults");
+        println!(
+            "median seed: {acked_median} records acknowledged, {fetched_median} fetched, {commits_median} offset commits, {faults_median} faults"
+        );
         println!(
             "median seed: {} % of the chaos phase checked strictly (`judged`), {:.2} CPU s",
             self.judged_median, self.cpu_median

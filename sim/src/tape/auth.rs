@@ -7,8 +7,8 @@ use norn_clients::workload::access_plan::{AccessPlan, AccessRole};
 use norn_clients::workload::{ClientPlan, Role};
 use norn_env::sim::Stream;
 
-use super::schedule::QUIET_MS;
 use super::Tape;
+use super::schedule::QUIET_MS;
 
 /// Each client with the share of these worlds that have it, and its longest pause.
 const CLIENTS: [(AccessRole, f64, u64); 5] = [

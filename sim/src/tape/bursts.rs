@@ -7,8 +7,8 @@ use norn_clients::workload::access_plan::AccessRole;
 use norn_clients::workload::{ClientPlan, Role};
 use norn_env::sim::Stream;
 
-use super::quiet::{merged, total_ms};
 use super::Tape;
+use super::quiet::{merged, total_ms};
 
 /// How long all clients work at full pace once the cluster has started. The first producer goes on filling its logs.
 const OPENING_MS: u64 = 600;

@@ -9,7 +9,7 @@ use norn_env::sim::Stream;
 use super::features::Feature;
 use super::schedule::QUIET_MS;
 use super::subject::Subject;
-use super::{broker_ip, levels, BrokerNode, Tape, Timed, World};
+use super::{BrokerNode, Tape, Timed, World, broker_ip, levels};
 use crate::faults::Fault;
 
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";

@@ -6,8 +6,8 @@ use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
 use super::{Tape, Timed};
-use crate::faults::fail_points::LATE_SWAP;
 use crate::faults::Fault;
+use crate::faults::fail_points::LATE_SWAP;
 
 /// The share of these worlds that have the topic. The others clean internal topics.
 const WITH_TOPIC: f64 = 0.8;

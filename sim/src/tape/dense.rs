@@ -14,10 +14,10 @@ use super::changes::Shape;
 use super::features::Feature;
 use super::schedule::QUIET_MS;
 use super::subject::Subject;
+use super::{Tape, throughput, tiering, transactions};
 use super::{
     class, compaction, groups, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
 };
-use super::{throughput, tiering, transactions, Tape};
 
 /// All lower seeds are broad, and have no throughput limits. The gate, the demonstration and the searches for mutants begin at seed 1,
 /// and rely on those worlds.

@@ -5,29 +5,25 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
 use norn_clients::workload::Plan;
 use norn_clients::workload::WorldShape;
-use norn_env::sim::net::NetConfig;
+use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
 use norn_env::sim::Stream;
+use norn_env::sim::net::NetConfig;
 
 use super::changes::Shape;
-use super::dense::{is_dense, DenseFeature};
+use super::dense::{DenseFeature, is_dense};
 use super::features::{self, Feature};
 use super::sequence::Weather;
 use super::{
-    config, limits, replication_factor, single_faults, BrokerNode, Class, DiskSpeed, Phases, Tape, World,
+    BrokerNode, Class, DiskSpeed, Phases, Tape, World, config, limits, replication_factor, single_faults,
 };
 use crate::faults::Fault;
 
 impl Tape {
     /// The tape of a default seed.
     pub fn draw(seed: u64) -> Self {
-        if is_dense(seed) {
-            Self::dense(seed)
-        } else {
-            Self::from_class(seed, Class::for_seed(seed))
-        }
+        if is_dense(seed) { Self::dense(seed) } else { Self::from_class(seed, Class::for_seed(seed)) }
     }
 
     pub(super) fn from_class(seed: u64, class: &Class) -> Self {

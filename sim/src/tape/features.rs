@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use norn_env::sim::Stream;
 
 use self::Feature::*;
-use super::dense::{is_dense, DenseFeature};
+use super::dense::{DenseFeature, is_dense};
 use super::{Class, World};
 use crate::faults::operator::LEVEL_MAX;
 

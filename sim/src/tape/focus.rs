@@ -43,7 +43,7 @@ pub fn named(name: &str) -> Option<&'static Focus> {
 }
 
 impl Focus {
-    pub fn kinds(&self) -> impl Iterator<Item = &'static str> {
+    pub fn kinds(&self) -> impl Iterator<Item = &'static str> + use<> {
         self.kinds.split(' ')
     }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::schedule::{self, QUIET_MS};
 use super::subject::Subject;
-use super::{focus, Reseed, Tape, Timed};
+use super::{Reseed, Tape, Timed, focus};
 use crate::faults::Fault;
 use crate::probes;
 
@@ -186,14 +186,14 @@ impl FromStr for Aim {
                 (Some(kind), _) => more.kinds.push(kind),
                 (None, Some(focus)) if more.focus.is_none() => more.focus = Some(focus.name),
                 (None, Some(_)) => {
-                    return Err(format!("a fork can have only one focus, but {word} is a second one"))
+                    return Err(format!("a fork can have only one focus, but {word} is a second one"));
                 }
                 (None, None) if word == LIGHT => more.is_light = true,
                 (None, None) => {
                     return Err(format!(
                         "unknown probe, focus or fault kind {word}: a sweep's summary lists the probes \
                          and fault kinds"
-                    ))
+                    ));
                 }
             }
         }

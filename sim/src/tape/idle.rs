@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use norn_clients::workload::{Plan, TopicPlan, TrimPlan};
 use norn_env::sim::net::NetConfig;
 
-use super::{broker_ip, BrokerNode, DiskSpeed, Phases, Tape, World};
+use super::{BrokerNode, DiskSpeed, Phases, Tape, World, broker_ip};
 
 /// Long enough to make the cost of the start negligible.
 const LASTS_MS: u64 = 3_000_000;

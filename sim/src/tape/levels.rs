@@ -7,8 +7,8 @@ use norn_env::sim::Stream;
 use serde_json::Value;
 
 use super::{BrokerNode, Tape, Timed, World};
-use crate::faults::operator::LEVEL_MAX;
 use crate::faults::Fault;
+use crate::faults::operator::LEVEL_MAX;
 
 /// The least time from the last restart to the end of the faults, in which clients use the new level.
 const RAISED_FOR_MS: u64 = 6_000;

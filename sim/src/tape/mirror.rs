@@ -10,7 +10,7 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::sequence::{self, Weather};
-use super::{config, BrokerNode, Tape, Timed, World};
+use super::{BrokerNode, Tape, Timed, World, config};
 use crate::faults::{Fault, Role};
 
 pub const CONFIG_DIR: &str = "/etc/mirrors";

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use norn_clients::workload::txn_plan::{ProducerPlan, Protocol, TxnRole, LASTING_TIMEOUT_MS};
+use norn_clients::workload::txn_plan::{LASTING_TIMEOUT_MS, ProducerPlan, Protocol, TxnRole};
 use norn_clients::workload::{ClientMisbehaviour, Role};
 use norn_env::sim::Stream;
 

@@ -43,10 +43,10 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-pub use changes::{set_listeners, Serves, BOOTSTRAP_SERVERS};
+pub use changes::{BOOTSTRAP_SERVERS, Serves, set_listeners};
 pub use class::Class;
 pub use config::broker_ip;
-pub use dense::{is_dense, MIXED_FROM};
+pub use dense::{MIXED_FROM, is_dense};
 pub use draw::{broker_count, has_mirror};
 pub use features::is_tiered;
 pub use fork::{Aim, Fork, More};
@@ -58,7 +58,7 @@ use norn_env::sim::net::NetConfig;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-pub use tiering::{Store, StoreScenario, DELETE_DELAY, DELETE_DELAY_MS_MAX, STORE_URL};
+pub use tiering::{DELETE_DELAY, DELETE_DELAY_MS_MAX, STORE_URL, Store, StoreScenario};
 pub use tls::{ClientAuth, Tls};
 
 use crate::faults::{Fault, Role};
@@ -347,11 +347,7 @@ impl Tape {
         let parsed = serde_json::from_value(json.clone());
         let tape: Self = parsed.map_err(|source| TapeError::Parse { path: path.clone(), source })?;
         let what = [validation::unknown_fields(&json, &tape), tape.contradictions()].concat();
-        if what.is_empty() {
-            Ok(tape)
-        } else {
-            Err(TapeError::Invalid { path, what })
-        }
+        if what.is_empty() { Ok(tape) } else { Err(TapeError::Invalid { path, what }) }
     }
 
     /// Writes the tape to a file, for people to read and edit.

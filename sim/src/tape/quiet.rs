@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::schedule::QUIET_MS;
 use super::sequence::Weather;
 use super::{Tape, Timed, World};
-use crate::faults::{effect, Fault};
+use crate::faults::{Fault, effect};
 
 /// The quiet period after the last outage. Its minimum exceeds the bounds of most background jobs.
 const FINAL_QUIET_MS: Range<u64> = 10_000..22_000;

@@ -2,10 +2,10 @@
 
 use norn_env::sim::Stream;
 
-use super::{config, BrokerNode, World};
+use super::{BrokerNode, World, config};
 use crate::faults::{
-    fail_points, log_corruption, operator, slow_network, store, tls, Direction, DiskVerb, Fault, FileKind,
-    MetadataHarm, Mistake, ProbeFault,
+    Direction, DiskVerb, Fault, FileKind, MetadataHarm, Mistake, ProbeFault, fail_points, log_corruption,
+    operator, slow_network, store, tls,
 };
 
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
@@ -49,11 +49,7 @@ pub(super) fn lasts_ms(rng: &Stream) -> u64 {
 
 /// How long a process continues after a disk fault.
 fn stays_ms(rng: &Stream) -> u64 {
-    if rng.chance(0.5) {
-        0
-    } else {
-        rng.range(500..STAYS_MS_MAX)
-    }
+    if rng.chance(0.5) { 0 } else { rng.range(500..STAYS_MS_MAX) }
 }
 
 /// The disks that can be replaced in a cluster, by broker and directory.

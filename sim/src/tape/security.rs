@@ -3,8 +3,8 @@
 use norn_clients::workload::access_plan::AccessPlan;
 use serde::{Deserialize, Serialize};
 
-use super::tls::Tls;
 use super::Tape;
+use super::tls::Tls;
 use crate::faults::Fault;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -14,19 +14,28 @@ use std::ops::Range;
 
 use norn_env::sim::Stream;
 
-use super::schedule::{lasts_ms, QUIET_MS};
+use super::schedule::{QUIET_MS, lasts_ms};
 use super::subject::Subject;
 use super::{Tape, Timed};
-use crate::faults::{operator, store, Direction, Fault, Role};
+use crate::faults::{Direction, Fault, Role, operator, store};
 
 /// The classes of steps with their weights, which are high for classes that few subjects or worlds permit. A kind that is listed
 /// twice is twice as likely.
 const CLASSES: [(u64, &str); 11] = [
-    (18, "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change"),
+    (
+        18,
+        "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change",
+    ),
     (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
-    (20, "peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address"),
+    (
+        20,
+        "peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address",
+    ),
     (8, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
-    (26, "bit-flip bit-flip bit-flip segment-loss segment-loss segment-loss file-damage log-damage log-damage metadata-damage disk-replace disk-restore disk-restore bad-start"),
+    (
+        26,
+        "bit-flip bit-flip bit-flip segment-loss segment-loss segment-loss file-damage log-damage log-damage metadata-damage disk-replace disk-restore disk-restore bad-start",
+    ),
     (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
     (2, "clock-jump clock-drift"),
     (11, "reassign reassign reassign balance throttle blunder blunder"),
@@ -40,7 +49,10 @@ const CLASSES: [(u64, &str); 11] = [
 const OF_TIERS: [(u64, &str); 3] = [
     (45, "store-slow store-stall store-error store-error store-corruption store-late-put"),
     (45, "graceful-stop graceful-stop disk-stall disk-stall write-stall write-stall peer-slow pause"),
-    (45, "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority"),
+    (
+        45,
+        "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority",
+    ),
 ];
 /// The fault kinds of a world whose faults only cause delays. A wait cycle turns such a delay into a full timeout.
 const DELAYS: [(u64, &str); 1] =

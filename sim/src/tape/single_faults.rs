@@ -6,14 +6,14 @@ use std::ops::Range;
 
 use norn_env::sim::Stream;
 
-use super::sequence::{self, Weather, RECOVERS_MS};
+use super::sequence::{self, RECOVERS_MS, Weather};
 use super::subject::Subject;
-use super::{cluster_restart, is_dense, Tape, Timed};
+use super::{Tape, Timed, cluster_restart, is_dense};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
-    FailPoint, FAIL_POINTS, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
+    FAIL_POINTS, FailPoint, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
 };
-use crate::faults::{store, Fault, ProbeFault};
+use crate::faults::{Fault, ProbeFault, store};
 use crate::probes::KNOWN;
 
 /// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.

@@ -1,15 +1,15 @@
 //! The target of a fault sequence: a node, and a partition with the probes, fail points and clients of its feature.
 
-use norn_clients::workload::{share_plan, txn_plan, Role, TrimPlan, COMPACTED_TOPIC};
+use norn_clients::workload::{COMPACTED_TOPIC, Role, TrimPlan, share_plan, txn_plan};
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
 
-use super::{changes, is_dense, schedule, Tape};
+use super::{Tape, changes, is_dense, schedule};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, LATE_SWAP, OF_MIRRORS, OF_TRANSACTIONS};
 use crate::faults::operator::{OperatorError, TierMode};
-use crate::faults::{tls, Fault};
+use crate::faults::{Fault, tls};
 use crate::probes::KNOWN;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";

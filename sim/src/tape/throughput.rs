@@ -4,10 +4,10 @@
 
 use std::num::NonZeroU32;
 
-use norn_env::sim::disk::Throughput;
 use norn_env::sim::Stream;
+use norn_env::sim::disk::Throughput;
 
-use super::{limits, Tape, MIXED_FROM};
+use super::{MIXED_FROM, Tape, limits};
 
 const PROBABILITY: f64 = 0.15;
 /// The clients of most worlds cause less than this on average, and more in their bursts and after a fault.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_clients::workload::{share_plan, Role, TopicPlan, TrimPlan};
+use norn_clients::workload::{Role, TopicPlan, TrimPlan, share_plan};
 use norn_core::metadata::TIERED_SETTING;
 use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use strum::VariantArray;
 use super::schedule::QUIET_MS;
 use super::{Tape, Timed};
 use crate::faults::operator::TierMode;
-use crate::faults::{self, store, Fault};
+use crate::faults::{self, Fault, store};
 
 /// The setting that names the store, and its value in all worlds.
 pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");

@@ -6,8 +6,8 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::{Tape, Timed, World};
-use crate::faults::tls::{self, KeyHarm, UnknownPeer};
 use crate::faults::Fault;
+use crate::faults::tls::{self, KeyHarm, UnknownPeer};
 
 /// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.55;

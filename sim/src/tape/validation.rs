@@ -6,7 +6,7 @@ use norn_clients::workload::Role;
 use norn_log::LogId;
 use serde_json::Value;
 
-use super::{BrokerNode, Tape, Timed, STORE_URL};
+use super::{BrokerNode, STORE_URL, Tape, Timed};
 use crate::faults::{self, Fault};
 
 /// The paths of all fields in `json` that are missing in `tape`, which was parsed from it.

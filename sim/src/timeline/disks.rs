@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use norn_env::sim::recording::{DiskEnd, Recorded};
 
-use super::{us, Tracks};
+use super::{Tracks, us};
 
 /// The track, from, to, the operation with its path, and how it ended; empty if it succeeded.
 pub type DiskUse = (usize, u64, u64, String, &'static str);

@@ -78,8 +78,7 @@ mod tests {
         let first = Content { client: 3, stream: 1, counter: 7 };
         let tp = TopicPartition::new(&"t0".into(), 2);
         let acked = Event::Acked { tp, first, count: 4, base: Some(60), append_time: None, span };
-        let text =
-            "4 records of t0-2 are acknowledged at offsets 60..64, starting with client 3 stream 1 record 7 \
+        let text = "4 records of t0-2 are acknowledged at offsets 60..64, starting with client 3 stream 1 record 7 \
                     (request sent at 1.000000 s)";
         assert_eq!(describe(&acked), Some((3, Duration::from_secs(2), text.to_owned())));
         assert_eq!(describe(&Event::ReadBackEnded), None);

@@ -8,7 +8,7 @@ use norn_clients::check::{Event, Span};
 use norn_clients::workload::names;
 use tracing::Level;
 
-use super::{facts, us, Timeline, Tracks};
+use super::{Timeline, Tracks, facts, us};
 use crate::run::logs::LogLine;
 
 impl Timeline {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use norn_env::sim::recording::Recorded;
 
-use super::{us, Tracks};
+use super::{Tracks, us};
 
 /// The tracks of sender and receiver, when the message was sent, when it arrived (`None` if it was lost), and its bytes.
 pub type Message = (usize, usize, u64, Option<u64>, u64);

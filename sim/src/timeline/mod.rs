@@ -19,23 +19,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{anyhow, Context, Result};
+use anyhow::{Context, Result, anyhow};
 use clap::Args;
 use norn_clients::check::Event;
 use norn_clients::client::REQUESTS;
 use norn_clients::workload::names;
-use norn_env::sim::recording::Recorded;
 use norn_env::sim::World;
+use norn_env::sim::recording::Recorded;
 use serde::Serialize;
 
 use self::disks::DiskUse;
 use self::messages::Message;
 use self::partitions::Step;
-use crate::cli::{stall_limit, Which, STALL_LIMIT_S};
+use crate::cli::{STALL_LIMIT_S, Which, stall_limit};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
-use crate::run::logs::{LogLine, LOSSES, PHASES};
-use crate::run::{run, waits, RunOptions};
+use crate::run::logs::{LOSSES, LogLine, PHASES};
+use crate::run::{RunOptions, run, waits};
 use crate::tape::mirror::at_source;
 
 /// The chart library, which `sim/chart.sh` installs. The page contains it, and so opens without a network.

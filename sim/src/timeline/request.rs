@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{us, Timeline};
+use super::{Timeline, us};
 
 /// Findings round times to milliseconds.
 const ROUNDED_US: u64 = 1_000;

@@ -13,7 +13,7 @@ use madsim::runtime::Handle;
 use madsim::task::NodeId;
 use norn_broker::Monitor;
 use norn_env::clock;
-use norn_env::sim::{node, world, ClockCtl, DiskCtl, NetCtl};
+use norn_env::sim::{ClockCtl, DiskCtl, NetCtl, node, world};
 use norn_env::sync::Mutex;
 use norn_env::task::{self, ShutdownTrigger};
 use tokio::sync::watch;

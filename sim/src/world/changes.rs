@@ -9,13 +9,13 @@
 use std::future::Future;
 use std::time::Duration;
 
-use norn_clients::workload::tools::{Tools, ALL_THROTTLED, KAFKA_RATES};
+use norn_clients::workload::tools::{ALL_THROTTLED, KAFKA_RATES, Tools};
 use norn_core::metadata::Partition;
 use norn_env::clock;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::client_hosts::on_host;
-use super::{addresses, brokers, host_numbers, BrokerHost, DisruptionLog, Newest, Presence, Scope};
+use super::{BrokerHost, DisruptionLog, Newest, Presence, Scope, addresses, brokers, host_numbers};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 

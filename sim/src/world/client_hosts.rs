@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use madsim::runtime::Handle;
 use norn_clients::check::{Event, History};
-use norn_clients::workload::{names, ClientMisbehaviour, ClientPlan, Phase, Plan, Workload};
+use norn_clients::workload::{ClientMisbehaviour, ClientPlan, Phase, Plan, Workload, names};
 use norn_env::sim::node;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_env::{clock, task};
 
-use super::security::{auth, Secured};
-use super::{gauges, host_numbers, BrokerHost};
+use super::security::{Secured, auth};
+use super::{BrokerHost, gauges, host_numbers};
 use crate::report::Finding;
 use crate::run::waits;
 

@@ -8,13 +8,13 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use norn_clients::check::{Content, Event, History, TopicPartition};
-use norn_clients::workload::{txn_plan, TopicPlan};
+use norn_clients::workload::{TopicPlan, txn_plan};
 use norn_env::clock;
 use norn_log::LogId;
 
-use super::replicas::{lasting, AGREED_WITHIN};
-use super::stored::{self, StoredLog};
 use super::BrokerHost;
+use super::replicas::{AGREED_WITHIN, lasting};
+use super::stored::{self, StoredLog};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
@@ -216,7 +216,7 @@ fn unfinished(
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchHeader, BatchOptions, Record};
+    use norn_protocol::batch::{BatchHeader, BatchOptions, Record, build_batch};
 
     use super::*;
 

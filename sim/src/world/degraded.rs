@@ -13,15 +13,15 @@ use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsRe
 use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use norn_clients::check::{Event, History};
 use norn_clients::client::{
-    produce_request, topic_name, ClientOptions, Cluster, ProduceResult, VersionChoice,
+    ClientOptions, Cluster, ProduceResult, VersionChoice, produce_request, topic_name,
 };
 use norn_env::clock::{self, Instant};
 use norn_env::sim::net::NetConfig;
-use norn_env::sim::{simulate, world, DiskCtl, NetCtl, Options, Stream};
-use norn_protocol::batch::{build_batch, BatchOptions, Record};
+use norn_env::sim::{DiskCtl, NetCtl, Options, Stream, simulate, world};
+use norn_protocol::batch::{BatchOptions, Record, build_batch};
 
-use super::{addresses, client_hosts, gauges, host_numbers, BrokerHost};
-use crate::tape::{broker_ip, Tape};
+use super::{BrokerHost, addresses, client_hosts, gauges, host_numbers};
+use crate::tape::{Tape, broker_ip};
 
 /// The defaults of `replica.lag.time.max.ms` and `log.dir.stall.timeout.ms`.
 const LAG_TIME_MAX: Duration = Duration::from_secs(30);

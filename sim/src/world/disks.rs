@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use norn_clients::check::{Event, History, DELETED_FILES_LINGER};
+use norn_clients::check::{DELETED_FILES_LINGER, Event, History};
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
-use norn_protocol::batch::{verify_crc, BatchError, BatchHeader, HEADER_LEN};
+use norn_protocol::batch::{BatchError, BatchHeader, HEADER_LEN, verify_crc};
 use norn_protocol::types::{Offset, TopicId};
 
 use super::BrokerHost;
@@ -116,7 +116,7 @@ pub fn topic_id(node: u64, dir: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
 
     use super::*;
 

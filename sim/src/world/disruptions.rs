@@ -80,7 +80,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_clients::check::{Subject, OUTAGE};
+use norn_clients::check::{OUTAGE, Subject};
 use norn_env::clock;
 use norn_env::sim::{probes, try_world, world};
 use norn_env::sync::Mutex;
@@ -311,7 +311,7 @@ pub fn watch(
     tape: &Tape,
     hosts: Arc<Vec<BrokerHost>>,
     fault_log: Arc<Mutex<FaultLog>>,
-) -> impl std::future::Future<Output = ()> + Send + 'static {
+) -> impl std::future::Future<Output = ()> + Send + use<> {
     let is_source = hosts.iter().any(|host| host.spec.is_source());
     let disruptions = fault_log.lock().disruptions.clone();
     let mut sampler = Sampler::new(tape, hosts, &mut disruptions.0.lock());

@@ -32,10 +32,10 @@ use norn_env::{clock, task};
 use tokio::sync::watch;
 
 use super::{
-    addresses, changes, host_numbers, members, metadata_logs, on_host, stability, BrokerHost, Scope,
+    BrokerHost, Scope, addresses, changes, host_numbers, members, metadata_logs, on_host, stability,
 };
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::Fault;
+use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::Finding;
 use crate::run::{logs, waits};
 use crate::tape::Tape;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use norn_clients::check::{Event, History};
 use norn_clients::workload::Plan;
-use norn_env::sim::{probes, DiskCtl, NetCtl};
+use norn_env::sim::{DiskCtl, NetCtl, probes};
 use norn_env::wait_report;
 
 use super::{BrokerHost, Presence};

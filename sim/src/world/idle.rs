@@ -36,7 +36,7 @@ impl Busy {
 mod tests {
     use norn_env::budget::Budget;
     use norn_env::pending::PendingWork;
-    use norn_env::sim::{simulate, Options};
+    use norn_env::sim::{Options, simulate};
 
     use super::*;
 

@@ -14,9 +14,9 @@ use norn_node::controller::{StoredBatch, StoredMetadata};
 use norn_protocol::topic::TopicName;
 use norn_protocol::types::NodeId;
 
+use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
 use super::stored::pairs;
-use super::BrokerHost;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 

@@ -49,17 +49,17 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use broker::presence::{addresses, brokers, members, Presence};
+pub use broker::presence::{Presence, addresses, brokers, members};
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use client_hosts::on_host;
 pub use clients::Clients;
-pub use disks::{stored_batches, topic_id, FRAME_AT};
+pub use disks::{FRAME_AT, stored_batches, topic_id};
 pub use disruptions::{DisruptionLog, Scope};
 pub use ending::Ending;
 pub use newest::Newest;
 use norn_clients::check::{self, CheckContext, Event, History, Stats};
 use norn_clients::workload::{Phase, Plan, Workload, WorldShape};
-use norn_env::sim::{self, world, ClockCtl};
+use norn_env::sim::{self, ClockCtl, world};
 use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 pub use recovery::Aftermath;
@@ -68,7 +68,7 @@ pub use stored::segment_name;
 use tokio::sync::watch;
 
 use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
-use crate::faults::{clean_shutdown, operator, Unclean};
+use crate::faults::{Unclean, clean_shutdown, operator};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
 use crate::run::errors::check_exit;
@@ -253,7 +253,7 @@ fn start_operator(
     tape: &Tape,
     injector: &FaultInjector,
     history: &History,
-) -> impl Future<Output = Vec<Finding>> {
+) -> impl Future<Output = Vec<Finding>> + use<> {
     let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
         let work = operator::run(injector.clone(), tape.clone(), history.clone());
         task::spawn("operator", on_host("operator", host_numbers::OPERATOR, work))

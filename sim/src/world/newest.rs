@@ -21,10 +21,10 @@ impl Newest {
             if image.applied() > self.image().applied() {
                 newest().0 = image.clone();
             }
-        } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref() {
-            if members.last_raft_id() > self.members().last_raft_id() {
-                newest().1 = Arc::new(members.clone());
-            }
+        } else if let Some(norn_quorum::Observation::Members(members)) = value.downcast_ref()
+            && members.last_raft_id() > self.members().last_raft_id()
+        {
+            newest().1 = Arc::new(members.clone());
         }
     }
 

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_env::clock;
 use norn_env::sim::DiskCtl;
-use norn_log::segment::SegmentName;
 use norn_log::LogId;
+use norn_log::segment::SegmentName;
 
-use super::replicas::{lasting, AGREED_WITHIN};
-use super::{metadata_logs, topic_id, BrokerHost};
+use super::replicas::{AGREED_WITHIN, lasting};
+use super::{BrokerHost, metadata_logs, topic_id};
 use crate::report::Finding;
 
 const OTHER_FILES_OF_A_LOG: [&str; 4] =

@@ -19,13 +19,13 @@ use norn_broker::Monitor;
 use norn_core::health::Subject;
 use norn_core::metadata::{Departure, Image, Topic};
 use norn_env::clock;
-use norn_env::sim::{node, world, NetCtl};
+use norn_env::sim::{NetCtl, node, world};
 use norn_env::sync::Mutex;
 use norn_node::observation::Observation;
 use norn_protocol::types::PartitionIndex;
 
-use super::idle::Busy;
 use super::BrokerHost;
+use super::idle::Busy;
 use crate::faults::injector::FaultLog;
 
 /// The interval between health checks of a cluster that should be fully healthy.

@@ -4,7 +4,7 @@
 //! Each replica cleans its own log. Below the highest cleaned offset, only the leader epochs and the records that two have must agree.
 
 use std::collections::BTreeSet;
-use std::future::{ready, Future};
+use std::future::{Future, ready};
 use std::time::{Duration, Instant};
 
 use norn_env::clock;
@@ -12,8 +12,8 @@ use norn_log::LogId;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::Offset;
 
-use super::stored::{self, BatchContent, BatchKey, StoredLog};
 use super::BrokerHost;
+use super::stored::{self, BatchContent, BatchKey, StoredLog};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 

@@ -5,12 +5,12 @@
 //! `keeps-up` checks that expired segments are deleted.
 
 use norn_clients::workload::{TopicPlan, TrimPlan};
-use norn_env::sim::disk::DiskFile;
 use norn_env::sim::DiskCtl;
+use norn_env::sim::disk::DiskFile;
 use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 
-use super::{disks, segment_name, BrokerHost};
+use super::{BrokerHost, disks, segment_name};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 

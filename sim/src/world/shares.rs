@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
-use norn_clients::workload::{liveness, Plan};
+use norn_clients::workload::{Plan, liveness};
 use norn_env::sim::node;
 use norn_node::observation::{Observation, ShareObservation};
 

@@ -13,8 +13,8 @@ use norn_env::clock;
 use norn_env::sim::disk::Latency;
 use norn_env::sim::{DiskCtl, Stream};
 
-use super::failover::{in_time, LASTS_MAX};
-use super::{addresses, client_hosts, host_numbers, metadata_logs, BrokerHost, Scope};
+use super::failover::{LASTS_MAX, in_time};
+use super::{BrokerHost, Scope, addresses, client_hosts, host_numbers, metadata_logs};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::logs;

@@ -8,11 +8,11 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
-use norn_clients::workload::slow_network::{produce_batch, TOPIC};
+use norn_clients::workload::slow_network::{TOPIC, produce_batch};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
-use super::{client_hosts, disks, host_numbers, BrokerHost, DisruptionLog, Scope};
+use super::{BrokerHost, DisruptionLog, Scope, client_hosts, disks, host_numbers};
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
 

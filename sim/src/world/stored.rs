@@ -6,11 +6,11 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use bytes::Bytes;
 use norn_env::sim::DiskCtl;
-use norn_log::segment::SegmentName;
 use norn_log::LogId;
-use norn_protocol::batch::{decode_records, empty_batch, verify_crc, BatchHeader, Record};
+use norn_log::segment::SegmentName;
+use norn_protocol::batch::{BatchHeader, Record, decode_records, empty_batch, verify_crc};
 
-use super::{disks, BrokerHost};
+use super::{BrokerHost, disks};
 
 /// The key of a marker that commits.
 const COMMIT: [u8; 4] = [0, 0, 0, 1];

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use prost::encoding::{decode_key, decode_varint, encode_key, encode_varint, WireType};
+use prost::encoding::{WireType, decode_key, decode_varint, encode_key, encode_varint};
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 

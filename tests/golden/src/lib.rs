@@ -16,7 +16,7 @@ mod coverage;
 use std::collections::BTreeSet;
 use std::fmt::Debug;
 
-use serde::{de::DeserializeOwned, Serialize};
+use serde::{Serialize, de::DeserializeOwned};
 
 use self::coverage::Coverage;
 

@@ -1,8 +1,8 @@
 //! What the cleaner reads from a disk: the records of batches, its checkpoint, and the names of segments.
 
 use bytes::Bytes;
-use norn_log::{segment::SegmentName, CleanerCheckpoint};
-use norn_protocol::batch::{scan_keys, Batch, BatchHeader, KeyedRecord};
+use norn_log::{CleanerCheckpoint, segment::SegmentName};
+use norn_protocol::batch::{Batch, BatchHeader, KeyedRecord, scan_keys};
 
 /// Any bytes are rejected, or read back as they were understood. A batch needs no valid CRC here, and the bits of that field select
 /// the records that a rewrite keeps.
@@ -41,7 +41,7 @@ fn rewrite(batch: &Batch) {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use norn_protocol::compression::Compression;
     use proptest::prelude::*;
 

@@ -1,7 +1,7 @@
 //! Properties of configuration files.
 
 use norn::settings::from_file;
-use norn_config::{review_variables, with_image_variables, Config};
+use norn_config::{Config, review_variables, with_image_variables};
 use norn_core::throttle::ThrottledReplicas;
 use norn_protocol::types::{NodeId, PartitionIndex};
 

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes};
 use norn_protocol::messages::{FetchRequest, ListOffsetsRequest, OffsetCommitRequest};
-use norn_protocol::{batch::produced_batch, frame::FrameReader, request::RequestHead, ApiKey};
+use norn_protocol::{ApiKey, batch::produced_batch, frame::FrameReader, request::RequestHead};
 
 /// `socket.request.max.bytes` for the property: more than the input can contain, less than it can claim.
 const FRAME_MAX: usize = 1 << 20;

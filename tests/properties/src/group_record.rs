@@ -3,11 +3,11 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use norn_core::Millis;
 use norn_core::group::{
     Action, ConsumerHeartbeat, Event, GroupConfig, GroupValue, Loader, MemberValue, Record, Slot,
 };
 use norn_core::metadata::Image;
-use norn_core::Millis;
 
 /// The types of the records of a consumer group.
 const TYPES: [u8; 6] = [3, 5, 6, 7, 8, 16];

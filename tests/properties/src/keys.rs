@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use norn::settings::providers::{resolve, Surroundings};
+use norn::settings::providers::{Surroundings, resolve};
 use norn::stores::PLATFORM;
 use norn_config::security::keys::{
-    revocation_lists, Certificate, Content, Identity, KeyStore, PrincipalRules, TrustStore,
+    Certificate, Content, Identity, KeyStore, PrincipalRules, TrustStore, revocation_lists,
 };
 use norn_config::security::oauth::{Endpoint, Expected, KeySet};
 use norn_config::{Layer, Source};

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use norn_log::{
     frames::{self, Tail},
-    segment::validation::{next_resync_point, valid_prefix, validate, Check, Validity},
+    segment::validation::{Check, Validity, next_resync_point, valid_prefix, validate},
 };
-use norn_protocol::{batch::verify_crc, batch::BatchIter, types::Offset};
+use norn_protocol::{batch::BatchIter, batch::verify_crc, types::Offset};
 
 /// Recovery keeps only complete batches and frames with the expected numbers. The first byte of `input` is the expected first
 /// offset, or the sequence of the first frame.
@@ -50,7 +50,7 @@ fn framed(file: Bytes, first: u64) {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use proptest::prelude::*;
 
     use super::*;

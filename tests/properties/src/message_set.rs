@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 use norn_protocol::batch::message_set::{
-    down_convert, down_convert_memory, up_convert, up_convert_memory, Format, Stop,
+    Format, Stop, down_convert, down_convert_memory, up_convert, up_convert_memory,
 };
 use norn_protocol::batch::{
-    decode_records, produced_batch, validate_records, BatchHeader, CLIENT_BUFFER_MAX,
+    BatchHeader, CLIENT_BUFFER_MAX, decode_records, produced_batch, validate_records,
 };
 
 /// The limit on converted bytes, since a fuzzer finds highly compressed messages.
@@ -48,9 +48,9 @@ pub fn message_set(input: &[u8]) {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use norn_protocol::batch::message_set::{down_convert, Format};
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
-    use norn_protocol::compression::{compress, Compression};
+    use norn_protocol::batch::message_set::{Format, down_convert};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
+    use norn_protocol::compression::{Compression, compress};
     use norn_protocol::types::Offset;
     use proptest::prelude::*;
 

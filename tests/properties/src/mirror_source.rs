@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use norn_core::metadata::TOPIC_CONFIGS;
 use norn_core::mirror::translation::SourceSettings;
-use norn_core::mirror::{convert, Fetched, Position, MARKER_PRODUCER};
-use norn_protocol::batch::{verify_crc, Batch, BatchError, BatchHeader};
+use norn_core::mirror::{Fetched, MARKER_PRODUCER, Position, convert};
+use norn_protocol::batch::{Batch, BatchError, BatchHeader, verify_crc};
 use norn_protocol::client::decode_checked;
 use norn_protocol::messages as m;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
@@ -79,7 +79,7 @@ fn with_crcs(mut batches: Vec<u8>) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use norn_protocol::compression::Compression;
     use proptest::prelude::*;
 

@@ -4,8 +4,8 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use norn_protocol::batch::{
-    decode_records, produced_batch, scan_records, validate_records, verify_crc, Batch, BatchIter, EndMarker,
-    DECOMPRESSED_MAX,
+    Batch, BatchIter, DECOMPRESSED_MAX, EndMarker, decode_records, produced_batch, scan_records,
+    validate_records, verify_crc,
 };
 use norn_protocol::types::{LeaderEpoch, Offset};
 
@@ -86,7 +86,7 @@ fn check_records(batch: &Batch) {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use norn_protocol::compression::Compression;
     use proptest::prelude::*;
 

@@ -27,12 +27,12 @@ pub fn share_record(input: &[u8]) {
 mod tests {
     use std::sync::Arc;
 
+    use norn_core::Millis;
     use norn_core::assignor::Assignment;
     use norn_core::group::share::{MemberAssignment, MemberMetadata, StoredPartitions};
     use norn_core::share_state::{
         DeliveryState, Fence, Progress, ShareKey, Snapshot, StateBatch, Stored, Version,
     };
-    use norn_core::Millis;
     use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
     use proptest::prelude::*;
 

@@ -3,10 +3,11 @@
 use norn_core::{
     producer::{Aborted, StoredProducers},
     tier::{
+        BuiltObject, Footer, Lease, Manifest, ObjectBuilder, ObjectEntry, ObjectId, ObjectName, OwnerEpoch,
+        Prefix, Salvage,
         groups::{OffsetSnapshot, SnapshotName},
         restoring::{OffsetsMarker, Taken},
-        verify_chunks, BuiltObject, Footer, Lease, Manifest, ObjectBuilder, ObjectEntry, ObjectId,
-        ObjectName, OwnerEpoch, Prefix, Salvage,
+        verify_chunks,
     },
 };
 use norn_protocol::{
@@ -96,9 +97,10 @@ mod tests {
         group::{Committed, CommittedKey},
         producer::AbortedTransaction,
         tier::{
+            DropCause, Dropped,
             api::Source,
             groups::{Ends, History, StoredOffset},
-            merge_objects, DropCause, Dropped,
+            merge_objects,
         },
     };
     use norn_protocol::types::{PartitionIndex, ProducerId};

@@ -17,8 +17,8 @@ pub fn transaction_record(input: &[u8]) {
 mod tests {
     use std::sync::Arc;
 
-    use norn_core::txn::{Aborts, Producer, State, Transaction};
     use norn_core::Millis;
+    use norn_core::txn::{Aborts, Producer, State, Transaction};
     use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
     use proptest::prelude::*;
 

@@ -2,8 +2,8 @@
 
 use std::{
     sync::{
-        atomic::{AtomicBool, Ordering},
         Arc,
+        atomic::{AtomicBool, Ordering},
     },
     task::Wake,
 };
@@ -11,9 +11,8 @@ use std::{
 use loom::{future::block_on, thread};
 
 use crate::{
-    checks, poll_once,
+    Check, checks, poll_once,
     ready::{ReadyQueue, SlotWaker},
-    Check,
 };
 
 pub const ALL: &[Check] = checks![

@@ -1,8 +1,8 @@
 //! Checks that only three places distinguish the two builds, and that `select!` is only used through one macro.
 
 use crate::{
-    source::{find, Source},
     Violation,
+    source::{Source, find},
 };
 
 /// The files that may mention `madsim`: both back ends of the environment, the binary's entry points, and the simulator.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, PackageId};
 
-use crate::{source, Violation};
+use crate::{Violation, source};
 
 /// For each crate below the broker's, the crates of the workspace that it may depend on, also in tests.
 ///

@@ -1,6 +1,6 @@
 //! Checks that each error line of the broker has a code. Alerts and the simulator match codes, so messages are free to change.
 
-use crate::{source::Source, Violation};
+use crate::{Violation, source::Source};
 
 const MACRO: &str = "error!(";
 /// The exempt folders. The binary logs an error only when it exits. That line may end with a command to copy, so no field may

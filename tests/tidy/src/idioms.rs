@@ -2,9 +2,9 @@
 //!
 //! Clippy has no lints for these. The checks work on the text, so they also see the code inside macros.
 
-use crate::code::closing_bracket;
-use crate::source::{find, Source};
 use crate::Violation;
+use crate::code::closing_bracket;
+use crate::source::{Source, find};
 
 /// Pieces of code, each with what to write instead.
 const BANNED_CODE: &[(&str, &str)] = &[

@@ -1,9 +1,9 @@
 //! Checks the lengths of files and functions.
 
 use crate::{
-    code::closing_bracket,
-    source::{find, Source},
     Violation,
+    code::closing_bracket,
+    source::{Source, find},
 };
 
 /// The maximum number of lines in a file. Split a longer file by the concepts in it.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{source::Source, Violation};
+use crate::{Violation, source::Source};
 
 /// Finds probe names that are used twice, or that are not literals.
 pub fn check(tree: &[Source]) -> Vec<Violation> {

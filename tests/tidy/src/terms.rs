@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::{source::Source, Violation};
+use crate::{Violation, source::Source};
 
 /// The forms of each private word or phrase, in lower case, and the term to use instead.
 type Terms = &'static [(&'static [&'static str], &'static str)];
@@ -103,7 +103,7 @@ fn words(text: &str) -> Vec<(usize, &str)> {
     let mut words = vec![];
     let mut start = 0;
     let mut previous = b' ';
-    for (at, byte) in text.bytes().chain([b' ']).enumerate() {
+    for (at, byte) in text.bytes().chain(*b" ").enumerate() {
         let is_hump = previous.is_ascii_lowercase() && byte.is_ascii_uppercase();
         if previous.is_ascii_alphabetic() && (is_hump || !byte.is_ascii_alphabetic()) {
             words.push((start, &text[start..at]));

@@ -1,8 +1,8 @@
 //! Checks for banned words and identifiers. Each rule has a replacement, and lists the places that are exempt.
 
 use crate::{
-    source::{find, Source},
     Violation,
+    source::{Source, find},
 };
 
 /// Where a word is banned.

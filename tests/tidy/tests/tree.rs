@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, fs, sync::OnceLock};
 
 use norn_tidy::{
-    builds, deps, documents, error_codes, idioms, lengths, links, probes, source, terms, words, Violation,
+    Violation, builds, deps, documents, error_codes, idioms, lengths, links, probes, source, terms, words,
 };
 
 #[track_caller]

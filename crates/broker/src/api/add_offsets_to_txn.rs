@@ -11,8 +11,8 @@ use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::coordinators::txn::{ask_coordinator, code_of, producer},
     Call, TopicCreator,
+    common::coordinators::txn::{ask_coordinator, code_of, producer},
 };
 use crate::server::Reply;
 
@@ -33,10 +33,10 @@ pub(super) async fn handle(
         responder.respond(&AddOffsetsToTxnResponse::default().with_error_code(code))
     };
     // Create the offsets topic now, because producers look up the group's coordinator only after this request.
-    if controller.image().topic_by_name(OFFSETS_TOPIC).is_none() {
-        if let Err(error) = creator.create_offsets_topic(call.received + CREATE_TIMEOUT).await {
-            return Reply::Ready(encode(Err(error)));
-        }
+    if controller.image().topic_by_name(OFFSETS_TOPIC).is_none()
+        && let Err(error) = creator.create_offsets_topic(call.received + CREATE_TIMEOUT).await
+    {
+        return Reply::Ready(encode(Err(error)));
     }
 
     let Some(count) = controller.image().topic_by_name(OFFSETS_TOPIC).map(|topic| topic.partition_count())

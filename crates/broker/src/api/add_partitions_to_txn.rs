@@ -9,23 +9,24 @@ use std::{
 };
 
 use kafka_protocol::messages::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     add_partitions_to_txn_request::{AddPartitionsToTxnTopic as Topic, AddPartitionsToTxnTransaction},
     add_partitions_to_txn_response::{
         AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult,
         AddPartitionsToTxnTopicResult as TopicResult,
     },
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
 };
 use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::{
     acl::{Operation, Resource},
-    metadata::{is_internal, Image},
+    metadata::{Image, is_internal},
     txn::{Request, TopicPartition},
 };
 use norn_env::clock::Instant;
-use norn_protocol::{types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionIndex};
 
 use super::{
+    Call, Yielder,
     common::{
         authorization::access::Need,
         coordinators::{
@@ -34,7 +35,6 @@ use super::{
         },
         request::strings::shared_str,
     },
-    Call, Yielder,
 };
 use crate::server::Reply;
 

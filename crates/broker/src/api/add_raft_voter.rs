@@ -13,8 +13,8 @@ use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{admin::voter_key::VoterKey, request::strings::str_bytes},
     Call,
+    common::{admin::voter_key::VoterKey, request::strings::str_bytes},
 };
 use crate::{
     nodes::{self, Meter},

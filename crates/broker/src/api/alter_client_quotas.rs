@@ -1,9 +1,9 @@
 //! AlterClientQuotas (key 49). All valid entries of a request are sent to the controller in a single request.
 
 use kafka_protocol::messages::{
+    AlterClientQuotasRequest, AlterClientQuotasResponse,
     alter_client_quotas_request::EntryData,
     alter_client_quotas_response::{self as response, EntityData},
-    AlterClientQuotasRequest, AlterClientQuotasResponse,
 };
 use norn_core::{
     controller::{Failure, Request},
@@ -16,11 +16,11 @@ use norn_node::{
 };
 
 use super::{
+    Call, REQUEST_TIMEOUT, Yielder,
     common::{
-        admin::item_results::{duplicates, ItemResults},
+        admin::item_results::{ItemResults, duplicates},
         request::strings::str_bytes,
     },
-    Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 

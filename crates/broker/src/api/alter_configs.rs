@@ -2,8 +2,8 @@
 //! Kafka 4 still supports it for clients without IncrementalAlterConfigs, such as kafkajs.
 
 use kafka_protocol::messages::{
-    alter_configs_request::AlterConfigsResource, alter_configs_response::AlterConfigsResourceResponse,
-    AlterConfigsRequest, AlterConfigsResponse,
+    AlterConfigsRequest, AlterConfigsResponse, alter_configs_request::AlterConfigsResource,
+    alter_configs_response::AlterConfigsResourceResponse,
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_config::Config;
@@ -11,11 +11,12 @@ use norn_core::controller::Wanted;
 use norn_node::{controller::Controller, security::authorizer::Authorizer};
 
 use super::{
+    Call,
     common::{
-        admin::alter_resources::{alter_resources, Resource},
+        admin::alter_resources::{Resource, alter_resources},
         request::strings::str_bytes,
     },
-    error_code, Call,
+    error_code,
 };
 use crate::server::Reply;
 

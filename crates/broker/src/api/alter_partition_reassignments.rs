@@ -2,12 +2,12 @@
 //! begun, not that it is complete.
 
 use kafka_protocol::messages::{
+    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
     alter_partition_reassignments_request::ReassignablePartition,
     alter_partition_reassignments_response::{ReassignablePartitionResponse, ReassignableTopicResponse},
-    AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse,
 };
 use norn_core::{
-    controller::{ControllerError, Failure, PartitionMove, ReassignmentError, Request, ITEMS_MAX},
+    controller::{ControllerError, Failure, ITEMS_MAX, PartitionMove, ReassignmentError, Request},
     metadata::Image,
     nodes::listed,
 };
@@ -16,8 +16,8 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 use norn_tier::confirm_reach;
 
 use super::{
-    common::{admin::item_results::ItemResults, limits::listing::Messages, request::strings::str_bytes},
     Call, Change, Yielder,
+    common::{admin::item_results::ItemResults, limits::listing::Messages, request::strings::str_bytes},
 };
 use crate::server::Reply;
 

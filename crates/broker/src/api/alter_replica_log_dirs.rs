@@ -4,11 +4,11 @@
 use std::{path::Path, sync::Arc};
 
 use kafka_protocol::messages::{
-    alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult},
     AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse,
+    alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult},
 };
 use norn_partition::{data_dirs::DataDirs, partition::PartitionTable};
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 
 use super::{Call, Replicas, Yielder};
 use crate::server::Reply;

@@ -4,34 +4,34 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
     alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as RequestedTopic,
     alter_share_group_offsets_response::{
         AlterShareGroupOffsetsResponsePartition as PartitionResult,
         AlterShareGroupOffsetsResponseTopic as TopicResult,
     },
-    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse,
 };
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     group::{
-        share::{Failures, PartitionKey, ShareEvent},
         Refusal, Slot,
+        share::{Failures, PartitionKey, ShareEvent},
     },
     metadata::Image,
 };
 use norn_node::controller::Controller;
 use norn_protocol::{
-    types::{Offset, PartitionIndex, TopicId},
     ErrorCode,
+    types::{Offset, PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Responder, TopicCreator, Yielder,
     common::{
         coordinators::share_group::{change_offsets, denial, error_fields, prepare_state_topic},
         request::strings::shared_str,
     },
-    Call, Responder, TopicCreator, Yielder,
 };
 use crate::server::{self, Reply};
 
@@ -54,10 +54,10 @@ pub(super) async fn handle(
     if results.iter().all(|topic| topic.partitions.iter().all(|partition| partition.error_code == denied)) {
         return Reply::Ready(encode(responder, results, Ok(Failures::new())));
     }
-    if !offsets.is_empty() {
-        if let Err(refusal) = prepare_state_topic(&call, creator).await {
-            return Reply::Ready(encode(responder, results, Err(refusal)));
-        }
+    if !offsets.is_empty()
+        && let Err(refusal) = prepare_state_topic(&call, creator).await
+    {
+        return Reply::Ready(encode(responder, results, Err(refusal)));
     }
 
     let group = shared_str(&group_id);
@@ -110,7 +110,7 @@ fn encode(
     let failures = match outcome.map_err(error_fields) {
         Ok(failures) => failures,
         Err((code, message)) => {
-            return responder.respond(&response.with_error_code(code).with_error_message(message))
+            return responder.respond(&response.with_error_code(code).with_error_message(message));
         }
     };
     for topic in &mut results {

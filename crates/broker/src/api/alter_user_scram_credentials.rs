@@ -4,9 +4,9 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
+    AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     alter_user_scram_credentials_request::ScramCredentialUpsertion,
-    alter_user_scram_credentials_response::AlterUserScramCredentialsResult, AlterUserScramCredentialsRequest,
-    AlterUserScramCredentialsResponse,
+    alter_user_scram_credentials_response::AlterUserScramCredentialsResult,
 };
 use norn_core::{
     controller::{CredentialError, Failure, Request, UserChange, UserRequest},
@@ -18,8 +18,8 @@ use norn_node::{
 };
 
 use super::{
+    Call, REQUEST_TIMEOUT, Yielder,
     common::{admin::item_results::ItemResults, request::strings::str_bytes},
-    Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 

@@ -2,16 +2,16 @@
 //! version gets the same list in the format of version 0 (KIP-511).
 
 use kafka_protocol::messages::{
-    api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey},
     ApiKey, ApiVersionsRequest, ApiVersionsResponse,
+    api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey},
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_config::Config;
-use norn_core::admin::{features, Feature};
+use norn_core::admin::{Feature, features};
 use norn_node::controller::Controller;
-use norn_protocol::{versions, ErrorCode};
+use norn_protocol::{ErrorCode, versions};
 
-use super::{Call, Responder, HANDLED};
+use super::{Call, HANDLED, Responder};
 use crate::server::Reply;
 
 pub(super) async fn handle(

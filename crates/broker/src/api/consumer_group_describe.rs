@@ -3,13 +3,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
-    consumer_group_describe_response::{Assignment as Assigned, DescribedGroup, Member, TopicPartitions},
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, TopicName,
+    consumer_group_describe_response::{Assignment as Assigned, DescribedGroup, Member, TopicPartitions},
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Operation, Resource, OPERATIONS_NOT_REQUESTED},
+    acl::{OPERATIONS_NOT_REQUESTED, Operation, Resource},
     assignor::Assignment,
     group::{Coordinator, DescribedConsumer, DescribedConsumerGroup, Refusal},
     metadata::Image,
@@ -18,12 +18,12 @@ use norn_node::{budgets::Budgets, controller::Controller};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Access, Call, Yielder,
     common::{
-        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
-        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        coordinators::group::{COORDINATOR_TIMEOUT, query_group},
+        limits::listing::{Listing, RESPONSE_FULL, response_full_message},
         request::strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     },
-    Access, Call, Yielder,
 };
 use crate::server::Reply;
 

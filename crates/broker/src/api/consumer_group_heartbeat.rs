@@ -3,8 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
-    consumer_group_heartbeat_response::{Assignment as Assigned, TopicPartitions},
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+    consumer_group_heartbeat_response::{Assignment as Assigned, TopicPartitions},
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_config::{Config, GroupProtocols};
@@ -20,12 +20,12 @@ use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::{
+    Call, Responder, Yielder,
     common::{
         authorization::access::failure,
-        coordinators::group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
+        coordinators::group::{COORDINATOR_TIMEOUT, ask_coordinator, client_host, client_id},
         request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
-    Call, Responder, Yielder,
 };
 use crate::server::{self, Reply};
 

@@ -1,21 +1,21 @@
 //! CreateAcls (key 30). The valid ACLs of a request take effect atomically. An ACL that already exists counts as created.
 
 use kafka_protocol::messages::{
-    create_acls_request::AclCreation, create_acls_response::AclCreationResult, CreateAclsRequest,
-    CreateAclsResponse,
+    CreateAclsRequest, CreateAclsResponse, create_acls_request::AclCreation,
+    create_acls_response::AclCreationResult,
 };
 use norn_core::{
     acl::{Acl, InvalidAcl, Operation, PatternType, Permission, ResourceType},
-    controller::{ControllerError, Failure, Request, ITEMS_MAX},
+    controller::{ControllerError, Failure, ITEMS_MAX, Request},
 };
 use norn_node::security::authorizer::Authorizer;
 
 use super::{
+    Call, REQUEST_TIMEOUT, Yielder,
     common::{
         admin::acl_fields::{invalid, known, no_authorizer},
         request::strings::str_bytes,
     },
-    Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 

@@ -1,29 +1,29 @@
 //! CreatePartitions (key 37). All topics of a request are sent to the controller in a single request.
 
 use kafka_protocol::messages::{
+    CreatePartitionsRequest, CreatePartitionsResponse,
     create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic},
     create_partitions_response::CreatePartitionsTopicResult,
-    CreatePartitionsRequest, CreatePartitionsResponse,
 };
 use norn_core::{
     acl::{Operation, Resource},
     controller::{Failure, PartitionsToCreate, Request},
 };
 use norn_node::{controller::Controller, security::quotas::mutate};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use norn_tier::confirm_reach;
 
 use super::{
+    Call, Change, TopicCreator, Yielder,
     common::{
         admin::{
             change::{end_next, word},
-            item_results::{duplicates, ItemResults},
+            item_results::{ItemResults, duplicates},
             topics::{open_deadline, warn_if_limited},
         },
-        authorization::access::{failure, Need},
+        authorization::access::{Need, failure},
         request::strings::str_bytes,
     },
-    Call, Change, TopicCreator, Yielder,
 };
 use crate::server::Reply;
 

@@ -2,9 +2,9 @@
 //! metadata log.
 
 use kafka_protocol::messages::{
+    CreateTopicsRequest, CreateTopicsResponse,
     create_topics_request::{CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig},
     create_topics_response::{CreatableTopicConfigs, CreatableTopicResult},
-    CreateTopicsRequest, CreateTopicsResponse,
 };
 use norn_core::{
     acl::{Operation, Resource},
@@ -13,22 +13,22 @@ use norn_core::{
 };
 use norn_node::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig};
 use norn_protocol::{
-    types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{NodeId, PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Change, TopicCreator, Yielder,
     common::{
         admin::{
             change::{end_next, word},
-            item_results::{duplicates, ItemResults},
-            topics::{new_topic_id, open_deadline, CreateOptions},
+            item_results::{ItemResults, duplicates},
+            topics::{CreateOptions, new_topic_id, open_deadline},
         },
         authorization::access::{Alternative, Need},
         limits::listing::{Listing, RESPONSE_FULL},
         request::strings::str_bytes,
     },
-    Call, Change, TopicCreator, Yielder,
 };
 use crate::server::Reply;
 

@@ -4,7 +4,7 @@
 use norn_core::acl::Principal;
 use norn_protocol::ErrorCode;
 
-use super::{common::authorization::rules::Refusable, Call};
+use super::{Call, common::authorization::rules::Refusable};
 use crate::server::Reply;
 
 pub(super) async fn handle<R: Refusable>(call: Call, request: R) -> Reply {

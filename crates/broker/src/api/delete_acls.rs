@@ -3,27 +3,27 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
+    DeleteAclsRequest, DeleteAclsResponse,
     delete_acls_request::DeleteAclsFilter,
     delete_acls_response::{DeleteAclsFilterResult, DeleteAclsMatchingAcl},
-    DeleteAclsRequest, DeleteAclsResponse,
 };
 use norn_core::{
     acl::{Acl, Acls},
-    controller::{ControllerError, Failure, Request, ITEMS_MAX},
+    controller::{ControllerError, Failure, ITEMS_MAX, Request},
 };
 use norn_env::clock::{self, Instant};
 use norn_node::{controller::RequestError, security::authorizer::Authorizer};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, REQUEST_TIMEOUT, Yielder,
     common::{
         admin::{
-            acl_fields::{invalid, no_authorizer, FilterFields},
+            acl_fields::{FilterFields, invalid, no_authorizer},
             item_results::ItemResults,
         },
         request::strings::str_bytes,
     },
-    Call, Yielder, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 

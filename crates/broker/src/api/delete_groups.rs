@@ -1,9 +1,9 @@
 //! DeleteGroups (key 42).
 
 use kafka_protocol::messages::{
-    delete_groups_response::DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse,
+    DeleteGroupsRequest, DeleteGroupsResponse, delete_groups_response::DeletableGroupResult,
 };
-use norn_coordinators::coordinator::{await_response, Coordinators};
+use norn_coordinators::coordinator::{Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Event, Response},
@@ -11,8 +11,9 @@ use norn_core::{
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, Change, Yielder,
     common::{admin::change::word, coordinators::group::COORDINATOR_TIMEOUT, request::strings::shared_str},
-    error_code, Call, Change, Yielder,
+    error_code,
 };
 use crate::server::Reply;
 

@@ -1,19 +1,19 @@
 //! DeleteRecords (key 21): advances a partition's log start to an offset, or to the high watermark (-1).
 
 use kafka_protocol::messages::{
-    delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
     DeleteRecordsRequest, DeleteRecordsResponse,
+    delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
 };
 use norn_core::acl::{Operation, Resource};
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
-    types::{Offset, TopicId},
     ErrorCode,
+    types::{Offset, TopicId},
 };
 
 use super::{
-    common::{authorization::access::Need, partitions::lookup::PartitionLookup},
     Call, Change, Replicas,
+    common::{authorization::access::Need, partitions::lookup::PartitionLookup},
 };
 use crate::server::Reply;
 

@@ -3,29 +3,29 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
-    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult,
     DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse,
+    delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult,
 };
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     group::{
-        share::{Failures, ShareEvent},
         Refusal, Slot,
+        share::{Failures, ShareEvent},
     },
 };
 use norn_node::controller::Controller;
 use norn_protocol::{
-    types::{PartitionIndex, TopicId},
     ErrorCode,
+    types::{PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Responder, Yielder,
     common::{
         coordinators::share_group::{change_offsets, denial, error_fields},
         request::strings::{shared_str, str_bytes},
     },
-    Call, Responder, Yielder,
 };
 use crate::server::{self, Reply};
 
@@ -78,7 +78,7 @@ fn encode(
     let failures = match outcome.map_err(error_fields) {
         Ok(failures) => failures,
         Err((code, message)) => {
-            return responder.respond(&response.with_error_code(code).with_error_message(message))
+            return responder.respond(&response.with_error_code(code).with_error_message(message));
         }
     };
     for topic in results.iter_mut().filter(|topic| topic.error_code == 0) {

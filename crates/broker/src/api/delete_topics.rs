@@ -6,7 +6,7 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    delete_topics_response::DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
+    DeleteTopicsRequest, DeleteTopicsResponse, TopicName, delete_topics_response::DeletableTopicResult,
 };
 use norn_config::Config;
 use norn_core::{
@@ -16,16 +16,16 @@ use norn_core::{
 };
 use norn_env::clock;
 use norn_node::{controller::Controller, security::quotas::mutate};
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 use norn_tier::flush_tiers;
 
 use super::{
+    Call, Change, Yielder,
     common::{
         admin::{change::end_next, item_results::ItemResults},
-        authorization::access::{failure, Alternative, Need},
+        authorization::access::{Alternative, Need, failure},
         request::strings::str_bytes,
     },
-    Call, Change, Yielder,
 };
 use crate::server::Reply;
 

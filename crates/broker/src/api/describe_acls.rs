@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{
-    describe_acls_response::{AclDescription, DescribeAclsResource},
     DescribeAclsRequest, DescribeAclsResponse,
+    describe_acls_response::{AclDescription, DescribeAclsResource},
 };
 use norn_core::acl::{Acls, Filter};
 use norn_env::task;
@@ -12,8 +12,8 @@ use norn_node::security::authorizer::Authorizer;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{admin::acl_fields::FilterFields, request::strings::str_bytes},
     Call,
+    common::{admin::acl_fields::FilterFields, request::strings::str_bytes},
 };
 use crate::server::Reply;
 

@@ -1,8 +1,8 @@
 //! DescribeClientQuotas (key 48): the entities that match a filter, each with its own quotas.
 
 use kafka_protocol::messages::{
-    describe_client_quotas_response::{EntityData, EntryData, ValueData},
     DescribeClientQuotasRequest, DescribeClientQuotasResponse,
+    describe_client_quotas_response::{EntityData, EntryData, ValueData},
 };
 use norn_core::{
     admin::check_quota_filter,
@@ -11,7 +11,7 @@ use norn_core::{
 use norn_env::task;
 use norn_node::controller::Controller;
 
-use super::{common::request::strings::str_bytes, Call};
+use super::{Call, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 /// The number of entities that are handled in one step, which takes well below a millisecond.

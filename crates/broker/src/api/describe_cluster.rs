@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    describe_cluster_response::DescribeClusterBroker, BrokerId, DescribeClusterRequest,
-    DescribeClusterResponse,
+    BrokerId, DescribeClusterRequest, DescribeClusterResponse,
+    describe_cluster_response::DescribeClusterBroker,
 };
 use norn_core::{
     acl::{Operation, Resource},
@@ -15,10 +15,10 @@ use norn_node::controller::Controller;
 use norn_protocol::ErrorCode;
 
 use super::{
-    common::{authorization::access::failure, request::strings::str_bytes},
     Call,
+    common::{authorization::access::failure, request::strings::str_bytes},
 };
-use crate::{health::Problems, server::Reply, CONTROLLERS_TAG, HEALTH_ISSUES_TAG};
+use crate::{CONTROLLERS_TAG, HEALTH_ISSUES_TAG, health::Problems, server::Reply};
 
 /// Endpoint types. Only brokers can be described, as controllers have no listener for clients.
 const BROKERS: i8 = 1;
@@ -49,11 +49,11 @@ pub(super) async fn handle(
 
     // As in Kafka, every client may list the brokers. Health issues need a permission, because they contain topic names and
     // paths.
-    if request.unknown_tagged_fields.contains_key(&HEALTH_ISSUES_TAG) {
-        if let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await {
-            let response = DescribeClusterResponse::default().with_error_code(error.code());
-            return call.ready(&response.with_error_message(Some(str_bytes(&failure(error).message))));
-        }
+    if request.unknown_tagged_fields.contains_key(&HEALTH_ISSUES_TAG)
+        && let Err(error) = call.access.check(Operation::Describe, Resource::CLUSTER).await
+    {
+        let response = DescribeClusterResponse::default().with_error_code(error.code());
+        return call.ready(&response.with_error_message(Some(str_bytes(&failure(error).message))));
     }
 
     let image = controller.image();

@@ -3,32 +3,32 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
+    DescribeConfigsRequest, DescribeConfigsResponse,
     describe_configs_request::DescribeConfigsResource,
     describe_configs_response::{
         DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
     },
-    DescribeConfigsRequest, DescribeConfigsResponse,
 };
-use norn_config::{describe, Config, Described, Overrides};
+use norn_config::{Config, Described, Overrides, describe};
 use norn_core::{
     acl::Operation,
-    metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, SetAt, GROUP_CONFIGS, TOPIC_CONFIGS},
+    metadata::{ConfigLayers, ConfigMap, ConfigSource, ConfigTable, GROUP_CONFIGS, SetAt, TOPIC_CONFIGS},
     throttle::{FOLLOWER_RATE, LEADER_RATE},
 };
 use norn_node::{budgets::Budgets, controller::Controller, effective_config::EffectiveConfig};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, Loggers,
     common::{
         admin::{
-            alter_resources::{acl_resource, BROKER, BROKER_LOGGER, GROUP, TOPIC},
+            alter_resources::{BROKER, BROKER_LOGGER, GROUP, TOPIC, acl_resource},
             loggers::check_broker,
         },
         authorization::access::failure,
-        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        limits::listing::{Listing, RESPONSE_FULL, response_full_message},
         request::strings::str_bytes,
     },
-    Call, Loggers,
 };
 use crate::server::Reply;
 

@@ -3,24 +3,24 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    describe_groups_response::{DescribedGroup, DescribedGroupMember},
     DescribeGroupsRequest, DescribeGroupsResponse,
+    describe_groups_response::{DescribedGroup, DescribedGroupMember},
 };
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Resource, OPERATIONS_NOT_REQUESTED},
+    acl::{OPERATIONS_NOT_REQUESTED, Resource},
     group::{Coordinator, DescribedGroup as Described},
 };
 use norn_node::budgets::Budgets;
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call,
     common::{
-        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
-        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        coordinators::group::{COORDINATOR_TIMEOUT, query_group},
+        limits::listing::{Listing, RESPONSE_FULL, response_full_message},
         request::strings::{nullable_str_bytes, str_bytes},
     },
-    Call,
 };
 use crate::server::Reply;
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    describe_log_dirs_response::{DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic},
     DescribeLogDirsRequest, DescribeLogDirsResponse, TopicName,
+    describe_log_dirs_response::{DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic},
 };
 use norn_core::replica::offset_lag;
 use norn_env::{clock::Duration, disk::Space};
@@ -16,9 +16,9 @@ use norn_partition::{
     data_dirs::{DataDir, DataDirs},
     partition::{Partition, PartitionTable},
 };
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 
-use super::{common::request::strings::str_bytes, Call, Replicas, Yielder};
+use super::{Call, Replicas, Yielder, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 /// How long the disks may take to measure the space on their volumes. Then the response contains [`UNKNOWN_BYTES`].

@@ -4,23 +4,23 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
+    DescribeProducersRequest, DescribeProducersResponse, ProducerId,
     describe_producers_request::TopicRequest,
     describe_producers_response::{PartitionResponse, ProducerState, TopicResponse},
-    DescribeProducersRequest, DescribeProducersResponse, ProducerId,
 };
 use norn_core::acl::{Operation, Resource};
 use norn_env::clock::{self, Instant};
 use norn_node::budgets::Reservation;
 use norn_partition::partition::Partition;
-use norn_protocol::{layout::ELEMENTS_MAX, topic, types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, layout::ELEMENTS_MAX, topic, types::TopicId};
 
 use super::{
+    Call, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
-        authorization::access::{failure, Denied, Need},
+        authorization::access::{Denied, Need, failure},
         limits::listing::Messages,
         partitions::lookup::PartitionLookup,
     },
-    Call, Replicas, Yielder, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 

@@ -7,8 +7,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    describe_quorum_response::{Listener, Node, PartitionData, ReplicaState, TopicData},
     BrokerId, DescribeQuorumRequest, DescribeQuorumResponse, TopicName,
+    describe_quorum_response::{Listener, Node, PartitionData, ReplicaState, TopicData},
 };
 use norn_config::Config;
 use norn_env::clock;
@@ -18,7 +18,7 @@ use norn_protocol::ErrorCode;
 use norn_quorum::Member;
 use uuid::Uuid;
 
-use super::{common::request::strings::str_bytes, Call};
+use super::{Call, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 /// Kafka's name for the metadata log, and its only partition.

@@ -4,20 +4,20 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use kafka_protocol::messages::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestTopic as RequestedTopic,
     describe_share_group_offsets_response::{
         DescribeShareGroupOffsetsResponseGroup as GroupOffsets,
         DescribeShareGroupOffsetsResponsePartition as PartitionOffset,
         DescribeShareGroupOffsetsResponseTopic as TopicOffsets,
     },
-    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse, TopicName,
 };
 use norn_coordinators::{coordinator::Coordinators, share::state::ShareStates};
 use norn_core::{
     acl::{Operation, Resource},
     group::{
-        share::{PartitionKey, StoredPartitions},
         Coordinator,
+        share::{PartitionKey, StoredPartitions},
     },
     metadata::Image,
     share_state::{Outcome, Request, ShareKey, Snapshot, StateError},
@@ -28,15 +28,15 @@ use norn_partition::partition::readable_offsets;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::{
+    Access, Call, Yielder,
     common::{
         coordinators::{
-            group::{query_group, COORDINATOR_TIMEOUT},
+            group::{COORDINATOR_TIMEOUT, query_group},
             share_group::{denial, error_fields},
         },
-        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        limits::listing::{Listing, RESPONSE_FULL, response_full_message},
         request::strings::{shared_str, str_bytes},
     },
-    Access, Call, Yielder,
 };
 use crate::server::Reply;
 
@@ -74,7 +74,7 @@ pub(super) async fn handle(
                 let stored = match stored.map_err(error_fields) {
                     Ok(stored) => stored,
                     Err((code, message)) => {
-                        return response().with_error_code(code).with_error_message(message)
+                        return response().with_error_code(code).with_error_message(message);
                     }
                 };
                 let image = controller.image();

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
+    BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
     describe_topic_partitions_request::Cursor as RequestCursor,
     describe_topic_partitions_response::{
         Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
     },
-    BrokerId, DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse, TopicName,
 };
 use norn_core::{
     acl::{Operation, Resource},
@@ -15,11 +15,11 @@ use norn_core::{
     metadata::{Partition, Topic},
 };
 use norn_node::controller::Controller;
-use norn_protocol::{topic, types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, topic, types::PartitionIndex};
 
 use super::{
-    common::{partitions::listener_view::ListenerView, request::strings::str_bytes},
     Call, Yielder,
+    common::{partitions::listener_view::ListenerView, request::strings::str_bytes},
 };
 use crate::server::Reply;
 

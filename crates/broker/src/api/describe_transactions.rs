@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
-    describe_transactions_response::{TopicData, TransactionState},
     DescribeTransactionsRequest, DescribeTransactionsResponse, ProducerId, TopicName,
+    describe_transactions_response::{TopicData, TransactionState},
 };
 use norn_coordinators::{
     coordinator::await_response,
@@ -19,12 +19,12 @@ use norn_node::budgets::Budgets;
 use norn_protocol::ErrorCode;
 
 use super::{
+    Access, Call,
     common::{
         coordinators::group::COORDINATOR_TIMEOUT,
         limits::listing::{Listing, RESPONSE_FULL},
         request::strings::{shared_str, str_bytes},
     },
-    Access, Call,
 };
 use crate::server::Reply;
 

@@ -1,13 +1,13 @@
 //! DescribeUserScramCredentials (key 50, KIP-554): the mechanisms and iterations of users, never their keys.
 
 use kafka_protocol::messages::{
-    describe_user_scram_credentials_response::{CredentialInfo, DescribeUserScramCredentialsResult},
     DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
+    describe_user_scram_credentials_response::{CredentialInfo, DescribeUserScramCredentialsResult},
 };
 use norn_core::{admin::described_users, metadata::ScramMechanism};
 use norn_node::controller::Controller;
 
-use super::{common::request::strings::str_bytes, Call, Yielder};
+use super::{Call, Yielder, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 pub(super) async fn handle(

@@ -2,27 +2,27 @@
 //! only those that needed an election.
 
 use kafka_protocol::messages::{
-    elect_leaders_response::{PartitionResult, ReplicaElectionResult},
     ElectLeadersRequest, ElectLeadersResponse, TopicName,
+    elect_leaders_response::{PartitionResult, ReplicaElectionResult},
 };
 use norn_core::{
-    controller::{ControllerError, Election, Failure, Request, ITEMS_MAX},
+    controller::{ControllerError, Election, Failure, ITEMS_MAX, Request},
     metadata::Image,
 };
 use norn_node::controller::Controller;
 use norn_partition::handover;
 use norn_protocol::{
-    types::{PartitionId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{PartitionId, PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Change, Yielder,
     common::{
         admin::{change::end_next, item_results::ItemResults},
         limits::listing::Messages,
         request::strings::str_bytes,
     },
-    Call, Change, Yielder,
 };
 use crate::server::Reply;
 

@@ -5,8 +5,8 @@ use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::txn::{Producer, Request};
 
 use super::{
-    common::coordinators::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
     Call,
+    common::coordinators::txn::{NO_PRODUCER, ask_coordinator, code_of, producer},
 };
 use crate::server::Reply;
 

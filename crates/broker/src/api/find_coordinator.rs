@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    find_coordinator_response::Coordinator, BrokerId, FindCoordinatorRequest, FindCoordinatorResponse,
+    BrokerId, FindCoordinatorRequest, FindCoordinatorResponse, find_coordinator_response::Coordinator,
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::groups::OFFSETS_TOPIC;
@@ -16,11 +16,11 @@ use norn_core::{
 };
 use norn_env::clock::Duration;
 use norn_node::{controller::Controller, status::SharedStatus};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 
 use super::{
-    common::authorization::access::{self, Denied, Need},
     Call, TopicCreator, Yielder,
+    common::authorization::access::{self, Denied, Need},
 };
 use crate::server::Reply;
 

@@ -6,8 +6,9 @@ use norn_core::group::{self as core, Event, Response};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call,
     common::{coordinators::group, request::strings},
-    error_code, Call,
+    error_code,
 };
 use crate::server::Reply;
 

@@ -1,20 +1,21 @@
 //! IncrementalAlterConfigs (key 44, KIP-339) for topics, brokers, groups and loggers: changes only the settings in the request.
 
 use kafka_protocol::messages::{
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
     incremental_alter_configs_request::AlterConfigsResource,
-    incremental_alter_configs_response::AlterConfigsResourceResponse, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResponse,
+    incremental_alter_configs_response::AlterConfigsResourceResponse,
 };
 use norn_config::Config;
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure, Wanted};
 use norn_node::{controller::Controller, security::authorizer::Authorizer};
 
 use super::{
+    Call, Loggers,
     common::{
-        admin::alter_resources::{alter_resources, Resource},
+        admin::alter_resources::{Resource, alter_resources},
         request::strings::str_bytes,
     },
-    error_code, Call, Loggers,
+    error_code,
 };
 use crate::server::Reply;
 

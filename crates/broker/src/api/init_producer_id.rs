@@ -8,14 +8,14 @@ use norn_core::{
     txn::{Producer, Request},
 };
 use norn_env::clock::Duration;
-use norn_protocol::{types::ProducerEpoch, ErrorCode};
+use norn_protocol::{ErrorCode, types::ProducerEpoch};
 
 use super::{
+    Call,
     common::{
         authorization::access::{Alternative, Need},
-        coordinators::txn::{ask_coordinator, code_of, producer, NO_PRODUCER},
+        coordinators::txn::{NO_PRODUCER, ask_coordinator, code_of, producer},
     },
-    Call,
 };
 use crate::server::Reply;
 

@@ -1,7 +1,7 @@
 //! JoinGroup (key 11).
 
 use kafka_protocol::messages::{
-    join_group_response::JoinGroupResponseMember, JoinGroupRequest, JoinGroupResponse,
+    JoinGroupRequest, JoinGroupResponse, join_group_response::JoinGroupResponseMember,
 };
 use norn_config::Config;
 use norn_coordinators::coordinator::Coordinators;
@@ -11,8 +11,9 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::{
+    Call, Responder,
     common::{coordinators::group, request::strings},
-    error_code, Call, Responder,
+    error_code,
 };
 use crate::server::{self, Reply};
 

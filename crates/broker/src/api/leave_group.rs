@@ -1,13 +1,14 @@
 //! LeaveGroup (key 13): for one member up to version 2, for several from version 3 on (KIP-345).
 
-use kafka_protocol::messages::{leave_group_response::MemberResponse, LeaveGroupRequest, LeaveGroupResponse};
+use kafka_protocol::messages::{LeaveGroupRequest, LeaveGroupResponse, leave_group_response::MemberResponse};
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{Event, LeaveRequest, LeavingMember, Response};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, Change,
     common::{admin::change::word, coordinators::group, request::strings},
-    error_code, Call, Change,
+    error_code,
 };
 use crate::server::Reply;
 

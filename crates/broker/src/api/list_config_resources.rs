@@ -2,12 +2,12 @@
 //! settings of client metrics.
 
 use kafka_protocol::messages::{
-    list_config_resources_response::ConfigResource, ListConfigResourcesRequest, ListConfigResourcesResponse,
+    ListConfigResourcesRequest, ListConfigResourcesResponse, list_config_resources_response::ConfigResource,
 };
-use norn_core::admin::{config_resource_types, ConfigResourceType};
+use norn_core::admin::{ConfigResourceType, config_resource_types};
 use norn_node::controller::Controller;
 
-use super::{common::request::strings::str_bytes, Call, Yielder};
+use super::{Call, Yielder, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 pub(super) async fn handle(
@@ -18,7 +18,7 @@ pub(super) async fn handle(
     let kinds = match config_resource_types(call.version, &request.resource_types) {
         Ok(kinds) => kinds,
         Err(error) => {
-            return call.ready(&ListConfigResourcesResponse::default().with_error_code(error.code()))
+            return call.ready(&ListConfigResourcesResponse::default().with_error_code(error.code()));
         }
     };
     controller.refresh().await;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    list_groups_response::ListedGroup, GroupId, ListGroupsRequest, ListGroupsResponse,
+    GroupId, ListGroupsRequest, ListGroupsResponse, list_groups_response::ListedGroup,
 };
-use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
+use norn_coordinators::coordinator::{CoordinatorHandle, Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, ListedGroup as Listed, StateFilter},
@@ -15,11 +15,11 @@ use norn_node::budgets::{Budgets, Reservation};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, Yielder,
     common::{
         coordinators::group::COORDINATOR_TIMEOUT,
         request::strings::{borrowed_str_bytes, str_bytes},
     },
-    Call, Yielder,
 };
 use crate::server::Reply;
 

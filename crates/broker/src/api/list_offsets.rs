@@ -5,13 +5,13 @@ use std::{collections::BTreeSet, future::Future, sync::Arc};
 
 use futures::future::join_all;
 use kafka_protocol::messages::{
+    ListOffsetsRequest, ListOffsetsResponse,
     list_offsets_request::ListOffsetsPartition,
     list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
-    ListOffsetsRequest, ListOffsetsResponse,
 };
 use norn_core::{
     acl::{Operation, Resource},
-    replica::{check_epoch, Bounds},
+    replica::{Bounds, check_epoch},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -21,16 +21,16 @@ use norn_log::{Decoding, ReadError, TimestampedOffset};
 use norn_node::budgets::Budgets;
 use norn_partition::partition::{Partition, ReadySet, View};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, TopicId},
 };
 
 use super::{
+    Call, READ_COMMITTED, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
         authorization::access::{Denied, Need},
         partitions::lookup::PartitionLookup,
     },
-    Call, Replicas, Yielder, READ_COMMITTED, REQUEST_TIMEOUT,
 };
 use crate::server::Reply;
 
@@ -246,11 +246,7 @@ impl Lookup {
 
     /// The offset after the last record that the client may read.
     fn end(&self, view: &View) -> Offset {
-        if self.reads_committed {
-            view.last_stable
-        } else {
-            view.high_watermark
-        }
+        if self.reads_committed { view.last_stable } else { view.high_watermark }
     }
 
     /// Returns the latest offset for this client. Fails while that offset could be lower than one that an earlier leader has

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::{
-    list_partition_reassignments_response::{OngoingPartitionReassignment, OngoingTopicReassignment},
     BrokerId, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse, TopicName,
+    list_partition_reassignments_response::{OngoingPartitionReassignment, OngoingTopicReassignment},
 };
 use norn_core::metadata::Partition;
 use norn_node::controller::Controller;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
-use super::{common::request::strings::str_bytes, Call, Yielder};
+use super::{Call, Yielder, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 pub(super) async fn handle(

@@ -7,8 +7,8 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic},
     BrokerId, MetadataRequest, MetadataResponse, TopicName,
+    metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic},
 };
 use norn_config::Config;
 use norn_core::{
@@ -18,16 +18,17 @@ use norn_core::{
 use norn_env::clock::Duration;
 use norn_mirror::control::Mirrors;
 use norn_node::controller::Controller;
-use norn_protocol::{topic, types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, topic, types::TopicId};
 
 use super::{
+    Call, Replicas, TopicCreator, Yielder,
     common::{
         authorization::access::{Alternative, Need},
         limits::listing::Listing,
         partitions::listener_view::ListenerView,
         request::strings::str_bytes,
     },
-    error_code, Call, Replicas, TopicCreator, Yielder,
+    error_code,
 };
 use crate::server::{Reply, Response};
 

@@ -102,9 +102,9 @@ use norn_node::{
 };
 use norn_partition::partition::PartitionTable;
 use norn_protocol::{
+    ErrorCode,
     produce::first_partition,
     request::{RequestError, RequestHead},
-    ErrorCode,
 };
 
 pub use common::admin::loggers::Loggers;

@@ -4,11 +4,11 @@
 //! From version 10 on a request names its topics by id, so that a late commit cannot reach a new topic of the same name.
 
 use kafka_protocol::messages::{
+    OffsetCommitRequest, OffsetCommitResponse, TopicName,
     offset_commit_request::OffsetCommitRequestTopic,
     offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
-    OffsetCommitRequest, OffsetCommitResponse, TopicName,
 };
-use norn_coordinators::coordinator::{await_response, Coordinators};
+use norn_coordinators::coordinator::{Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{CommitRequest, Event, PartitionCommit, Response, TopicCommits},
@@ -18,19 +18,19 @@ use norn_core::{
 use norn_env::clock::Instant;
 use norn_node::controller::Controller;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
 };
 use tokio::sync::oneshot;
 
 use super::{
+    Call, Change, Responder, Yielder,
     common::{
         admin::change::word,
         authorization::access::{Denied, Need},
         coordinators::group,
         request::strings,
     },
-    Call, Change, Responder, Yielder,
 };
 use crate::server::{self, Reply};
 
@@ -78,10 +78,10 @@ pub(super) async fn handle(
         if let Some(change) = change {
             results.audit(change);
         }
-        if let Some(client) = outsider {
-            if results.has_success() {
-                client.note_commit(group_id);
-            }
+        if let Some(client) = outsider
+            && results.has_success()
+        {
+            client.note_commit(group_id);
         }
         encode(responder, &request, &image, results).await
     }))
@@ -212,7 +212,7 @@ async fn encode(
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;
-    use kafka_protocol::messages::{offset_commit_request::OffsetCommitRequestPartition, ApiKey};
+    use kafka_protocol::messages::{ApiKey, offset_commit_request::OffsetCommitRequestPartition};
 
     use super::*;
 

@@ -3,26 +3,26 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
     OffsetDeleteRequest, OffsetDeleteResponse,
+    offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
 };
-use norn_coordinators::coordinator::{await_response, Coordinators};
+use norn_coordinators::coordinator::{Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{DeleteOffsetsRequest, Event, Response},
     metadata::Image,
 };
 use norn_node::controller::Controller;
-use norn_protocol::{types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionIndex};
 
 use super::{
+    Call, Change, Responder, Yielder,
     common::{
         admin::change::word,
         authorization::access::{Denied, Need},
         coordinators::group,
         request::strings,
     },
-    Call, Change, Responder, Yielder,
 };
 use crate::server::{self, Reply};
 

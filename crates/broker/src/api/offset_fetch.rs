@@ -8,14 +8,14 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use kafka_protocol::messages::{
+    OffsetFetchRequest, OffsetFetchResponse, TopicName,
     offset_fetch_request::{OffsetFetchRequestTopic, OffsetFetchRequestTopics},
     offset_fetch_response::{
         OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
         OffsetFetchResponseTopic, OffsetFetchResponseTopics,
     },
-    OffsetFetchRequest, OffsetFetchResponse, TopicName,
 };
-use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
+use norn_coordinators::coordinator::{CoordinatorHandle, Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, FetchedOffset, FetchedPart, FetchedTopic},
@@ -28,18 +28,19 @@ use norn_node::{
     controller::Controller,
 };
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
 };
 use tokio::sync::oneshot;
 
 use super::{
+    Access, Call, Responder, Yielder,
     common::{
         coordinators::group::{CHUNK_PARTITIONS_MAX, COORDINATOR_TIMEOUT},
         limits::listing::{Listing, RESPONSE_FULL},
         request::strings::{borrowed_str_bytes, shared_str, str_bytes},
     },
-    error_code, Access, Call, Responder, Yielder,
+    error_code,
 };
 use crate::server::{self, Reply};
 

@@ -1,9 +1,9 @@
 //! OffsetForLeaderEpoch (key 23, KIP-320): the end offset of a leader epoch, with which clients detect a truncation.
 
 use kafka_protocol::messages::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
     offset_for_leader_epoch_request::OffsetForLeaderPartition,
     offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
-    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
 use norn_core::{
     acl::{Operation, Resource},
@@ -12,16 +12,16 @@ use norn_core::{
 use norn_env::clock::{self, Duration, Instant};
 use norn_partition::partition::{Partition, View};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, TopicId},
 };
 
 use super::{
+    Call, Replicas, Yielder,
     common::{
         authorization::access::{Alternative, Denied, Need},
         partitions::lookup::PartitionLookup,
     },
-    Call, Replicas, Yielder,
 };
 use crate::server::Reply;
 

@@ -11,14 +11,15 @@ use norn_core::{
     nodes::{Command, DefaultFactor, NodesResponse},
 };
 use norn_env::clock::{self, Duration};
-use norn_protocol::{private, ErrorCode};
+use norn_protocol::{ErrorCode, private};
 
 use super::{
+    Access, Change, Client, Context,
     common::{
         admin::change::end_next,
         authorization::{access::failure, recheck},
     },
-    private_mirror, private_tier, Access, Change, Client, Context,
+    private_mirror, private_tier,
 };
 use crate::{
     nodes,
@@ -68,7 +69,7 @@ pub(super) async fn handle(frame: &Bytes, client: &Arc<Client>, ctx: &Context) -
     let command = match parse(&head.body) {
         Ok(command) => command,
         Err(reason) => {
-            return invalid(correlation, format!("this broker does not understand the command: {reason}"))
+            return invalid(correlation, format!("this broker does not understand the command: {reason}"));
         }
     };
     let access = Access::new(&ctx.authorizer, client.principal(), client.peer, &head);

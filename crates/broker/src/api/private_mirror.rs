@@ -11,8 +11,8 @@ use norn_env::clock::{self, Duration};
 use norn_mirror::control::{Executed, Mirrors};
 
 use super::{
-    common::admin::change::{end_next, word},
     Change, Client,
+    common::admin::change::{end_next, word},
 };
 
 /// How long a command may take. This is longer than the brokers' timeout for an unreachable source.
@@ -49,10 +49,8 @@ pub(super) async fn execute(command: Command, client: Arc<Client>, mirrors: Arc<
     };
     let Executed { mirrors, waits, failure, begins_promotion } =
         mirrors.execute(command, clock::now() + COMMAND_TIMEOUT).await;
-    if begins_promotion {
-        if let Some(what) = what {
-            Change::new(&client, what).end(None);
-        }
+    if begins_promotion && let Some(what) = what {
+        Change::new(&client, what).end(None);
     }
     let outcome = end_next(&mut change.into_iter(), failure.map_or(Ok(()), Err));
     let (error_code, error) = match outcome {

@@ -10,8 +10,8 @@ use norn_tier::TierAdmin;
 use serde_json::Value;
 
 use super::{
-    common::admin::change::{end_next, word},
     Change, Client,
+    common::admin::change::{end_next, word},
 };
 
 /// The operation on the cluster that the command needs.

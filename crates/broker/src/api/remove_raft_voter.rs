@@ -8,8 +8,8 @@ use norn_protocol::ErrorCode;
 use norn_quorum::Change;
 
 use super::{
-    common::{admin::voter_key::VoterKey, request::strings::str_bytes},
     Call, REQUEST_TIMEOUT,
+    common::{admin::voter_key::VoterKey, request::strings::str_bytes},
 };
 use crate::server::Reply;
 

@@ -3,7 +3,7 @@
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse};
 use norn_protocol::ErrorCode;
 
-use super::{common::request::strings::str_bytes, Call};
+use super::{Call, common::request::strings::str_bytes};
 use crate::server::Reply;
 
 pub(super) async fn handle(call: Call, _: SaslAuthenticateRequest) -> Reply {

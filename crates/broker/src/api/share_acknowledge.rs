@@ -5,29 +5,30 @@ use std::sync::Arc;
 
 use kafka_protocol::{
     messages::{
+        BrokerId, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
         share_acknowledge_response::{
             LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeTopicResponse,
         },
-        BrokerId, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
     },
     protocol::StrBytes,
 };
 use norn_coordinators::share::Shares;
 use norn_core::controller::Failure;
 use norn_protocol::{
-    types::{PartitionIndex, TopicId},
     ErrorCode,
+    types::{PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Replicas, Yielder,
     common::share::{
-        acknowledge::{acknowledge_all, parse, PartitionAcks},
+        acknowledge::{PartitionAcks, acknowledge_all, parse},
         request::ShareRequest,
         results::{PartitionResult, PartitionResults, Unconfirmed},
         session::ShareSessions,
         sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
     },
-    error_code, Call, Replicas, Yielder,
+    error_code,
 };
 use crate::server::Reply;
 

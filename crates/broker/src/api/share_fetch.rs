@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use kafka_protocol::messages::{share_fetch_request::FetchPartition, ShareFetchRequest};
+use kafka_protocol::messages::{ShareFetchRequest, share_fetch_request::FetchPartition};
 use norn_config::Config;
 use norn_coordinators::share::{Shares, Want};
 use norn_core::controller::Failure;
@@ -15,25 +15,25 @@ use norn_env::{
 };
 use norn_node::security::quotas::Account;
 use norn_protocol::{
-    fetch::share::{AcquiredRecords, ShareFetchResponse, SharedPartition},
     fetch::Part,
+    fetch::share::{AcquiredRecords, ShareFetchResponse, SharedPartition},
     types::{PartitionId, PartitionIndex, TopicId},
 };
 
 use super::{
+    Call, Replicas, Responder, Yielder,
     common::{
         partitions::sessions::Lease,
         share::{
-            acknowledge::{acknowledge_all, parse, PartitionAcks},
+            acknowledge::{PartitionAcks, acknowledge_all, parse},
             acquire::LongPoll,
             invariants,
-            request::{invalid, ShareRequest},
+            request::{ShareRequest, invalid},
             results::{PartitionResult, PartitionResults, Unconfirmed},
             session::{Session, ShareSessions},
             sessions::{self, FINAL_EPOCH, INITIAL_EPOCH},
         },
     },
-    Call, Replicas, Responder, Yielder,
 };
 use crate::server::{Reply, Response};
 

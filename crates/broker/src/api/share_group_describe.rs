@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
-    share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions},
     ShareGroupDescribeRequest, ShareGroupDescribeResponse, TopicName,
+    share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions},
 };
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
-    acl::{Operation, Resource, OPERATIONS_NOT_REQUESTED},
+    acl::{OPERATIONS_NOT_REQUESTED, Operation, Resource},
     group::{
-        share::{DescribedShareGroup, DescribedShareMember, ASSIGNOR_NAME},
         Coordinator, Refusal,
+        share::{ASSIGNOR_NAME, DescribedShareGroup, DescribedShareMember},
     },
     metadata::Image,
 };
@@ -20,12 +20,12 @@ use norn_node::{budgets::Budgets, controller::Controller};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Access, Call, Yielder,
     common::{
-        coordinators::group::{query_group, COORDINATOR_TIMEOUT},
-        limits::listing::{response_full_message, Listing, RESPONSE_FULL},
+        coordinators::group::{COORDINATOR_TIMEOUT, query_group},
+        limits::listing::{Listing, RESPONSE_FULL, response_full_message},
         request::strings::{borrowed_str_bytes, nullable_str_bytes, str_bytes},
     },
-    Access, Call, Yielder,
 };
 use crate::server::Reply;
 

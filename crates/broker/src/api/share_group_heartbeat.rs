@@ -4,29 +4,29 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
-    share_group_heartbeat_response::{Assignment as Assigned, TopicPartitions},
     ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse,
+    share_group_heartbeat_response::{Assignment as Assigned, TopicPartitions},
 };
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::{
     acl::{Operation, Resource},
     assignor::Assignment,
     group::{
-        share::{ShareEvent, ShareHeartbeat, ShareResponse},
         Event, HeartbeatReply, Refusal, Response,
+        share::{ShareEvent, ShareHeartbeat, ShareResponse},
     },
 };
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call, Responder, TopicCreator, Yielder,
     common::{
         coordinators::{
-            group::{ask_coordinator, client_host, client_id, COORDINATOR_TIMEOUT},
+            group::{COORDINATOR_TIMEOUT, ask_coordinator, client_host, client_id},
             share_group::{denial, error_fields, prepare_state_topic},
         },
         request::strings::{nullable_shared_str, shared_str, str_bytes},
     },
-    Call, Responder, TopicCreator, Yielder,
 };
 use crate::server::{self, Reply};
 

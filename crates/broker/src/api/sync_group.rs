@@ -7,8 +7,9 @@ use norn_core::group::{Event, Response, SyncRequest, SyncResponse};
 use norn_protocol::ErrorCode;
 
 use super::{
+    Call,
     common::{coordinators::group, request::strings},
-    error_code, Call,
+    error_code,
 };
 use crate::server::Reply;
 

@@ -5,9 +5,9 @@
 //! and the append. The partition rejects the append if the transaction has ended in the meantime.
 
 use kafka_protocol::messages::{
+    OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
     txn_offset_commit_response::{TxnOffsetCommitResponsePartition, TxnOffsetCommitResponseTopic},
-    OffsetCommitRequest, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 use norn_coordinators::{
     coordinator::{CoordinatorHandle, Coordinators},
@@ -15,7 +15,7 @@ use norn_coordinators::{
 };
 use norn_core::{
     acl::{Operation, Resource},
-    group::{partition_for, CommitRequest, Event, Transaction},
+    group::{CommitRequest, Event, Transaction, partition_for},
     metadata::Image,
     producer::Verified,
     txn::Verification,
@@ -24,13 +24,14 @@ use norn_env::clock::{self, Duration};
 use norn_node::controller::Controller;
 use norn_partition::partition;
 use norn_protocol::{
-    types::{ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{ProducerEpoch, ProducerId},
 };
 
 use super::{
+    Call, Replicas, Responder, Yielder,
     common::{authorization::access::Need, coordinators::group, request::strings},
-    offset_commit, Call, Replicas, Responder, Yielder,
+    offset_commit,
 };
 use crate::server::{self, Reply};
 

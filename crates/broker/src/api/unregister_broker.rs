@@ -5,7 +5,7 @@ use kafka_protocol::messages::{UnregisterBrokerRequest, UnregisterBrokerResponse
 use norn_node::controller::Controller;
 use norn_protocol::types::NodeId;
 
-use super::{common::request::strings::str_bytes, Call, Change, REQUEST_TIMEOUT};
+use super::{Call, Change, REQUEST_TIMEOUT, common::request::strings::str_bytes};
 use crate::{nodes, server::Reply};
 
 pub(super) async fn handle(call: Call, request: UnregisterBrokerRequest, controller: &Controller) -> Reply {

@@ -6,7 +6,7 @@
 use kafka_protocol::{messages as m, protocol::StrBytes};
 use norn_protocol::ErrorCode;
 
-use super::{common::authorization::rules::Refusable, Call};
+use super::{Call, common::authorization::rules::Refusable};
 use crate::server::Reply;
 
 const NO_STREAMS_GROUPS: &str = "Norn has no Streams groups: set group.protocol=classic.";

@@ -6,23 +6,23 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    update_features_request::FeatureUpdateKey, update_features_response::UpdatableFeatureResult,
-    UpdateFeaturesRequest, UpdateFeaturesResponse,
+    UpdateFeaturesRequest, UpdateFeaturesResponse, update_features_request::FeatureUpdateKey,
+    update_features_response::UpdatableFeatureResult,
 };
 use norn_config::Config;
 use norn_core::{
-    admin::{check_updates, features, FeatureUpdate, NORN_VERSION},
+    admin::{FeatureUpdate, NORN_VERSION, check_updates, features},
     controller::{Failure, Upgrade},
     metadata::FeatureLevel,
 };
 use norn_env::clock::Instant;
 use norn_node::{controller::Controller, levels::EXEMPT_TAG};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use tracing::info;
 
 use super::{
-    common::{admin::change::end_next, request::strings::str_bytes},
     Call, Change, Client,
+    common::{admin::change::end_next, request::strings::str_bytes},
 };
 use crate::server::Reply;
 
@@ -56,7 +56,9 @@ pub(super) async fn handle(
             Err(Failure { code, message }) => {
                 let message = match code {
                     ErrorCode::InvalidUpdateVersion => {
-                        format!("The update failed for all features since the following feature had an error: {message}")
+                        format!(
+                            "The update failed for all features since the following feature had an error: {message}"
+                        )
                     }
                     _ => message,
                 };

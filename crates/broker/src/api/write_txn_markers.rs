@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::{
+    WriteTxnMarkersRequest, WriteTxnMarkersResponse,
     write_txn_markers_request::WritableTxnMarker,
     write_txn_markers_response::{
         WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
     },
-    WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use norn_coordinators::{coordinator::Coordinators, transactions::end_locally};
 use norn_core::{
@@ -18,13 +18,14 @@ use norn_core::{
 };
 use norn_env::clock::{self, Instant};
 use norn_protocol::{
+    ErrorCode,
     batch::EndMarker,
     types::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId},
-    ErrorCode,
 };
 use tracing::warn;
 
 use super::{
+    Call, Change, Client, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
         authorization::{
             access::{Alternative, Need},
@@ -32,7 +33,7 @@ use super::{
         },
         partitions::lookup::PartitionLookup,
     },
-    error_code, Call, Change, Client, Replicas, Yielder, REQUEST_TIMEOUT,
+    error_code,
 };
 use crate::server::Reply;
 

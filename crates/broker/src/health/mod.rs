@@ -27,12 +27,12 @@ pub(crate) use cluster_metrics::ClusterMetrics;
 pub(crate) use load::Load;
 pub use load::{GroupLags, LoadSnapshot, TopSeries, TopicLoad};
 pub use monitor::Monitor;
-pub(crate) use problems::{peer_protocol_warning, Problems};
+pub(crate) use problems::{Problems, peer_protocol_warning};
 pub(crate) use progress::Progress;
 pub use progress::StartStep;
 pub use snapshot::NodeSnapshot;
 pub(crate) use stopping::Questions;
-pub(crate) use watcher::{start, Watched};
+pub(crate) use watcher::{Watched, start};
 
 /// A tagged field of DescribeCluster for health issues. Its tag is far above Kafka's, whose brokers ignore it. If
 /// the request has the field, the response lists the responding node's issues in it, as lines of UTF-8. If the request's field is

@@ -106,10 +106,6 @@ impl Monitor {
     /// Returns `Ok` if everything works, or else a list of the problems.
     pub fn health(&self) -> Result<(), String> {
         let reasons: Vec<String> = self.problems().into_iter().map(|issue| issue.text).collect();
-        if reasons.is_empty() {
-            Ok(())
-        } else {
-            Err(reasons.join("; "))
-        }
+        if reasons.is_empty() { Ok(()) } else { Err(reasons.join("; ")) }
     }
 }

@@ -7,7 +7,7 @@ use norn_node::metrics::ClusterSnapshot;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
-use super::{gauges, LoadSnapshot};
+use super::{LoadSnapshot, gauges};
 
 /// A node's health issues, its view of the cluster, and its load. `metrics.series.max` bounds the size of the load.
 #[derive(Debug, Default)]

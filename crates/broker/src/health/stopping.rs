@@ -1,6 +1,6 @@
 //! Answers whether this node can be stopped safely now.
 
-use norn_core::health::{obstacles, Obstacle, Peers};
+use norn_core::health::{Obstacle, Peers, obstacles};
 use norn_env::{
     clock::{self, Duration},
     task,

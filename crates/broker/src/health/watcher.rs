@@ -29,10 +29,11 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{
+    Questions,
     frozen::FrozenTopics,
     isolation::{self, Isolation},
     problems::awaited_broker,
-    stopping, Questions,
+    stopping,
 };
 
 const TICK: Duration = Duration::from_millis(500);

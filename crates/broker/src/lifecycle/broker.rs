@@ -6,8 +6,8 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use futures::{
-    future::{BoxFuture, OptionFuture},
     FutureExt,
+    future::{BoxFuture, OptionFuture},
 };
 use norn_core::metadata::Endpoint;
 use norn_env::{

@@ -4,7 +4,7 @@
 //! was fenced, such as after a pause of the whole process. When the feature level rises to 9, the task adds the broker's settings
 //! to its registration. The task ends when another process has registered with this node id, or when its handle is dropped.
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{
     controller::{Registration, Request},
     metadata::FeatureLevel,

@@ -11,7 +11,7 @@ use norn_coordinators::{
     transactions::{ProducerIds, TxnContext, TxnCoordinators, TxnMachine},
 };
 use norn_core::{
-    group::{self, share::ShareConfig, CleanupLimits, ConsumerConfig, GroupConfig},
+    group::{self, CleanupLimits, ConsumerConfig, GroupConfig, share::ShareConfig},
     txn::TxnConfig,
 };
 use norn_env::{clock::Duration, task::Shutdown};

@@ -5,7 +5,7 @@ use std::io;
 use norn_config::Config;
 use norn_core::{
     metadata::Image,
-    startup::identity::{decide, ClusterIds, Evidence, Refusal},
+    startup::identity::{ClusterIds, Evidence, Refusal, decide},
 };
 use norn_env::{
     clock::{self, Duration},

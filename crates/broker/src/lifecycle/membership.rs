@@ -24,7 +24,7 @@ use norn_node::{
     security::tls::PeerTransport,
 };
 use norn_partition::data_dirs::{self, LogsOnDisk, OpenDirs};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use norn_quorum::{Quorum, QuorumError, QuorumExit};
 use tokio::sync::watch;
 use tracing::warn;
@@ -32,7 +32,7 @@ use uuid::Uuid;
 
 use super::{
     controller_session, identity, peer_protocol,
-    recovery::{quorum_ended, recover, StartedController},
+    recovery::{StartedController, quorum_ended, recover},
 };
 use crate::health::{Progress, StartStep};
 
@@ -155,7 +155,9 @@ async fn register(
 fn replicas_max(config: &Config, dirs: usize) -> Option<u32> {
     let plan = MemoryPlan::of(config, dirs);
     for (name, applied) in plan.lowered(config) {
-        warn!("{name} does not fit into this node's memory, so {name}={applied} applies: set that, or add memory");
+        warn!(
+            "{name} does not fit into this node's memory, so {name}={applied} applies: set that, or add memory"
+        );
     }
     if config.is_broker() && !plan.fits() {
         warn!(

@@ -8,7 +8,7 @@ use norn_coordinators::coordinator::Coordinators;
 use norn_core::controller::ControllerConfig;
 use norn_env::task::{self, Handle};
 use norn_mirror::{
-    control::{supervise, MirrorGauges, Mirrors},
+    control::{MirrorGauges, Mirrors, supervise},
     source::Sources,
 };
 use norn_node::rpc::MirrorCall;

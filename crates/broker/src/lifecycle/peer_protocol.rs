@@ -13,10 +13,8 @@ pub(crate) fn check(config: &Config, dirs: &[LogDir]) -> Result<(), BrokerError>
     let Some(quorum) = &config.quorum else { return Ok(()) };
     // A rejected startup creates the directories, but writes neither of these fields.
     let has_run = dirs.iter().any(|dir| dir.meta().had_metadata_log || dir.meta().cluster_id.is_some());
-    if !has_run {
-        if let Some(protocol) = quorum.unsupported_protocol.clone() {
-            return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
-        }
+    if !has_run && let Some(protocol) = quorum.unsupported_protocol.clone() {
+        return Err(BrokerError::PeerProtocol { listener: quorum.listener.name.clone(), protocol });
     }
     if let Some(warning) = peer_protocol_warning(config) {
         warn!("{warning}");

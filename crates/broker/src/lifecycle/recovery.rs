@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use futures::future::OptionFuture;
-use norn_config::{effective_edits, Config, BROKER_CONFIGS};
+use norn_config::{BROKER_CONFIGS, Config, effective_edits};
 use norn_core::{
     controller::{ControllerConfig, Request, Response},
     metadata::{FeatureLevel, Image},
-    startup::identity::{decide, ClusterIds, Evidence},
+    startup::identity::{ClusterIds, Evidence, decide},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -27,12 +27,12 @@ use norn_node::{
     rpc::{Calls, Service},
     security::tls::PeerTransport,
 };
-use norn_partition::data_dirs::{find_logs, had_metadata, LogsOnDisk};
-use norn_protocol::types::{format_uuid, NodeId};
+use norn_partition::data_dirs::{LogsOnDisk, find_logs, had_metadata};
+use norn_protocol::types::{NodeId, format_uuid};
 use norn_quorum::{
+    MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError,
     bootstrap::{Identity, LogAtStart},
     recovery::Lineage,
-    MetadataLog, Peers, Quorum, QuorumConfig, QuorumExit, ReadError,
 };
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;

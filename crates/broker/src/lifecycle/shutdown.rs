@@ -8,8 +8,8 @@
 use std::pin::pin;
 
 use futures::{
-    future::{join, join_all, maybe_done},
     FutureExt,
+    future::{join, join_all, maybe_done},
 };
 use norn_env::{
     clock::{self, Duration, Instant},

@@ -12,7 +12,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_config::Config;
 use norn_coordinators::{share::Shares, transactions::HangingTransactions};
 use norn_env::{
@@ -35,7 +35,7 @@ use norn_node::{
         audit::Audit,
         authorizer::Authorizer,
         quotas::Quotas,
-        sasl::{ensure_first_user, Logins},
+        sasl::{Logins, ensure_first_user},
         tls::{NodeTls, TlsMetrics},
     },
 };
@@ -44,7 +44,7 @@ use norn_partition::{
     handover,
     partition::{wait_until_all_open, wait_until_led},
     remote::RemoteCache,
-    replication::{run_senders, Connections, Encryption, Identity, Links, Receiver, TailMemory},
+    replication::{Connections, Encryption, Identity, Links, Receiver, TailMemory, run_senders},
 };
 use tokio::sync::watch;
 use tracing::{error, info};

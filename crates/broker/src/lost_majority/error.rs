@@ -1,7 +1,7 @@
 //! The errors of one node's part of a recovery.
 
 use norn_core::recovery::PlanError;
-use norn_log::{dir::DirError, LogError};
+use norn_log::{LogError, dir::DirError};
 use norn_node::{controller::StoredMetadataError, error::BrokerError};
 use norn_protocol::types::NodeId;
 use norn_quorum::QuorumError;

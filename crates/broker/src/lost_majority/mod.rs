@@ -10,7 +10,7 @@
 mod error;
 mod report;
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_config::Config;
 use norn_core::{
     metadata::Endpoint,
@@ -21,9 +21,9 @@ use norn_log::{LogId, RenameReason};
 use norn_node::{peers, security::tls::PeerTransport};
 use norn_partition::data_dirs::{self, OpenDirs};
 use norn_quorum::{
+    Members, QuorumConfig,
     bootstrap::{Hello, HelloLog, Identity},
     recovery::{self, Lineage},
-    Members, QuorumConfig,
 };
 use uuid::Uuid;
 

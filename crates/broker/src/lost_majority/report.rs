@@ -10,15 +10,15 @@ use norn_core::{
 };
 use norn_env::disk::Disk;
 use norn_log::{
-    dir::{self, DirError, LogDir, METADATA_DIR},
     LogConfig, LogError, LogId, Visit,
+    dir::{self, DirError, LogDir, METADATA_DIR},
 };
 use norn_node::controller::{StoredMetadata, StoredMetadataError};
 use norn_partition::data_dirs::{self, OpenDirs};
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 use norn_quorum::{
-    recovery::{self, Lineage},
     Members,
+    recovery::{self, Lineage},
 };
 use tokio::sync::watch;
 

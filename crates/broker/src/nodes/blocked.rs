@@ -13,7 +13,7 @@ use norn_env::{
 };
 use norn_node::{controller::Controller, status::SharedStatus};
 
-use super::{roster, Meter};
+use super::{Meter, roster};
 
 /// The time between two checks. Each costs a report from every broker, and a plan.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);

@@ -9,12 +9,12 @@ use norn_env::{
     task,
 };
 use norn_node::controller::{Controller, RequestError};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use norn_quorum::Change;
 use norn_tier::confirm_reach;
 use tracing::info;
 
-use super::{roster, Meter};
+use super::{Meter, roster};
 
 /// Returns once the command is recorded, with the state of the cluster after it. The addresses are those of `listener`.
 pub(crate) async fn execute(

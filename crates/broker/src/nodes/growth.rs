@@ -12,7 +12,7 @@ use norn_core::{
         ConfigEdit, ConfigOp, ConfigTarget, Failure, PartitionMove, Request, ResourceEdits, Response, Wanted,
     },
     metadata::Image,
-    nodes::{plan_growth, InternalFactors, Layout, Usage},
+    nodes::{InternalFactors, Layout, Usage, plan_growth},
 };
 use norn_env::{
     clock::{self, Duration},

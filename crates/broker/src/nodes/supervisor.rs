@@ -24,7 +24,7 @@ use norn_quorum::Change;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::{roster, Meter};
+use super::{Meter, roster};
 
 /// The longest pause between two checks. Time, free space and members change without a new image.
 const TICK: Duration = Duration::from_millis(200);

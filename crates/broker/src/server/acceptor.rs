@@ -12,7 +12,7 @@ use norn_env::{
 };
 use norn_node::{
     error::BrokerError,
-    ports::{cannot_listen, OpenConnections},
+    ports::{OpenConnections, cannot_listen},
     security::pending::LoginSlot,
     status::Rejected,
 };
@@ -125,7 +125,9 @@ impl Acceptor {
                 Ok(permit) => permit,
                 Err(setting) => {
                     warn!(%peer, "connection rejected: the limit {setting} is reached: raise it, or close idle clients");
-                    let text = format!("connections are rejected, since {setting} is reached: raise it, or close idle clients");
+                    let text = format!(
+                        "connections are rejected, since {setting} is reached: raise it, or close idle clients"
+                    );
                     ctx.shared_status.rejections.note(Rejected::Connection, text);
                     ctx.logins.displace_stalled();
                     continue;

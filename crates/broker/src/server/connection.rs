@@ -19,7 +19,7 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::{future::OptionFuture, FutureExt};
+use futures::{FutureExt, future::OptionFuture};
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Instant},
@@ -42,7 +42,7 @@ use super::{
     credential::{Awaits, Credential},
     login::{self, Admitted, Incoming},
     probe,
-    replies::{send_replies, QueuedReply, Reply, Response, SendEnd},
+    replies::{QueuedReply, Reply, Response, SendEnd, send_replies},
     requests::Requests,
 };
 use crate::api::{self, Client, Context, Dispatched, FrameMemory};

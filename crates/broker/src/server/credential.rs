@@ -8,8 +8,8 @@
 use std::{future::ready, sync::Arc};
 
 use futures::{
-    future::{BoxFuture, OptionFuture},
     FutureExt,
+    future::{BoxFuture, OptionFuture},
 };
 use kafka_protocol::messages::ApiKey;
 use norn_env::{

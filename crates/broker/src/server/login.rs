@@ -22,7 +22,7 @@ use norn_node::security::{
 use norn_protocol::frame::{FrameError, FrameReader};
 use tracing::debug;
 
-use super::replies::{send_one, Reply, Response, SendEnd};
+use super::replies::{Reply, Response, SendEnd, send_one};
 use crate::api::{self, Client, Context, FrameMemory};
 
 /// The longest wait for the peer to read a response. The deadline of the login is usually earlier.
@@ -176,10 +176,10 @@ impl Exchange<'_> {
                     return Err(LoginEnd::Failed);
                 }
             }
-            if memory.is_none() {
-                if let Some(len) = self.frames.large_len() {
-                    memory = Some(self.slot.reserve(len).await);
-                }
+            if memory.is_none()
+                && let Some(len) = self.frames.large_len()
+            {
+                memory = Some(self.slot.reserve(len).await);
             }
             if self.rd.read_buf(self.frames.buf()).await? == 0 {
                 return Err(LoginEnd::Closed);

@@ -64,6 +64,6 @@ mod response;
 mod write_buffer;
 mod writer;
 
-pub(crate) use acceptor::{listen, run_all, Acceptor};
+pub(crate) use acceptor::{Acceptor, listen, run_all};
 pub(crate) use admission::REQUEST_TIMEOUT as MEMORY_TIMEOUT;
 pub(crate) use replies::{Reply, Response};

@@ -3,12 +3,12 @@
 
 use std::{io, time::Duration};
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Instant},
     disk::File,
-    net::{WriteHalf, TLS_BUFFER_BYTES},
+    net::{TLS_BUFFER_BYTES, WriteHalf},
     select, task,
 };
 use norn_node::{

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 
 use super::{
     admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
-    connection::{ReadEnd, NEVER},
+    connection::{NEVER, ReadEnd},
 };
 use crate::api::{self, Client, Context};
 

@@ -5,7 +5,7 @@ use std::{future::Future, io, time::Duration};
 
 use bytes::Bytes;
 use norn_env::{budget::Budget, clock, disk::File, net::WriteHalf, select, task};
-use norn_node::budgets::{charged, Holdings};
+use norn_node::budgets::{Holdings, charged};
 use norn_partition::remote::Shortage;
 use norn_protocol::fetch::Part;
 

@@ -1,19 +1,19 @@
 //! The responses for administration tools agree with the broker's state: producers, topics in pages, the quorum, and
 //! elections.
 
-use crate::support::{run, run_on_real_disk, Client, Node};
+use crate::support::{Client, Node, run, run_on_real_disk};
 use kafka_protocol::messages::{
+    DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest, ElectLeadersRequest,
+    InitProducerIdRequest,
     describe_producers_request::TopicRequest as ProducersOf,
     describe_producers_response::ProducerState,
     describe_quorum_request::{PartitionData, TopicData},
     describe_topic_partitions_request::{Cursor, TopicRequest},
     elect_leaders_request::TopicPartitions,
-    DescribeProducersRequest, DescribeQuorumRequest, DescribeTopicPartitionsRequest, ElectLeadersRequest,
-    InitProducerIdRequest,
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
-    batch::{build_batch, BatchOptions, Record},
+    batch::{BatchOptions, Record, build_batch},
     client::topic_name,
     types::{ProducerEpoch, ProducerId, Sequence},
 };

@@ -6,10 +6,10 @@ use std::path::Path;
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
-        metadata_request::MetadataRequestTopic,
-        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         DescribeLogDirsRequest, FetchRequest, FindCoordinatorRequest, GroupId, HeartbeatRequest,
         MetadataRequest, OffsetCommitRequest, OffsetFetchRequest, ProduceRequest,
+        metadata_request::MetadataRequestTopic,
+        offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
     },
     protocol::Request,
 };
@@ -19,12 +19,12 @@ use norn_env::{
     testing::run_on_hanging_disk,
 };
 use norn_protocol::{
-    batch::{build_batch, BatchOptions, Record},
+    batch::{BatchOptions, Record, build_batch},
     client::{encode_request, topic_name},
 };
 
 use crate::support::{
-    batch, fetch_request, produce_request, run, str_bytes, Client, Node, FEW_OPEN_FILES, TIMEOUT,
+    Client, FEW_OPEN_FILES, Node, TIMEOUT, batch, fetch_request, produce_request, run, str_bytes,
 };
 
 const REQUEST_TIMED_OUT: i16 = 7;

@@ -3,13 +3,13 @@
 use std::{fmt::Debug, net::SocketAddr, path::Path};
 
 use kafka_protocol::messages::{
+    CreateTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, FetchRequest, InitProducerIdRequest,
+    MetadataResponse,
     create_topics_request::CreatableTopic,
     describe_quorum_request::{PartitionData, TopicData},
     describe_quorum_response::{self, ReplicaState},
     elect_leaders_response::PartitionResult,
     fetch_request::{FetchPartition, FetchTopic},
-    CreateTopicsRequest, DescribeQuorumRequest, ElectLeadersRequest, FetchRequest, InitProducerIdRequest,
-    MetadataResponse,
 };
 use norn_env::{
     clock,
@@ -23,7 +23,7 @@ use norn_protocol::{
     types::{ProducerEpoch, ProducerId, Sequence},
 };
 
-use crate::support::{batch, batch_with, fetch_request, Node, TIMEOUT};
+use crate::support::{Node, TIMEOUT, batch, batch_with, fetch_request};
 
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
@@ -296,9 +296,11 @@ fn a_broker_without_a_replica_says_at_once_that_it_does_not_lead() {
 }
 
 async fn describe_quorum(node: &Node) -> describe_quorum_response::PartitionData {
-    let request = DescribeQuorumRequest::default().with_topics(vec![TopicData::default()
-        .with_topic_name(topic_name("__cluster_metadata"))
-        .with_partitions(vec![PartitionData::default()])]);
+    let request = DescribeQuorumRequest::default().with_topics(vec![
+        TopicData::default()
+            .with_topic_name(topic_name("__cluster_metadata"))
+            .with_partitions(vec![PartitionData::default()]),
+    ]);
     node.connect().await.ask(2, &request).await.topics.remove(0).partitions.remove(0)
 }
 

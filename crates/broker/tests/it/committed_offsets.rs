@@ -4,15 +4,15 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::support::{batch, fetch_request, run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{Client, Node, TIMEOUT, batch, fetch_request, run, str_bytes};
 use kafka_protocol::messages::{
+    DeleteGroupsRequest, DeleteTopicsRequest, FetchRequest, FindCoordinatorRequest, GroupId,
+    ListGroupsRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetFetchResponse,
     delete_topics_request::DeleteTopicState,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
     offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic},
     offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics},
     offset_fetch_response::OffsetFetchResponseGroup,
-    DeleteGroupsRequest, DeleteTopicsRequest, FetchRequest, FindCoordinatorRequest, GroupId,
-    ListGroupsRequest, OffsetCommitRequest, OffsetDeleteRequest, OffsetFetchRequest, OffsetFetchResponse,
 };
 use norn_env::clock;
 use norn_protocol::client::topic_name;

@@ -6,11 +6,11 @@ use norn_env::{
 };
 
 use kafka_protocol::messages::{
-    delete_topics_request::DeleteTopicState, DeleteTopicsRequest, ProduceRequest,
+    DeleteTopicsRequest, ProduceRequest, delete_topics_request::DeleteTopicState,
 };
 use norn_protocol::client::topic_name;
 
-use crate::support::{batch, produce_request, Client, Node, TIMEOUT};
+use crate::support::{Client, Node, TIMEOUT, batch, produce_request};
 
 const REQUEST_TIMED_OUT: i16 = 7;
 const KAFKA_STORAGE_ERROR: i16 = 56;

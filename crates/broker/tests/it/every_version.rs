@@ -14,7 +14,7 @@ mod transactions;
 
 use std::collections::BTreeSet;
 
-use crate::support::{batch, run, str_bytes, Client, Node};
+use crate::support::{Client, Node, batch, run, str_bytes};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{

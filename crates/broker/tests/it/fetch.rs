@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::support::{batch, run, Client, Node};
+use crate::support::{Client, Node, batch, run};
 use kafka_protocol::messages::{
+    DeleteTopicsRequest, FetchRequest, FetchResponse,
     delete_topics_request::DeleteTopicState,
     fetch_request::{FetchPartition, FetchTopic},
-    DeleteTopicsRequest, FetchRequest, FetchResponse,
 };
 use norn_env::clock;
 use norn_protocol::client::topic_name;
@@ -177,10 +177,9 @@ fn a_waiting_fetch_returns_the_records_of_a_topic_created_meanwhile() {
         client.produce("new", 0, batch(&["a"])).await;
         let response = reader.receive::<FetchRequest>(12).await.unwrap();
         assert_eq!(errors(&response), [0, 0]);
-        assert!(response.responses[1].partitions[0]
-            .records
-            .as_ref()
-            .is_some_and(|records| !records.is_empty()));
+        assert!(
+            response.responses[1].partitions[0].records.as_ref().is_some_and(|records| !records.is_empty())
+        );
         assert!(clock::now() - began < AT_ONCE);
         node.stop().await;
     });

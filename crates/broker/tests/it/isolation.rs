@@ -3,26 +3,26 @@
 use std::{path::Path, time::Duration};
 
 use kafka_protocol::messages::{
+    AddPartitionsToTxnRequest, DescribeProducersRequest, EndTxnRequest, FetchRequest, FindCoordinatorRequest,
+    InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, ProducerId, TransactionalId,
+    WriteTxnMarkersRequest,
     add_partitions_to_txn_request::AddPartitionsToTxnTopic,
     describe_producers_request::TopicRequest,
     fetch_response::PartitionData,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
     write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
-    AddPartitionsToTxnRequest, DescribeProducersRequest, EndTxnRequest, FetchRequest, FindCoordinatorRequest,
-    InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, ProducerId, TransactionalId,
-    WriteTxnMarkersRequest,
 };
 use norn_env::clock;
 use norn_protocol::{
+    ErrorCode,
     batch::{BatchIter, BatchOptions},
     client::topic_name,
     types::{self, ProducerEpoch, Sequence},
-    ErrorCode,
 };
 
 use crate::support::{
-    batch, batch_with, fetch_request, produce_request, run, run_on_real_disk, str_bytes, Client, Node,
-    TIMEOUT,
+    Client, Node, TIMEOUT, batch, batch_with, fetch_request, produce_request, run, run_on_real_disk,
+    str_bytes,
 };
 
 const SETTINGS: &[(&str, &str)] =

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::Path};
 
 use futures::future::{join, join_all};
 use kafka_protocol::messages::{
-    update_features_request::FeatureUpdateKey, ListGroupsRequest, UpdateFeaturesRequest,
+    ListGroupsRequest, UpdateFeaturesRequest, update_features_request::FeatureUpdateKey,
 };
 use norn_broker::StartStep;
 use norn_config::Config;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::{
     cluster::{eventually, voters},
-    support::{batch, config, run, str_bytes, Client, Node, TIMEOUT},
+    support::{Client, Node, TIMEOUT, batch, config, run, str_bytes},
 };
 
 const OLD_BUILD: (&str, &str) = ("internal.feature.level.max", "7");

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::support::{batch, run_on_real_disk, Client, Node};
+use crate::support::{Client, Node, batch, run_on_real_disk};
 use kafka_protocol::messages::{
-    describe_log_dirs_response::DescribeLogDirsResult, ApiKey, DeleteTopicsRequest, DescribeLogDirsRequest,
-    ProduceResponse,
+    ApiKey, DeleteTopicsRequest, DescribeLogDirsRequest, ProduceResponse,
+    describe_log_dirs_response::DescribeLogDirsResult,
 };
 use norn_protocol::{client::topic_name, versions};
 

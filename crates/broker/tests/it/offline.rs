@@ -1,6 +1,6 @@
 //! Logs that cannot be opened or fail later: their metrics, and the clean-shutdown marker.
 
-use crate::support::{batch, Node, TIMEOUT};
+use crate::support::{Node, TIMEOUT, batch};
 use norn_env::{
     clock,
     disk::{Disk, Open},

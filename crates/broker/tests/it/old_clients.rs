@@ -8,15 +8,15 @@ use norn_env::{
     disk::{Disk, Open},
 };
 use norn_protocol::{
-    batch::{message_set::Format, BatchOptions},
+    batch::{BatchOptions, message_set::Format},
     compression::Compression,
     types::Offset,
 };
 
 use crate::support::{
-    batch, batch_with,
-    old_client::{messages, OldFetch, OldFetched},
-    produce_request, run, Client, Node, TIMEOUT,
+    Client, Node, TIMEOUT, batch, batch_with,
+    old_client::{OldFetch, OldFetched, messages},
+    produce_request, run,
 };
 
 const CORRUPT_MESSAGE: i16 = 2;

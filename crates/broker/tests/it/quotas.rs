@@ -9,9 +9,9 @@ use kafka_protocol::messages::{
     *,
 };
 use norn_env::clock;
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use crate::support::{batch, fetch_request, produce_request, run, str_bytes, Client, Node};
+use crate::support::{Client, Node, batch, fetch_request, produce_request, run, str_bytes};
 
 const MINUTE_MS: i32 = 60_000;
 
@@ -32,9 +32,9 @@ async fn set(node: &Node, key: &str, value: Option<f64>) {
 }
 
 async fn assert_silent(client: &mut Client) {
-    assert!(clock::timeout_at(clock::now() + Duration::from_millis(200), client.receive_frame())
-        .await
-        .is_err());
+    assert!(
+        clock::timeout_at(clock::now() + Duration::from_millis(200), client.receive_frame()).await.is_err()
+    );
 }
 
 #[test]

@@ -1,16 +1,16 @@
 //! The validation of records, compressed or not: which batches are rejected, with which errors, and which timestamps are
 //! corrected, so that lookups by timestamp find the records.
 
-use crate::support::{run, Client, Node};
+use crate::support::{Client, Node, run};
 use bytes::Bytes;
 use kafka_protocol::messages::{
+    ListOffsetsRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
     produce_response::PartitionProduceResponse,
-    ListOffsetsRequest,
 };
 use norn_env::clock;
 use norn_protocol::{
-    batch::{build_batch, Batch, BatchOptions, Record},
+    batch::{Batch, BatchOptions, Record, build_batch},
     client::topic_name,
     compression::Compression,
     types::{LeaderEpoch, Offset},

@@ -5,18 +5,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::support::{
-    batch, fetch_request as fetch, produce_request, run, run_on_real_disk, str_bytes, Client, Node,
+    Client, Node, batch, fetch_request as fetch, produce_request, run, run_on_real_disk, str_bytes,
 };
 use bytes::Bytes;
 use kafka_protocol::messages::{
+    DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest, FetchResponse, FindCoordinatorRequest, GroupId,
+    OffsetCommitRequest, ProduceRequest,
     delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic},
     delete_topics_request::DeleteTopicState,
     offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
-    DeleteRecordsRequest, DeleteTopicsRequest, FetchRequest, FetchResponse, FindCoordinatorRequest, GroupId,
-    OffsetCommitRequest, ProduceRequest,
 };
 use norn_env::clock;
-use norn_protocol::batch::{build_batch, BatchOptions, Record};
+use norn_protocol::batch::{BatchOptions, Record, build_batch};
 use norn_protocol::client::{encode_request, topic_name};
 
 const FETCH_SESSION_ID_NOT_FOUND: i16 = 70;

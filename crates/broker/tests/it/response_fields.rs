@@ -1,8 +1,11 @@
 //! Single fields of responses, and responses to rejected and very long requests about topics. They are equal to those of
 //! Kafka 4.3, except for intended differences.
 
-use crate::support::{run, str_bytes, Client, Node, FEW_OPEN_FILES, TIMEOUT};
+use crate::support::{Client, FEW_OPEN_FILES, Node, TIMEOUT, run, str_bytes};
 use kafka_protocol::messages::{
+    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeClusterRequest,
+    DescribeGroupsRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
+    LeaveGroupRequest, MetadataRequest,
     create_partitions_request::CreatePartitionsTopic,
     create_topics_request::CreatableTopic,
     delete_topics_request::DeleteTopicState,
@@ -10,9 +13,6 @@ use kafka_protocol::messages::{
     incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
     leave_group_request::MemberIdentity,
     metadata_request::MetadataRequestTopic,
-    CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, DescribeClusterRequest,
-    DescribeGroupsRequest, FindCoordinatorRequest, GroupId, IncrementalAlterConfigsRequest,
-    LeaveGroupRequest, MetadataRequest,
 };
 use norn_env::clock;
 use norn_protocol::client::topic_name;

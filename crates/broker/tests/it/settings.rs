@@ -2,12 +2,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::support::{batch, produce_request, run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{Client, Node, TIMEOUT, batch, produce_request, run, str_bytes};
 use kafka_protocol::messages::{
+    AlterConfigsRequest, ApiVersionsRequest, DescribeConfigsRequest, IncrementalAlterConfigsRequest,
     alter_configs_request, describe_configs_request::DescribeConfigsResource,
     describe_configs_response::DescribeConfigsResourceResult,
-    incremental_alter_configs_request as incremental, AlterConfigsRequest, ApiVersionsRequest,
-    DescribeConfigsRequest, IncrementalAlterConfigsRequest,
+    incremental_alter_configs_request as incremental,
 };
 use norn_env::clock;
 
@@ -194,8 +194,7 @@ fn an_unsupported_setting_can_only_be_set_to_its_default() {
             let (code, message) = set(&mut client, BROKER, broker, "num.io.threads", "9").await;
             // Of a topic it would be INVALID_CONFIG (KAFKA-13609).
             assert_eq!(code, INVALID_REQUEST);
-            let reason =
-                "num.io.threads cannot be changed: Norn sizes its threads when it starts; change the node's own settings, and restart it";
+            let reason = "num.io.threads cannot be changed: Norn sizes its threads when it starts; change the node's own settings, and restart it";
             assert_eq!(message.as_deref(), Some(reason));
             let fixed = set(&mut client, BROKER, broker, "node.id", "1").await;
             let reason = "Cannot update these configs dynamically: [node.id]";

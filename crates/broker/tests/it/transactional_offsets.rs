@@ -4,15 +4,15 @@ use std::path::Path;
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    offset_fetch_request::OffsetFetchRequestTopic,
-    txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
     AddOffsetsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
     OffsetFetchRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    offset_fetch_request::OffsetFetchRequestTopic,
+    txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
 };
 use norn_env::clock;
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{Client, Node, TIMEOUT, run, str_bytes};
 
 const SETTINGS: &[(&str, &str)] = &[("transaction.state.log.num.partitions", "1")];
 

@@ -7,9 +7,9 @@ use kafka_protocol::messages::{
     describe_configs_request::DescribeConfigsResource, describe_transactions_response::TransactionState, *,
 };
 use norn_env::clock;
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use crate::support::{run, str_bytes, Client, Node, TIMEOUT};
+use crate::support::{Client, Node, TIMEOUT, run, str_bytes};
 
 pub fn id(name: &str) -> TransactionalId {
     TransactionalId(str_bytes(name))

@@ -1,6 +1,6 @@
 //! Checks that the DescribeConfigs entries of a broker agree with its configuration layers.
 
-use super::{settings, Config, ConfigSource, Described, Overrides, UpdateMode};
+use super::{Config, ConfigSource, Described, Overrides, UpdateMode, settings};
 
 pub(super) fn check_described(all: &[Described], config: &Config, overrides: &Overrides) {
     assert!(all.is_sorted_by_key(|described| described.name), "the settings are sorted by name");

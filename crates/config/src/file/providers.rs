@@ -11,7 +11,7 @@ use norn_core::metadata::list;
 use regex_lite::Regex;
 
 use super::properties;
-use crate::{check_not_joined, is_secret, setting, Layer, Source};
+use crate::{Layer, Source, check_not_joined, is_secret, setting};
 
 const PROVIDERS: &str = "config.providers";
 const PREFIX: &str = "config.providers.";
@@ -155,7 +155,9 @@ impl Resolver<'_> {
     fn look_up(&mut self, provider: &str, reference: &str) -> Result<String, String> {
         let (path, key) = reference.split_once(':').unwrap_or(("", reference));
         match &self.providers[provider] {
-            Provider::Foreign => Err(format!("its placeholder needs {PREFIX}{provider}.class, but Norn runs no Java classes; it has {PACKAGE}{CLASSES}")),
+            Provider::Foreign => Err(format!(
+                "its placeholder needs {PREFIX}{provider}.class, but Norn runs no Java classes; it has {PACKAGE}{CLASSES}"
+            )),
             Provider::Environment { .. } if !path.is_empty() => Err(format!("use ${{{provider}:VARIABLE}}")),
             Provider::Environment { allowed_names } => {
                 if allowed_names.as_ref().is_some_and(|allowed| !allowed.is_match(key)) {

@@ -48,8 +48,14 @@ pub(super) const CLEANER: [ConfigDef; 11] = [
         Allowed::AtLeast(1),
         "Maximum bytes per second that all compaction passes on this broker read and write together.",
     )),
-    dynamic(with_default("log.cleaner.threads", Int, "1", Allowed::AtLeast(0), "Number of concurrent compaction passes."))
-        .without_effect("each data directory runs one pass for internal topics, and one for all others"),
+    dynamic(with_default(
+        "log.cleaner.threads",
+        Int,
+        "1",
+        Allowed::AtLeast(0),
+        "Number of concurrent compaction passes.",
+    ))
+    .without_effect("each data directory runs one pass for internal topics, and one for all others"),
     dynamic(with_default(
         "log.cleaner.delete.retention.ms",
         Long,

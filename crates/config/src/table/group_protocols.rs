@@ -62,7 +62,13 @@ pub(super) const CONSUMER: [ConfigDef; 10] = [
 ];
 
 pub(super) const SHARE: [ConfigDef; 23] = [
-    with_default("group.share.max.size", Int, "200", Allowed::Between(1, 1_000), "Maximum number of members in a share group."),
+    with_default(
+        "group.share.max.size",
+        Int,
+        "200",
+        Allowed::Between(1, 1_000),
+        "Maximum number of members in a share group.",
+    ),
     positive("group.share.max.share.sessions", "2000", "Maximum number of share sessions on this broker."),
     positive(
         "group.share.session.timeout.ms",
@@ -71,7 +77,11 @@ pub(super) const SHARE: [ConfigDef; 23] = [
     ),
     positive("group.share.min.session.timeout.ms", "45000", LOWEST),
     positive("group.share.max.session.timeout.ms", "60000", HIGHEST),
-    positive("group.share.heartbeat.interval.ms", "5000", "Interval between the heartbeats of a member of a share group."),
+    positive(
+        "group.share.heartbeat.interval.ms",
+        "5000",
+        "Interval between the heartbeats of a member of a share group.",
+    ),
     positive("group.share.min.heartbeat.interval.ms", "5000", LOWEST),
     positive("group.share.max.heartbeat.interval.ms", "15000", HIGHEST),
     positive(
@@ -81,10 +91,18 @@ pub(super) const SHARE: [ConfigDef; 23] = [
     ),
     positive("group.share.min.record.lock.duration.ms", "15000", LOWEST),
     positive("group.share.max.record.lock.duration.ms", "60000", HIGHEST),
-    deliveries("group.share.delivery.count.limit", "5", "Maximum number of delivery attempts for a record in a share group."),
+    deliveries(
+        "group.share.delivery.count.limit",
+        "5",
+        "Maximum number of delivery attempts for a record in a share group.",
+    ),
     deliveries("group.share.min.delivery.count.limit", "2", LOWEST),
     deliveries("group.share.max.delivery.count.limit", "10", HIGHEST),
-    locks("group.share.partition.max.record.locks", "2000", "Maximum number of in-flight records per partition for a share group."),
+    locks(
+        "group.share.partition.max.record.locks",
+        "2000",
+        "Maximum number of in-flight records per partition for a share group.",
+    ),
     locks("group.share.min.partition.max.record.locks", "100", LOWEST),
     locks("group.share.max.partition.max.record.locks", "4000", HIGHEST),
     positive(
@@ -111,7 +129,11 @@ pub(super) const SHARE: [ConfigDef; 23] = [
         Allowed::AtLeast(1),
         "min.insync.replicas of __share_group_state. By default 2 if the topic has at least 3 replicas; Kafka's default is 2.",
     ),
-    positive("share.coordinator.state.topic.segment.bytes", "104857600", "Segment size of __share_group_state."),
+    positive(
+        "share.coordinator.state.topic.segment.bytes",
+        "104857600",
+        "Segment size of __share_group_state.",
+    ),
     positive(
         "share.coordinator.write.timeout.ms",
         "5000",

@@ -35,7 +35,13 @@ pub(super) const OAUTH: [ConfigDef; 10] = [
         Allowed::Any,
         "The claim with the audience of a token, such as client_id for Amazon Cognito. Not a setting of Kafka.",
     ),
-    with_default("sasl.oauthbearer.sub.claim.name", String, "sub", Allowed::Any, "The claim with the name of the user."),
+    with_default(
+        "sasl.oauthbearer.sub.claim.name",
+        String,
+        "sub",
+        Allowed::Any,
+        "The claim with the name of the user.",
+    ),
     with_default(
         "sasl.oauthbearer.scope.claim.name",
         String,
@@ -87,7 +93,12 @@ pub(super) const HTTP_TLS: [ConfigDef; 8] = [
         Allowed::Any,
         "PEM, PKCS12 or JKS; the format is detected from the file's content. Not a setting of Kafka.",
     ),
-    nullable("http.ssl.keystore.password", Password, Allowed::Any, "Password of the HTTP port's key store. Not a setting of Kafka."),
+    nullable(
+        "http.ssl.keystore.password",
+        Password,
+        Allowed::Any,
+        "Password of the HTTP port's key store. Not a setting of Kafka.",
+    ),
     nullable(
         "http.ssl.key.password",
         Password,
@@ -115,7 +126,12 @@ pub(super) const HTTP_TLS: [ConfigDef; 8] = [
         Allowed::Any,
         "PEM, PKCS12 or JKS; the format is detected from the file's content. Not a setting of Kafka.",
     ),
-    nullable("http.ssl.truststore.password", Password, Allowed::Any, "Password of the HTTP port's trust store. Not a setting of Kafka."),
+    nullable(
+        "http.ssl.truststore.password",
+        Password,
+        Allowed::Any,
+        "Password of the HTTP port's trust store. Not a setting of Kafka.",
+    ),
 ];
 
 pub(super) const PROVIDERS: [ConfigDef; 1] = [with_default(

@@ -10,13 +10,8 @@ const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
 
 pub(super) const STORAGE: [ConfigDef; 10] = [
-    nullable(
-        "log.dirs",
-        List,
-        Allowed::Any,
-        "Data directories, one for each disk, separated by commas.",
-    )
-    .synonyms(&[synonym("log.dir", 1)]),
+    nullable("log.dirs", List, Allowed::Any, "Data directories, one for each disk, separated by commas.")
+        .synonyms(&[synonym("log.dir", 1)]),
     with_default(
         "log.dir",
         List,

@@ -21,8 +21,20 @@ pub(super) const FORMERLY_IGNORED: [&str; 7] = [
 ];
 
 pub(super) const STORE: [ConfigDef; 19] = [
-    dynamic(with_default("log.local.retention.bytes", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 uses retention.bytes.")),
-    dynamic(with_default("log.local.retention.ms", Long, "-2", Allowed::AtLeast(-2), "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 uses retention.ms.")),
+    dynamic(with_default(
+        "log.local.retention.bytes",
+        Long,
+        "-2",
+        Allowed::AtLeast(-2),
+        "Default of local.retention.bytes: how much of a tiered partition stays on the disks; -2 uses retention.bytes.",
+    )),
+    dynamic(with_default(
+        "log.local.retention.ms",
+        Long,
+        "-2",
+        Allowed::AtLeast(-2),
+        "Default of local.retention.ms: how long records of a tiered topic stay on the disks; -2 uses retention.ms.",
+    )),
     with_default(
         "remote.log.storage.system.enable",
         Boolean,

@@ -12,11 +12,32 @@ pub(super) const STORES: [ConfigDef; 14] = [
         Allowed::Any,
         "File with the private key and its certificates: PEM, PKCS12 or JKS. A change of its content takes effect within 5 s.",
     ),
-    with_default("ssl.keystore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The format is detected from the file's content."),
+    with_default(
+        "ssl.keystore.type",
+        String,
+        "JKS",
+        Allowed::Any,
+        "PEM, PKCS12 or JKS. The format is detected from the file's content.",
+    ),
     nullable("ssl.keystore.password", Password, Allowed::Any, "Password of the key store."),
-    nullable("ssl.key.password", Password, Allowed::Any, "Password of the private key, if it differs from the key store's password."),
-    nullable("ssl.keystore.key", Password, Allowed::Any, "The private key as PEM, in place of ssl.keystore.location."),
-    nullable("ssl.keystore.certificate.chain", Password, Allowed::Any, "The certificates of ssl.keystore.key as PEM."),
+    nullable(
+        "ssl.key.password",
+        Password,
+        Allowed::Any,
+        "Password of the private key, if it differs from the key store's password.",
+    ),
+    nullable(
+        "ssl.keystore.key",
+        Password,
+        Allowed::Any,
+        "The private key as PEM, in place of ssl.keystore.location.",
+    ),
+    nullable(
+        "ssl.keystore.certificate.chain",
+        Password,
+        Allowed::Any,
+        "The certificates of ssl.keystore.key as PEM.",
+    ),
     nullable(
         "ssl.truststore.location",
         String,
@@ -24,7 +45,13 @@ pub(super) const STORES: [ConfigDef; 14] = [
         "File with the trusted certificates: PEM, PKCS12 or JKS. A listener that asks for certificates \
          needs a trust store. A change of its content takes effect within 5 s.",
     ),
-    with_default("ssl.truststore.type", String, "JKS", Allowed::Any, "PEM, PKCS12 or JKS. The format is detected from the file's content."),
+    with_default(
+        "ssl.truststore.type",
+        String,
+        "JKS",
+        Allowed::Any,
+        "PEM, PKCS12 or JKS. The format is detected from the file's content.",
+    ),
     nullable("ssl.truststore.password", Password, Allowed::Any, "Password of the trust store."),
     nullable(
         "ssl.truststore.certificates",
@@ -78,7 +105,13 @@ pub(super) const HANDSHAKES: [ConfigDef; 5] = [
         Allowed::Any,
         "Rules that turn the subject of a certificate into the name of a user. DEFAULT keeps the whole subject.",
     ),
-    with_default("ssl.enabled.protocols", List, "TLSv1.2,TLSv1.3", Allowed::Any, "Versions of TLS. Older ones than TLSv1.2 are never used."),
+    with_default(
+        "ssl.enabled.protocols",
+        List,
+        "TLSv1.2,TLSv1.3",
+        Allowed::Any,
+        "Versions of TLS. Older ones than TLSv1.2 are never used.",
+    ),
     with_default(
         "ssl.cipher.suites",
         List,

@@ -46,9 +46,21 @@ pub(super) const TRANSACTIONS: [ConfigDef; 12] = [
         Allowed::AtLeast(1),
         "min.insync.replicas of __transaction_state. By default 2 if the topic has at least 3 replicas; Kafka's default is 2.",
     ),
-    with_default("transaction.state.log.segment.bytes", Int, "104857600", Allowed::AtLeast(1), "Segment size of __transaction_state."),
-    with_default("transaction.state.log.load.buffer.size", Int, "5242880", Allowed::AtLeast(1), "Bytes that a coordinator reads at once.")
-        .without_effect("a coordinator reads 1 MiB at once"),
+    with_default(
+        "transaction.state.log.segment.bytes",
+        Int,
+        "104857600",
+        Allowed::AtLeast(1),
+        "Segment size of __transaction_state.",
+    ),
+    with_default(
+        "transaction.state.log.load.buffer.size",
+        Int,
+        "5242880",
+        Allowed::AtLeast(1),
+        "Bytes that a coordinator reads at once.",
+    )
+    .without_effect("a coordinator reads 1 MiB at once"),
     with_default(
         "transaction.abort.timed.out.transaction.cleanup.interval.ms",
         Int,
@@ -73,8 +85,20 @@ pub(super) const TRANSACTIONS: [ConfigDef; 12] = [
         "Whether a leader asks the coordinator before it accepts the first batch of a transaction.",
     )
     .without_effect("leaders always ask, since transactions could hang otherwise"),
-    with_default("add.partitions.to.txn.retry.backoff.ms", Int, "20", Allowed::AtLeast(1), "Backoff before AddPartitionsToTxn is retried.")
-        .without_effect(NO_BACKOFF),
-    with_default("add.partitions.to.txn.retry.backoff.max.ms", Int, "100", Allowed::AtLeast(0), "Maximum total time for retrying AddPartitionsToTxn.")
-        .without_effect(NO_BACKOFF),
+    with_default(
+        "add.partitions.to.txn.retry.backoff.ms",
+        Int,
+        "20",
+        Allowed::AtLeast(1),
+        "Backoff before AddPartitionsToTxn is retried.",
+    )
+    .without_effect(NO_BACKOFF),
+    with_default(
+        "add.partitions.to.txn.retry.backoff.max.ms",
+        Int,
+        "100",
+        Allowed::AtLeast(0),
+        "Maximum total time for retrying AddPartitionsToTxn.",
+    )
+    .without_effect(NO_BACKOFF),
 ];

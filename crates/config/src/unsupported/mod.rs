@@ -6,7 +6,7 @@
 pub(super) mod names;
 mod security;
 
-use norn_core::metadata::{list, ConfigType};
+use norn_core::metadata::{ConfigType, list};
 
 use names::UNSUPPORTED;
 

@@ -2,7 +2,7 @@
 
 use norn_core::metadata::ConfigType::{Boolean, Class, Double, Int, List, Long, String};
 
-use super::{security, UnsupportedGroup};
+use super::{UnsupportedGroup, security};
 
 const TOKENS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn has no delegation tokens",

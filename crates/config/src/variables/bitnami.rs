@@ -12,14 +12,14 @@ use norn_core::metadata::list;
 use norn_env::text;
 
 use super::translation::{Given, Translation};
-use crate::identity::{has_role, CLUSTER_ID};
+use crate::SecurityProtocol;
+use crate::identity::{CLUSTER_ID, has_role};
 use crate::listener::parse_list;
 use crate::quorum::{self, VOTERS};
 use crate::sasl::{
     FIRST_PASSWORD, FIRST_USER, JAAS_CONFIG, JAAS_FILE, MECHANISMS, MORE_USERS, PACKAGE, PLAIN_MODULE,
 };
 use crate::tls::{KEY_STORE, TRUST_STORE};
-use crate::SecurityProtocol;
 
 pub(super) const PREFIX: &str = "KAFKA_CFG_";
 /// The image's directories for settings. It copies the first over the second.

@@ -34,11 +34,7 @@ pub(super) fn value_of(name: &str, text: &str) -> String {
     } else {
         may_contain_backslash(name) && has_lone_backslash(&joined, ESCAPED)
     };
-    if is_literal {
-        joined
-    } else {
-        unescaped
-    }
+    if is_literal { joined } else { unescaped }
 }
 
 /// Returns a warning if the variable `var` makes sense both literally and with escapes. It does not show the value.

@@ -10,7 +10,7 @@ use crate::identity::CLUSTER_ID;
 use crate::listener::parse_list;
 use crate::unsupported::unsupported;
 use crate::values::synonyms;
-use crate::{scoped, setting, settings, Layer, Source};
+use crate::{Layer, Source, scoped, setting, settings};
 
 /// Where the images expect key stores and the files with their passwords.
 const SECRETS: &str = "/etc/kafka/secrets";

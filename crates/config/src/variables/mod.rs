@@ -19,7 +19,7 @@ mod zookeeper;
 use std::collections::BTreeMap;
 
 use super::joined::is_for_security;
-use super::source::{env_of_property, Layer, Source};
+use super::source::{Layer, Source, env_of_property};
 use super::typed::Config;
 use super::unsupported::unsupported;
 use super::values::nearest;
@@ -127,11 +127,7 @@ pub fn review_overridden(config: &Config, layers: &[Layer]) -> Result<Vec<String
             ));
         }
     }
-    if errors.is_empty() {
-        Ok(warnings)
-    } else {
-        Err(errors)
-    }
+    if errors.is_empty() { Ok(warnings) } else { Err(errors) }
 }
 
 /// Returns whether the configuration has a value from the variable, which stands for the setting `name`.
@@ -179,10 +175,10 @@ fn setting_of(var: &str) -> Option<String> {
 }
 
 fn advice(config: &Config, name: &str) -> String {
-    if setting(name).is_none() {
-        if let Some(unsupported) = scoped::endings(name).chain([name]).find_map(unsupported) {
-            return format!("{}; unset the variable to start without it", unsupported.reason);
-        }
+    if setting(name).is_none()
+        && let Some(unsupported) = scoped::endings(name).chain([name]).find_map(unsupported)
+    {
+        return format!("{}; unset the variable to start without it", unsupported.reason);
     }
     if name == super::sasl::FIRST_USER {
         return "give a listener the protocol SASL_SSL or SASL_PLAINTEXT, or unset the variable to start without logins".to_owned();

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::list;
 
-use crate::listener::{parse_list, parse_protocol_map, Listener, SecurityProtocol};
+use crate::listener::{Listener, SecurityProtocol, parse_list, parse_protocol_map};
 use crate::scoped::{self, Scope};
 use crate::unsupported::{is_built_in, same_value, unsupported};
-use crate::{quorum, Config, Values};
+use crate::{Config, Values, quorum};
 
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
 

@@ -46,11 +46,7 @@ impl Translation<'_> {
     pub fn get(&self, var: &str) -> Result<Option<Given>, String> {
         let plain = |var: &str| {
             let given = Given::by(var, self.variables.get(var)?.trim_ascii());
-            if given.value.is_empty() {
-                None
-            } else {
-                Some(given)
-            }
+            if given.value.is_empty() { None } else { Some(given) }
         };
         match (plain(&format!("{var}_FILE")), plain(var)) {
             (Some(path), _) => self.content(&path).map(Some),

@@ -1,10 +1,10 @@
 //! Handles ZooKeeper-era settings that a node cannot simply ignore: its address, the timestamp limit, and `zookeeper.connect`.
 
 use super::translation::{Given, Translation};
+use crate::Endpoint;
 use crate::identity::node_id;
 use crate::listener::parse_list;
 use crate::quorum::{BOOTSTRAP_SERVERS, VOTERS};
-use crate::Endpoint;
 
 const DEFAULT_PORT: u16 = 9092;
 

@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{
     group::{AppendToken, Slot, TopicShapes, TransactionWrite},
     producer::{Predecessor, ProduceError},
@@ -26,9 +26,9 @@ use norn_partition::partition::{
     Acks, CoordinatorIncarnation, Origin, Partition, Produce, Produced, ReadySet,
 };
 use norn_protocol::{
+    ErrorCode,
     batch::Batch,
     types::{LeaderEpoch, Offset, PartitionIndex},
-    ErrorCode,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tracing::{debug, info, warn};

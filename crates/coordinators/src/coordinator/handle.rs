@@ -14,8 +14,8 @@ use norn_node::{
     status::SharedStatus,
 };
 use norn_protocol::{
-    types::{LeaderEpoch, PartitionIndex},
     ErrorCode,
+    types::{LeaderEpoch, PartitionIndex},
 };
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -109,8 +109,7 @@ impl<M: Machine> Coordinators<M> {
         let node = Some(self.controller.node());
         // A coordinator that has ended stays in the table for a moment.
         let is_running = |index: i32| running.get(&index).is_some_and(|handle| !handle.queue.is_closed());
-        let missing = topic.partitions().any(|(index, p)| p.leader == node && !is_running(index.0));
-        missing
+        topic.partitions().any(|(index, p)| p.leader == node && !is_running(index.0))
     }
 
     /// All coordinators on this broker, in the order of their partitions.

@@ -31,9 +31,9 @@ use norn_node::{
 };
 use norn_partition::partition::{CoordinatorIncarnation, Partition, ReadySet, View};
 use norn_protocol::{
-    batch::{BatchIter, Records, DECOMPRESSED_MAX},
-    types::{LeaderEpoch, Offset},
     ErrorCode,
+    batch::{BatchIter, DECOMPRESSED_MAX, Records},
+    types::{LeaderEpoch, Offset},
 };
 use tracing::{error, warn};
 

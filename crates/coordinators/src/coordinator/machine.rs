@@ -10,9 +10,9 @@ use norn_core::{
 use norn_env::clock::{self, Instant};
 use norn_node::observation::GroupObservation;
 use norn_protocol::{
-    batch::{build_batch, Batch, BatchHeader, BatchOptions, Record},
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
+    batch::{Batch, BatchHeader, BatchOptions, Record, build_batch},
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
 };
 
 /// The state of one partition of an internal topic, as a pure state machine.

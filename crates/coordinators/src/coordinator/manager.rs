@@ -15,12 +15,12 @@ use norn_node::{controller::Controller, status::SharedStatus};
 use norn_partition::partition::{
     CoordinatorIncarnation, Partition, PartitionService, PartitionTable, ReadySet,
 };
-use norn_protocol::{types::PartitionId, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionId};
 use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 use super::{
-    actor::{run, CoordinatorEnd, Setup},
+    actor::{CoordinatorEnd, Setup, run},
     handle::{CoordinatorHandle, CoordinatorTable, Coordinators},
     machine::Machine,
 };
@@ -147,8 +147,7 @@ impl<M: Machine> CoordinatorManager<M> {
     /// Whether an open partition of the topic has no coordinator. A change of that partition may allow one.
     fn lacks_coordinator(&self) -> bool {
         let table = self.partitions.borrow();
-        let missing = table.for_topic_named(M::TOPIC).any(|p| !self.running.contains_key(&p.index()));
-        missing
+        table.for_topic_named(M::TOPIC).any(|p| !self.running.contains_key(&p.index()))
     }
 
     fn start_missing(&mut self) {

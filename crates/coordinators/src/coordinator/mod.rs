@@ -8,6 +8,6 @@ mod load;
 mod machine;
 mod manager;
 
-pub use handle::{await_response, CoordinatorHandle, Coordinators};
-pub(crate) use machine::{batch_of, Effect, Machine, Milestone, Seat};
+pub use handle::{CoordinatorHandle, Coordinators, await_response};
+pub(crate) use machine::{Effect, Machine, Milestone, Seat, batch_of};
 pub use manager::CoordinatorManager;

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
 use norn_core::{
+    Millis,
     group::{
-        share::ShareEvent, Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record,
-        RemovalCause, Response, TopicChanges, TransactionWrite,
+        Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record, RemovalCause, Response,
+        TopicChanges, TransactionWrite, share::ShareEvent,
     },
     metadata::Image,
     state_limit::Growth,
-    Millis,
 };
 use norn_env::{
     clock::{self, Instant},
@@ -18,14 +18,14 @@ use norn_env::{
 };
 use norn_node::observation::{GroupObservation, Observation};
 use norn_protocol::{
+    ErrorCode,
     batch::{self, Batch, BatchHeader, BatchOptions},
     types::{Offset, Sequence},
-    ErrorCode,
 };
 use tracing::{debug, error, info, warn};
 
 use super::context::GroupContext;
-use crate::coordinator::{batch_of, Effect, Machine, Milestone, Seat};
+use crate::coordinator::{Effect, Machine, Milestone, Seat, batch_of};
 
 /// The internal topic that holds offsets and group metadata.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";

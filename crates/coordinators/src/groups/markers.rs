@@ -13,11 +13,11 @@ use norn_core::{
 };
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, PartitionIndex},
     ErrorCode,
+    types::{LeaderEpoch, PartitionIndex},
 };
 
-use crate::coordinator::{await_response, Coordinators};
+use crate::coordinator::{Coordinators, await_response};
 
 impl Coordinators<Coordinator> {
     /// Writes the marker of a transaction coordinator, if this broker leads the partition in `leader_epoch`.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use futures::FutureExt;
 use norn_core::{
     group::{
-        share::{Failures, PartitionKey, ShareAction, ShareEvent, StateChange},
         Coordinator, Event,
+        share::{Failures, PartitionKey, ShareAction, ShareEvent, StateChange},
     },
     share_state::{Fence, Request, ShareKey},
 };

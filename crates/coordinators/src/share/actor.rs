@@ -14,7 +14,7 @@ use std::sync::Arc;
 use norn_core::{
     metadata::GroupSettings,
     share::{
-        count, AckType, Acks, AcquireRequest, Change, Holder, Outcome, Restriction, SharePartition, Writes,
+        AckType, Acks, AcquireRequest, Change, Holder, Outcome, Restriction, SharePartition, Writes, count,
     },
     share_state::Version,
 };
@@ -27,8 +27,8 @@ use norn_env::{
     watched_task::WatchedTask,
 };
 use norn_node::observation::ShareObservation;
-use norn_partition::partition::{awaits_partition, ReadySet, View};
-use norn_protocol::{fetch::Part, types::Offset, ErrorCode};
+use norn_partition::partition::{ReadySet, View, awaits_partition};
+use norn_protocol::{ErrorCode, fetch::Part, types::Offset};
 use tokio::sync::mpsc;
 
 use super::{
@@ -38,7 +38,7 @@ use super::{
     message::{Acquire, Delivery, Message, Offer},
     reader::LocatedBatches,
     reads::Reads,
-    store::{Store, Stored, RETRY_PAUSE},
+    store::{RETRY_PAUSE, Store, Stored},
 };
 
 /// How long a former leader tries to store the acknowledgements that it has accepted. If it fails, their records are delivered
@@ -418,11 +418,7 @@ impl Actor {
 }
 
 fn readable_end(view: &View, settings: &GroupSettings) -> Offset {
-    if settings.share_read_committed {
-        view.last_stable
-    } else {
-        view.high_watermark
-    }
+    if settings.share_read_committed { view.last_stable } else { view.high_watermark }
 }
 
 async fn sleep_until(at: Option<Instant>) {

@@ -4,7 +4,7 @@ mod invariants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::share::{Holder, WriteNumber};
 use norn_env::clock::Instant;
 

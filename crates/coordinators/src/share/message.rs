@@ -8,7 +8,7 @@ use norn_core::{
 };
 use norn_env::{clock::Instant, disk::File};
 use norn_partition::partition::ReadySet;
-use norn_protocol::{fetch::Part, ErrorCode};
+use norn_protocol::{ErrorCode, fetch::Part};
 use tokio::sync::oneshot;
 
 pub(super) enum Message {

@@ -9,19 +9,19 @@ use std::sync::Arc;
 
 use norn_core::{
     producer::Aborted,
-    share::{count, Offsets, Plan, Span},
+    share::{Offsets, Plan, Span, count},
 };
 use norn_env::disk::File;
 use norn_log::ReadError;
 use norn_partition::{
     partition::View,
-    remote::{is_remote, OnMiss, Records},
+    remote::{OnMiss, Records, is_remote},
 };
 use norn_protocol::{
+    ErrorCode,
     batch::{BatchHeader, BatchIter},
     fetch::Part,
     types::{Offset, ProducerId},
-    ErrorCode,
 };
 
 use super::{
@@ -264,7 +264,7 @@ impl Reader {
 
     /// Returns a predicate that says whether one of these batches is aborted and must be skipped. The first batch contains
     /// `from`.
-    fn aborted(&self, all: &Aborted, from: Offset, batches: &[u8]) -> impl Fn(&BatchHeader) -> bool {
+    fn aborted(&self, all: &Aborted, from: Offset, batches: &[u8]) -> impl Fn(&BatchHeader) -> bool + use<> {
         let mut transactions: Vec<(ProducerId, Offset, Offset)> = vec![];
         if self.want.settings.share_read_committed && !all.is_empty() {
             let to =

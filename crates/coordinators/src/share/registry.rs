@@ -22,8 +22,8 @@ use norn_node::{
 };
 use norn_partition::{partition::Partition, remote::RemoteCache};
 use norn_protocol::{
-    types::{LeaderEpoch, PartitionIndex},
     ErrorCode,
+    types::{LeaderEpoch, PartitionIndex},
 };
 use tokio::sync::mpsc;
 use tracing::warn;

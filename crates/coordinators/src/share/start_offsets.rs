@@ -12,7 +12,7 @@ use norn_node::{controller::Controller, rpc::ShareRequests};
 use norn_protocol::ErrorCode;
 
 use crate::{
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{CoordinatorHandle, await_response},
     share::state::ShareStates,
 };
 

@@ -2,7 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{
     metadata::OffsetReset,
     share::SharePartition,
@@ -16,8 +16,8 @@ use norn_env::{
 use norn_node::observation::ShareStep;
 use norn_partition::partition::View;
 use norn_protocol::{
-    types::{LeaderEpoch, Offset},
     ErrorCode,
+    types::{LeaderEpoch, Offset},
 };
 use tracing::{error, info, warn};
 

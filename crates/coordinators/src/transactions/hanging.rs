@@ -15,11 +15,11 @@ use norn_env::{
 use norn_node::{controller::Controller, metrics::Metrics};
 use norn_partition::partition::{LeaderQuestion, Partition, PartitionTable};
 use norn_protocol::{
+    ErrorCode,
     batch::EndMarker,
     types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerEpoch},
-    ErrorCode,
 };
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tracing::{debug, error, warn};
 
 use super::search;

@@ -4,14 +4,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::FutureExt;
 use norn_core::{
+    Millis,
     group::AppendToken,
     metadata::Image,
     state_limit::Growth,
     txn::{
-        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TopicPartition, TxnConfig,
-        TRANSACTION_STATE_TOPIC,
+        Action, Coordinator, Event, Loader, Marker, Note, Record, Response, State, TRANSACTION_STATE_TOPIC,
+        TopicPartition, TxnConfig,
     },
-    Millis,
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::{
@@ -19,14 +19,14 @@ use norn_node::{
     metrics::{GaugeShare, Metrics},
 };
 use norn_protocol::{
+    ErrorCode,
     batch::{self, BatchHeader, BatchOptions},
     types::{Offset, PartitionIndex},
-    ErrorCode,
 };
 use tracing::{debug, error, info};
 
 use super::{markers::write_markers, producer_ids::ProducerIds};
-use crate::coordinator::{batch_of, Effect, Machine, Milestone, Seat};
+use crate::coordinator::{Effect, Machine, Milestone, Seat, batch_of};
 
 /// How long a coordinator waits for a producer id. It asks again if it still needs one.
 const PRODUCER_ID_TIMEOUT: Duration = Duration::from_secs(5);

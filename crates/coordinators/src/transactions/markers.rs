@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, stream::FuturesUnordered};
 use norn_core::{
     health::Partitions,
     metadata::Image,
@@ -24,7 +24,7 @@ use norn_node::{
     metrics::{GaugeShare, TxnCoordinatorMetrics},
     rpc::{Question, Target, WriteMarkers},
 };
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use tokio::sync::watch;
 use tracing::{debug, warn};
 

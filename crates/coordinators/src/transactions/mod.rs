@@ -8,7 +8,7 @@ mod producer_ids;
 mod search;
 mod service;
 
-pub use hanging::{end_locally, HangingTransactions};
+pub use hanging::{HangingTransactions, end_locally};
 pub use machine::{TxnContext, TxnMachine};
 pub use producer_ids::ProducerIds;
 pub use service::TxnCoordinators;

@@ -14,7 +14,7 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_node::{controller::Controller, queue};
-use norn_protocol::{types::ProducerId, ErrorCode};
+use norn_protocol::{ErrorCode, types::ProducerId};
 use tokio::sync::{mpsc, oneshot};
 use tracing::{debug, warn};
 

@@ -2,16 +2,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use futures::{stream::FuturesUnordered, StreamExt};
-use norn_core::txn::{TxnCoordinatorState, TRANSACTION_STATE_TOPIC};
+use futures::{StreamExt, stream::FuturesUnordered};
+use norn_core::txn::{TRANSACTION_STATE_TOPIC, TxnCoordinatorState};
 use norn_env::clock::Instant;
 use norn_node::{
     controller::Controller,
     rpc::{FindOpen, Question},
 };
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, PartitionIndex, ProducerEpoch, ProducerId},
 };
 
 /// Asks what the producer's coordinator knows of its transactions in the partition. The producer counts as unknown only if each

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::join_all, stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use norn_core::txn::{
     Event, Marker, Producer, Request, Response, TopicPartition, TxnCoordinatorState, TxnReply,
 };
@@ -11,13 +11,13 @@ use norn_env::clock::Instant;
 use norn_node::{
     controller::Controller,
     rpc::{
-        self, topic_id, FindOpen, Handler, Question, Target, TxnCall, TxnCallResponse, Verify, WriteMarkers,
+        self, FindOpen, Handler, Question, Target, TxnCall, TxnCallResponse, Verify, WriteMarkers, topic_id,
     },
 };
 use norn_partition::partition::{LeaderQuestion, Partition, PartitionTable};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId},
 };
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
@@ -25,7 +25,7 @@ use tracing::warn;
 
 use super::machine::TxnMachine;
 use crate::{
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    coordinator::{CoordinatorHandle, Coordinators, await_response},
     groups::OFFSETS_TOPIC,
 };
 

@@ -15,10 +15,10 @@ mod principal;
 mod tests;
 
 pub use agreement::{Agreement, Authorization, RegisteredAuthorization};
-pub use binding::{Acl, InvalidAcl, Resource, CLUSTER_NAME, TEXT_BYTES_MAX, WILDCARD};
+pub use binding::{Acl, CLUSTER_NAME, InvalidAcl, Resource, TEXT_BYTES_MAX, WILDCARD};
 pub use check::{AclResponse, Command, Explanation, Question, Reason};
 pub use filter::{Filter, PatternFilter};
-pub use index::{Acls, ACLS_MAX};
-pub use kinds::{Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_REQUESTED};
-pub use policy::{Caller, Decision, Mode, Policy, MODE_SETTING};
+pub use index::{ACLS_MAX, Acls};
+pub use kinds::{OPERATIONS_NOT_REQUESTED, Operation, PatternType, Permission, ResourceType};
+pub use policy::{Caller, Decision, MODE_SETTING, Mode, Policy};
 pub use principal::Principal;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::binding::{Acl, Resource, WILDCARD};
-use super::index::{with_principal, Acls};
+use super::index::{Acls, with_principal};
 use super::kinds::{Operation, PatternType, Permission, ResourceType};
 use super::principal::Principal;
 
@@ -146,7 +146,7 @@ fn concerning<'a>(
     list: &'a [Arc<Acl>],
     caller: Caller<'_>,
     operation: Operation,
-) -> impl Iterator<Item = &'a Acl> {
+) -> impl Iterator<Item = &'a Acl> + use<'a> {
     let own = with_principal(list, caller.principal.as_str());
     let address = caller.address;
     let named = own.iter().chain(with_principal(list, ANY_USER)).map(|acl| &**acl);

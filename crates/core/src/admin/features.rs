@@ -127,15 +127,19 @@ mod tests {
             rejected(-1, UPGRADE),
             format!("{prefix} -1 for feature metadata.version. A feature version cannot be less than 0.")
         );
-        assert!(rejected(20, UPGRADE)
-            .contains("without setting the upgrade type to either safe or unsafe downgrade."));
+        assert!(
+            rejected(20, UPGRADE)
+                .contains("without setting the upgrade type to either safe or unsafe downgrade.")
+        );
         assert_eq!(
             rejected(20, SAFE_DOWNGRADE),
             "Unsupported metadata.version downgrade from 25 to 20. Refusing to perform the requested downgrade because \
              it might delete metadata information."
         );
-        assert!(rejected(20, UNSAFE_DOWNGRADE)
-            .ends_with("Unsafe metadata downgrade is not supported in this version."));
+        assert!(
+            rejected(20, UNSAFE_DOWNGRADE)
+                .ends_with("Unsafe metadata downgrade is not supported in this version.")
+        );
         assert!(rejected(25, 0).ends_with("The controller does not support the given upgrade type."));
     }
 

@@ -6,8 +6,8 @@ mod quotas;
 mod resources;
 mod scram;
 
-pub use features::{check_updates, features, Feature, FeatureUpdate, NORN_VERSION};
-pub use paging::{Pager, PARTITIONS_PER_PAGE_MAX};
-pub use quotas::{check_quota_filter, QuotaFilterError};
-pub use resources::{config_resource_types, ConfigResourceType};
-pub use scram::{described_users, UserError};
+pub use features::{Feature, FeatureUpdate, NORN_VERSION, check_updates, features};
+pub use paging::{PARTITIONS_PER_PAGE_MAX, Pager};
+pub use quotas::{QuotaFilterError, check_quota_filter};
+pub use resources::{ConfigResourceType, config_resource_types};
+pub use scram::{UserError, described_users};

@@ -60,11 +60,7 @@ pub fn check_quota_filter<'a>(
         }
         types.insert(entity);
     }
-    if types.contains("ip") && types.len() > 1 {
-        Err(QuotaFilterError::IpBesideOthers)
-    } else {
-        Ok(())
-    }
+    if types.contains("ip") && types.len() > 1 { Err(QuotaFilterError::IpBesideOthers) } else { Ok(()) }
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use norn_protocol::types::Offset;
 
-use super::horizon::{horizon, with_passed, Passed};
+use super::horizon::{Passed, horizon, with_passed};
 use crate::Millis;
 
 /// The urgency value that corresponds to a dirty ratio of 1.

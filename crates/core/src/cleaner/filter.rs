@@ -1,6 +1,6 @@
 //! The second phase of a compaction pass, which decides which records of each batch to keep.
 
-use norn_protocol::batch::{empty_batch, Batch, BatchHeader, KeyedRecord, RecordError};
+use norn_protocol::batch::{Batch, BatchHeader, KeyedRecord, RecordError, empty_batch};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::mapper::{Mapper, UnreadableBatch};

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use norn_protocol::batch::{scan_keys, Batch, BatchHeader, RecordError};
+use norn_protocol::batch::{Batch, BatchHeader, RecordError, scan_keys};
 use norn_protocol::types::{Offset, ProducerId};
 
 use super::key_map::KeyMap;

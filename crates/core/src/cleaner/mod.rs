@@ -18,7 +18,7 @@ mod producers;
 #[cfg(test)]
 mod tests;
 
-pub use due::{scan, CompactionScan, LogFacts, Plan, Rules, SegmentFacts, Work};
+pub use due::{CompactionScan, LogFacts, Plan, Rules, SegmentFacts, Work, scan};
 pub use filter::{Filter, Filtered};
 pub use horizon::Passed;
 pub use key_map::KeyMap;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use norn_protocol::batch::{build_batch, decode_records, Batch, BatchOptions, EndMarker, Record};
+use norn_protocol::batch::{Batch, BatchOptions, EndMarker, Record, build_batch, decode_records};
 use norn_protocol::compression::Compression;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use proptest::prelude::*;

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::NodeId;
 
 use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
-use crate::acl::{Acl, InvalidAcl, Mode, ACLS_MAX, MODE_SETTING};
+use crate::acl::{ACLS_MAX, Acl, InvalidAcl, MODE_SETTING, Mode};
 use crate::metadata::{Image, MirrorRecord, Record};
 
 /// The reason why the controller rejects a request that concerns ACLs.

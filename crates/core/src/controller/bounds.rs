@@ -10,7 +10,7 @@ use super::message::Registration;
 use crate::acl::Authorization;
 use crate::group::NAME_LEN_MAX;
 use crate::metadata::{
-    size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic, Broker, ConfigMap, Image,
+    Broker, ConfigMap, Image, size_of_group, size_of_partition, size_of_quota, size_of_setting, size_of_topic,
 };
 use crate::quota::Entity;
 
@@ -176,11 +176,7 @@ fn check_size(image: &Image, added: usize) -> Result<(), ControllerError> {
 }
 
 fn check_value(value: &str) -> Result<(), ControllerError> {
-    if value.len() > CONFIG_VALUE_BYTES_MAX {
-        Err(ControllerError::ConfigValueTooLong)
-    } else {
-        Ok(())
-    }
+    if value.len() > CONFIG_VALUE_BYTES_MAX { Err(ControllerError::ConfigValueTooLong) } else { Ok(()) }
 }
 
 fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), ControllerError> {
@@ -188,11 +184,7 @@ fn check_text(what: &'static str, text: &str, max: usize) -> Result<(), Controll
 }
 
 fn check_count(what: &'static str, count: usize, max: usize) -> Result<(), ControllerError> {
-    if count > max {
-        Err(ControllerError::TooLong { what, bytes: count, max })
-    } else {
-        Ok(())
-    }
+    if count > max { Err(ControllerError::TooLong { what, bytes: count, max }) } else { Ok(()) }
 }
 
 fn partitions(assignments: &[Vec<NodeId>]) -> usize {

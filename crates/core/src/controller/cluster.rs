@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::eligible::{elect_returned, overdue_elections, without_log};
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Response};
-use super::nodes::{clear_settings, NodeError};
+use super::nodes::{NodeError, clear_settings};
 use super::reach;
 use super::reassignment::complete_ready;
 use super::replication::{

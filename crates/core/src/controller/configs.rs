@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::NodeId;
 
 use super::acls::check_mode_change;
 use super::bounds;
@@ -13,13 +13,13 @@ use super::internal::protect_from_expiry;
 use super::message::{Failure, Response};
 use super::mirrors::protect_settings;
 use super::reassignment::complete_ready;
-use super::replication::{clear_eligible, FLUSH_MODE, MIN_INSYNC_REPLICAS};
-use super::{tiers, ControllerConfig, NO_CONFIGS};
+use super::replication::{FLUSH_MODE, MIN_INSYNC_REPLICAS, clear_eligible};
+use super::{ControllerConfig, NO_CONFIGS, tiers};
 use crate::acl::MODE_SETTING;
 use crate::metadata::{
-    bears_on_sync_intervals, check_sync_intervals, list, ConfigDef, ConfigError, ConfigLayers, ConfigMap,
-    ConfigResource, ConfigTable, ConfigType, GroupDefaults, Image, Record, TopicConfig, UpdateMode,
-    GROUP_CONFIGS, TOPIC_CONFIGS,
+    ConfigDef, ConfigError, ConfigLayers, ConfigMap, ConfigResource, ConfigTable, ConfigType, GROUP_CONFIGS,
+    GroupDefaults, Image, Record, TOPIC_CONFIGS, TopicConfig, UpdateMode, bears_on_sync_intervals,
+    check_sync_intervals, list,
 };
 use serde::{Deserialize, Serialize};
 

@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::error::ControllerError;
-use super::invariants::{self, assert_sound, Elections, Images};
+use super::invariants::{self, Elections, Images, assert_sound};
 use super::tiers;
-use crate::metadata::{put_record, Batch, Image, Record, State};
+use crate::metadata::{Batch, Image, Record, State, put_record};
 
 /// The maximum size of a batch in bytes, excluding the stored result of its request. It is below the size limit of a metadata log
 /// entry.

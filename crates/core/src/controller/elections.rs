@@ -13,7 +13,7 @@ use super::error::ControllerError;
 use super::message::{Action, Failure, Response};
 use super::reach;
 use super::replication::{change, min_insync_replicas, partition, record_of_change};
-use super::sessions::{ticks, Sessions};
+use super::sessions::{Sessions, ticks};
 use super::{ControllerConfig, Leadership};
 use crate::metadata::{ConfigLayers, Image, Partition, Record, TopicConfig};
 

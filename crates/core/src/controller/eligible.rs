@@ -141,11 +141,7 @@ pub(super) fn without_log(image: &Image, topic: TopicId, partition: &Partition, 
         return next;
     }
     let elected = reach::elect(image, topic, &next, |other| image.is_eligible(partition, other));
-    if elected.leader.is_some() {
-        elected
-    } else {
-        next
-    }
+    if elected.leader.is_some() { elected } else { next }
 }
 
 /// Returns the records that elect eligible replicas for the partitions that need not wait for a member of the ISR.

@@ -1,8 +1,8 @@
 //! Why the controller rejects a request. The texts are Kafka's where tools show them.
 
+use norn_protocol::ErrorCode;
 use norn_protocol::topic::TopicNameError;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
-use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::acls::AclError;
@@ -43,9 +43,13 @@ pub enum ControllerError {
     StaleRegistration { node: NodeId },
     #[error("broker {node} is running already: another process with this node.id responds")]
     DuplicateRegistration { node: NodeId },
-    #[error("node {node} has {replicas} replicas, so process.roles must contain broker: move them to other brokers first")]
+    #[error(
+        "node {node} has {replicas} replicas, so process.roles must contain broker: move them to other brokers first"
+    )]
     ControllerWithReplicas { node: NodeId, replicas: usize },
-    #[error("the cluster is at feature level {level}, which the build of broker {node} does not support: upgrade it")]
+    #[error(
+        "the cluster is at feature level {level}, which the build of broker {node} does not support: upgrade it"
+    )]
     UnsupportedFeatureLevel { node: NodeId, level: u16 },
     #[error(transparent)]
     Level(#[from] LevelTooLow),
@@ -182,9 +186,7 @@ pub enum ControllerError {
          bytes. Give that node more memory, or delete topics, settings, ACLs or users that are not needed."
     )]
     ImageExceedsMemory { bytes: usize, added: usize, node: NodeId, max: usize },
-    #[error(
-        "{QUOTA_ENTITIES_MAX} entities have quotas, which is the maximum. Use defaults, or delete some."
-    )]
+    #[error("{QUOTA_ENTITIES_MAX} entities have quotas, which is the maximum. Use defaults, or delete some.")]
     TooManyQuotas,
     #[error("The throttling quota has been exceeded.")]
     MutationQuota,

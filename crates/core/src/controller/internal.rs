@@ -2,7 +2,7 @@
 //! or lets its records expire, destroys that state. Unlike Kafka, Norn rejects such requests unless a setting allows them.
 
 use super::error::ControllerError;
-use crate::metadata::{is_internal, ConfigLayers, ConfigMap, FlushMode, Topic, TopicConfig};
+use crate::metadata::{ConfigLayers, ConfigMap, FlushMode, Topic, TopicConfig, is_internal};
 use crate::share_state::SHARE_STATE_TOPIC;
 use crate::txn::TRANSACTION_STATE_TOPIC;
 

@@ -11,7 +11,7 @@ mod tiers;
 
 use norn_protocol::types::PartitionId;
 
-use crate::metadata::{put_record, Batch, Image, Partition, Record};
+use crate::metadata::{Batch, Image, Partition, Record, put_record};
 pub(super) use images::Images;
 pub(super) use records::check_effect;
 pub(super) use requests::check_response;

@@ -1,15 +1,15 @@
 //! Writes the notes of mirrors: the incompatibilities that the operator has accepted, and facts that a mirror keeps about its
 //! topics.
 
-use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::TopicId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::bounds;
 use super::draft::Draft;
 use super::message::Failure;
-use crate::metadata::{Image, MirrorRecord, NoteKind, Record, Topic, NOTE_BYTES};
+use crate::metadata::{Image, MirrorRecord, NOTE_BYTES, NoteKind, Record, Topic};
 use crate::mirror::definition::one_line;
 use crate::mirror::losses;
 
@@ -30,9 +30,7 @@ pub enum NoteChange {
 enum NoteError {
     #[error("the mirror has been deleted")]
     Deleted,
-    #[error(
-        "topic {topic} exists here: delete it first, which loses the records that only this cluster has"
-    )]
+    #[error("topic {topic} exists here: delete it first, which loses the records that only this cluster has")]
     Exists { topic: String },
     #[error(
         "mirror {mirror} has no promoted and deleted topic {topic}: `norn mirror status {mirror}` lists \

@@ -1,9 +1,10 @@
 //! Creates, grows and configures the topics of mirrors, and lets promoted ones inherit this cluster's defaults.
 
-use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::TopicId;
 
-use super::configs::{topic_changes, ConfigChange, ConfigEdit, ConfigOp, Wanted};
+use super::ControllerConfig;
+use super::configs::{ConfigChange, ConfigEdit, ConfigOp, Wanted, topic_changes};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Request, Response};
@@ -11,9 +12,9 @@ use super::mirrors::{change_origin, copying, halt, with_origin};
 use super::mutations::{Meter, Mutations};
 use super::placement::Placement;
 use super::reassignment::complete_ready;
-use super::replication::{clear_eligible, MIN_INSYNC_REPLICAS};
+use super::replication::{MIN_INSYNC_REPLICAS, clear_eligible};
 use super::topics::{self, CreatableTopic, PartitionsToCreate};
-use super::ControllerConfig;
+use crate::Millis;
 use crate::metadata::{
     ConfigMap, ConfigResource, CopiedSettings, Image, MirrorRecord, MirrorStage, Mirrored, Record, State,
 };
@@ -21,7 +22,6 @@ use crate::mirror::defaults::Defaults;
 use crate::mirror::plan::TopicUpdate;
 use crate::mirror::settings::staying_brokers;
 use crate::mirror::topics::TopicChange;
-use crate::Millis;
 
 pub(super) fn change_topic(
     config: &ControllerConfig,
@@ -134,11 +134,7 @@ fn require_active_broker(image: &Image) -> Result<(), Failure> {
 /// Returns the source's replication factor, capped at the number of brokers, or -1 if the default is at least as high.
 fn replication_factor(config: &ControllerConfig, image: &Image, of_source: Option<usize>) -> i16 {
     let possible = i16::try_from(of_source.unwrap_or(0).min(staying_brokers(image))).unwrap_or(i16::MAX);
-    if possible > config.default_replication_factor {
-        possible
-    } else {
-        -1
-    }
+    if possible > config.default_replication_factor { possible } else { -1 }
 }
 
 fn edits(set: ConfigMap, unset: Vec<String>) -> Wanted {

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, ProducerId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -15,16 +15,16 @@ use super::message::{Failure, Response};
 use super::mirror_notes::{self, NoteChange};
 use super::mirror_topics::{self, change_topic};
 use super::mutations::Meter;
-use super::{bounds, ControllerConfig};
-use crate::acl::{Acl, Permission, ACLS_MAX};
+use super::{ControllerConfig, bounds};
+use crate::acl::{ACLS_MAX, Acl, Permission};
 use crate::metadata::{
     Exclusions, Image, Mirror, MirrorRecord, MirrorStage, Mirrored, Partition, Record, Topic,
 };
 use crate::mirror::defaults::Defaults;
-use crate::mirror::definition::{self, one_line, MirrorError, PRODUCER_ID_STEP};
+use crate::mirror::definition::{self, MirrorError, PRODUCER_ID_STEP, one_line};
 use crate::mirror::epochs::{self, EpochRaise};
 use crate::mirror::plan::TopicUpdate;
-use crate::mirror::topics::{TopicChange, COPIED_SETTINGS};
+use crate::mirror::topics::{COPIED_SETTINGS, TopicChange};
 
 /// The maximum number of steps by which the next producer id is advanced. Ids stay below 2^53, so that JavaScript numbers can
 /// represent them.

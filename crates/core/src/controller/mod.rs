@@ -42,14 +42,14 @@ use std::time::Duration;
 
 pub use acls::AclError;
 pub use bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
-pub use configs::{check_group_change, replacing, ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted};
+pub use configs::{ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted, check_group_change, replacing};
 pub use elections::Election;
 pub use error::ControllerError;
 pub use internal::INTERNAL_TOPICS_SETTING;
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
-    Action, CorrelationId, CreatedTopic, DiskReport, Event, Failure, IncomingRequest, IsrChange,
-    Registration, Request, RequestHeader, Response, SessionEvent, ITEMS_MAX, PROBE_TIMEOUT,
+    Action, CorrelationId, CreatedTopic, DiskReport, Event, Failure, ITEMS_MAX, IncomingRequest, IsrChange,
+    PROBE_TIMEOUT, Registration, Request, RequestHeader, Response, SessionEvent,
 };
 pub use mirror_notes::NoteChange;
 pub(crate) use mirror_topics::rehearse_updates;
@@ -61,10 +61,10 @@ pub(crate) use reach::{check_store_remains, lack_of_store};
 use reassignment::reassign;
 pub use reassignment::{PartitionMove, ReassignmentError};
 pub use sessions::SESSION_TICK;
-pub(crate) use tiers::superseding_records;
 pub use tiers::TierRequest;
-pub use topics::{CreatableTopic, PartitionsToCreate, PARTITIONS_MAX};
-pub use users::{check_user_name, CredentialError, UserChange, UserRequest};
+pub(crate) use tiers::superseding_records;
+pub use topics::{CreatableTopic, PARTITIONS_MAX, PartitionsToCreate};
+pub use users::{CredentialError, UserChange, UserRequest, check_user_name};
 
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;

@@ -3,8 +3,8 @@
 //! The task that asks for a step ([`crate::nodes`]) may have seen an older image, or belong to a former controller. So each step is
 //! checked here, and one that is outdated changes nothing.
 
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::draft::Draft;
@@ -12,7 +12,7 @@ use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::placement::Placement;
 use super::reach::{self, check_store_remains};
-use super::reassignment::{cancel_moves, records_of_move, PartitionMove};
+use super::reassignment::{PartitionMove, cancel_moves, records_of_move};
 use super::replication::partition;
 use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Partition, Record};
 use crate::nodes::{PartitionId, PlannedMove};
@@ -87,14 +87,18 @@ pub enum NodeError {
     TooFewBrokers { node: NodeId, topic: String, factor: usize, brokers: usize },
     #[error("node {node} is not removed: {reasons}")]
     Stranded { node: NodeId, reasons: String },
-    #[error("node {node} cannot leave, since no other voter would remain: make another node a voter with `norn node add`")]
+    #[error(
+        "node {node} cannot leave, since no other voter would remain: make another node a voter with `norn node add`"
+    )]
     LastVoter { node: NodeId },
     #[error(
         "node {node} cannot leave, since the voters {voters} would have no running majority: start or \
          remove {down} first, or add a voter"
     )]
     NoMajority { node: NodeId, voters: String, down: String },
-    #[error("broker {node} still has {replicas} replica(s): `norn node remove {node}` moves them, and then unregisters it")]
+    #[error(
+        "broker {node} still has {replicas} replica(s): `norn node remove {node}` moves them, and then unregisters it"
+    )]
     HasReplicas { node: NodeId, replicas: usize },
     #[error(
         "node {node} is a voter: `norn node remove {node}` removes it from the voters, and then \

@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
-use norn_protocol::types::{BrokerEpoch, NodeId, Offset, PartitionId, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, NodeId, Offset, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::bounds;

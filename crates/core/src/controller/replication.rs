@@ -14,7 +14,7 @@ use super::reach;
 use super::reassignment::handed_over;
 use super::sessions::{OfflineLog, Sessions};
 use crate::metadata::{
-    ConfigMap, ConfigResource, FlushMode, Image, Partition, PartitionEpoch, Record, Topic, KNOWN_MEMBER,
+    ConfigMap, ConfigResource, FlushMode, Image, KNOWN_MEMBER, Partition, PartitionEpoch, Record, Topic,
 };
 
 pub(super) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";

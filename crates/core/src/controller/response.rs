@@ -1,8 +1,8 @@
 //! The encoding of responses with tagged fields, for the outcomes in the metadata log and for forwarding between nodes.
 
 use bytes::Bytes;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, ProducerId, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, ProducerId, TopicId};
 use prost::Message;
 use uuid::Uuid;
 
@@ -109,15 +109,15 @@ impl Response {
     pub fn encode(&self) -> Bytes {
         let delay_ms = if let Response::Throttled { delay_ms, .. } = self { *delay_ms } else { 0 };
         let mut fields = ResponseFields { kind: Some(kind(self)), delay_ms };
-        if fields.encoded_len() > OUTCOME_BYTES_MAX {
-            if let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind {
-                for item in &mut items.items {
-                    if let Some(failure) = &mut item.failure {
-                        failure.message.clear();
-                    }
-                    if let Some(topic) = &mut item.topic {
-                        topic.configs.clear();
-                    }
+        if fields.encoded_len() > OUTCOME_BYTES_MAX
+            && let Some(Kind::Topics(items) | Kind::Items(items)) = &mut fields.kind
+        {
+            for item in &mut items.items {
+                if let Some(failure) = &mut item.failure {
+                    failure.message.clear();
+                }
+                if let Some(topic) = &mut item.topic {
+                    topic.configs.clear();
                 }
             }
         }

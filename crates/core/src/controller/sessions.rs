@@ -34,7 +34,7 @@ use std::time::Duration;
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::cluster;
-use super::eligible::{overdue_elections, Evidence};
+use super::eligible::{Evidence, overdue_elections};
 use super::error::ControllerError;
 use super::message::{Action, IncomingRequest, Registration, Request, Response, SessionEvent};
 use super::{ControllerConfig, Leadership, PendingResponse};

@@ -1,7 +1,7 @@
 //! Tiered storage in the controller: the commits of leaders, the store's identity, and topics that begin or cease to be tiered.
 
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -12,8 +12,8 @@ use super::message::{Failure, Response};
 use super::reach::ReachRequest;
 use super::replication::{min_insync_replicas, record_of_change};
 use crate::metadata::{
-    check_tier_change, is_internal, is_tiered, ConfigError, ConfigLayers, ConfigResource, FeatureLevel,
-    Image, Partition, Record, Tier, TierOwner, TierStore, Topic, TIERED_SETTING,
+    ConfigError, ConfigLayers, ConfigResource, FeatureLevel, Image, Partition, Record, TIERED_SETTING, Tier,
+    TierOwner, TierStore, Topic, check_tier_change, is_internal, is_tiered,
 };
 use crate::tier::{FencingToken, OwnerEpoch, TierChange, TierCommit};
 

@@ -16,10 +16,10 @@ use super::mutations::Meter;
 use super::nodes::NodeError;
 use super::placement::{Placement, TopicSpread};
 use super::reach::Excluded;
-use super::{tiers, ControllerConfig};
+use super::{ControllerConfig, tiers};
 use crate::metadata::{
-    check_sync_intervals, is_tiered, Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition,
-    Record, Tier, TopicConfig, TOPIC_CONFIGS,
+    Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition, Record, TOPIC_CONFIGS, Tier,
+    TopicConfig, check_sync_intervals, is_tiered,
 };
 use crate::mirror::Reservation;
 use serde::{Deserialize, Serialize};

@@ -1,12 +1,12 @@
 //! Restores a deleted topic. Either its purge or its restore is committed first, and the other one then has no effect.
 
-use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::TopicId;
 
 use super::draft::Draft;
 use super::message::{Failure, Response};
-use super::topics::{restore_topic, CreatableTopic};
-use super::{tiers, ControllerConfig};
+use super::topics::{CreatableTopic, restore_topic};
+use super::{ControllerConfig, tiers};
 use crate::metadata::Tier;
 
 /// Creates the topic, and cancels the deletion of `former` in the same entry.

@@ -3,10 +3,10 @@
 
 use norn_protocol::types::{NodeId, TopicId};
 
+use super::Corrupt;
 use super::metadata::{Metadata, Topic};
 use super::reader::Reader;
 use super::snapshot::{configs, registration};
-use super::Corrupt;
 use crate::metadata::ConfigResource;
 
 const VERSION: u16 = 1;

@@ -2,8 +2,8 @@
 
 use norn_protocol::types::Offset;
 
-use super::reader::Reader;
 use super::Corrupt;
+use super::reader::Reader;
 
 /// The first byte of a checkpoint.
 const CHECKPOINT: u8 = 1;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::topic::collision_key;
 use norn_protocol::types::{
-    format_uuid, BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId, format_uuid,
 };
 use uuid::Uuid;
 

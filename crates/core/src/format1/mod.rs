@@ -18,7 +18,7 @@ mod snapshot;
 mod tests;
 mod wal;
 
-pub use flushed::{checkpoint, clean_shutdown, is_checkpoint, Flushed};
+pub use flushed::{Flushed, checkpoint, clean_shutdown, is_checkpoint};
 pub use metadata::registered_id;
 pub use metadata::{Metadata, Node};
 pub use producers::producer_snapshot;

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
-use super::reader::Reader;
 use super::Corrupt;
-use crate::producer::{BatchSpan, ProducerEntry, ProducerTable};
+use super::reader::Reader;
 use crate::Millis;
+use crate::producer::{BatchSpan, ProducerEntry, ProducerTable};
 
 const VERSION: u16 = 2;
 

@@ -28,11 +28,7 @@ impl<'a> Reader<'a> {
 
     /// Fails if bytes are left.
     pub fn end(&self) -> Result<(), Corrupt> {
-        if self.0.is_empty() {
-            Ok(())
-        } else {
-            Err(Corrupt("it has trailing bytes"))
-        }
+        if self.0.is_empty() { Ok(()) } else { Err(Corrupt("it has trailing bytes")) }
     }
 
     pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], Corrupt> {
@@ -94,11 +90,7 @@ impl<'a> Reader<'a> {
         &mut self,
         value: impl FnOnce(&mut Self) -> Result<T, Corrupt>,
     ) -> Result<Option<T>, Corrupt> {
-        if self.bool()? {
-            value(self).map(Some)
-        } else {
-            Ok(None)
-        }
+        if self.bool()? { value(self).map(Some) } else { Ok(None) }
     }
 
     /// Reads a count and that number of items. Each item takes at least one byte, so the input size bounds the allocation.

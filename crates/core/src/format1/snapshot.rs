@@ -2,9 +2,9 @@
 
 use norn_protocol::types::{NodeId, TopicId};
 
+use super::Corrupt;
 use super::metadata::{Metadata, Registration, Topic};
 use super::reader::Reader;
-use super::Corrupt;
 use crate::metadata::{ConfigMap, ConfigResource};
 
 const VERSION: u16 = 1;

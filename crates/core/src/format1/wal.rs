@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::metadata::Metadata;
 use super::reader::Reader;
-use super::{commands, snapshot, Corrupt};
+use super::{Corrupt, commands, snapshot};
 
 /// The version of WAL records and of snapshot files.
 const VERSION: u8 = 1;

@@ -102,14 +102,14 @@ impl Appends {
     /// restore the state from before `failed`.
     pub(super) fn rebase_replacements(&mut self, failed: &Replaced) {
         for append in self.pending.values_mut() {
-            if let FollowUp::StaticMember { replaced, .. } = &mut append.follow_up {
-                if replaced.old_id == failed.new_id {
-                    replaced.old_id = failed.old_id.clone();
-                    replaced.leader = failed.leader.clone();
-                    replaced.protocols = failed.protocols.clone();
-                    replaced.session_timeout_ms = failed.session_timeout_ms;
-                    replaced.rebalance_timeout_ms = failed.rebalance_timeout_ms;
-                }
+            if let FollowUp::StaticMember { replaced, .. } = &mut append.follow_up
+                && replaced.old_id == failed.new_id
+            {
+                replaced.old_id = failed.old_id.clone();
+                replaced.leader = failed.leader.clone();
+                replaced.protocols = failed.protocols.clone();
+                replaced.session_timeout_ms = failed.session_timeout_ms;
+                replaced.rebalance_timeout_ms = failed.rebalance_timeout_ms;
             }
         }
     }
@@ -139,7 +139,7 @@ impl Appends {
     }
 
     /// All pending appends, as the coordinator is unloaded.
-    pub(super) fn drain(&mut self) -> impl Iterator<Item = PendingAppend> {
+    pub(super) fn drain(&mut self) -> impl Iterator<Item = PendingAppend> + use<> {
         std::mem::take(&mut self.pending).into_values()
     }
 }

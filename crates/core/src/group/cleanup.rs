@@ -21,7 +21,7 @@ use super::offsets;
 use super::records::{OffsetValue, Record};
 use super::share;
 use super::timers::Timer;
-use super::topics::{is_same, Partition};
+use super::topics::{Partition, is_same};
 
 /// Delay until a pass is repeated whose records could not be written.
 pub(super) const RETRY: Duration = Duration::from_secs(10);

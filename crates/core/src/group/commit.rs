@@ -15,9 +15,9 @@ use super::records::{OffsetValue, Record};
 use super::state::ClassicGroup;
 use super::topics::is_same;
 use super::transaction::TransactionWrite;
+use crate::Millis;
 use crate::producer::Ending;
 use crate::state_limit::Priority;
-use crate::Millis;
 
 impl StepContext<'_> {
     /// Handles OffsetCommit: from a member of the generation, or from any client while the group has no members.
@@ -160,7 +160,7 @@ impl StepContext<'_> {
     pub(super) fn delete_offsets(&mut self, groups: &mut Groups, slot: Slot, request: DeleteOffsetsRequest) {
         let group = match groups.get(&request.group_id) {
             None | Some(Group::Share(_)) => {
-                return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound)))
+                return self.reply(slot, Response::DeleteOffsets(Err(ErrorCode::GroupIdNotFound)));
             }
             Some(group) => group,
         };

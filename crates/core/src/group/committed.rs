@@ -66,8 +66,8 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::group::OffsetValue;
     use crate::Millis;
+    use crate::group::OffsetValue;
 
     const ID: TopicId = TopicId(Uuid::from_u128(1));
 

@@ -17,8 +17,8 @@ use super::records::Record;
 use super::subscribed::Subscribers;
 use super::timers::{Timer, Timers};
 use super::topics::Topics;
-use crate::metadata::GroupSettings;
 use crate::Millis;
+use crate::metadata::GroupSettings;
 
 /// Everything of the coordinator except its groups, so that a group can use it while it is borrowed.
 pub(super) struct StepContext<'a> {

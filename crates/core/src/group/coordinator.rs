@@ -190,7 +190,7 @@ fn join(groups: &mut Groups, slot: Slot, request: JoinRequest, ctx: &mut StepCon
         Some(Group::Classic(group)) => group,
         Some(Group::Consumer(group)) => return group.classic_join(slot, request, ctx),
         Some(Group::Share(_)) => {
-            return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol)
+            return ctx.reject_join(slot, request.member_id, ErrorCode::InconsistentGroupProtocol);
         }
         None => return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId),
     };

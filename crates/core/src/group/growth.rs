@@ -16,8 +16,8 @@ use super::footprint;
 use super::groups::Group;
 use super::share::{ShareEvent, ShareResponse};
 use super::topics::Topics;
-use crate::state_limit::{Growth, Priority};
 use crate::Millis;
+use crate::state_limit::{Growth, Priority};
 
 /// A larger new member gets none of the reserve, so that a few of them cannot use it up.
 const ORDINARY_MEMBER_BYTES_MAX: usize = 64 << 10;

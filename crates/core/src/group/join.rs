@@ -82,10 +82,10 @@ impl ClassicGroup {
         mut request: JoinRequest,
         ctx: &mut StepContext,
     ) {
-        if let State::PreparingRebalance(joining) = &mut self.state {
-            if let Some(initial) = &mut joining.initial {
-                initial.member_added = true;
-            }
+        if let State::PreparingRebalance(joining) = &mut self.state
+            && let Some(initial) = &mut joining.initial
+        {
+            initial.member_added = true;
         }
         let protocol_type = std::mem::replace(&mut request.protocol_type, no_member());
         self.add(Member::new(member_id.clone(), slot, request), protocol_type);
@@ -104,7 +104,7 @@ impl ClassicGroup {
             State::Stable => unchanged && !self.is_leader(&request.member_id),
             State::PreparingRebalance(_) => false,
             State::Empty | State::Dead => {
-                return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId)
+                return ctx.reject_join(slot, request.member_id, ErrorCode::UnknownMemberId);
             }
         };
         if keeps_generation {

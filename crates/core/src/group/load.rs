@@ -15,7 +15,7 @@ use super::cleanup_state::Cleanup;
 use super::config::GroupConfig;
 use super::consumer::ConsumerGroup;
 use super::context::StepContext;
-use super::coordinator::{add_pending, Coordinator};
+use super::coordinator::{Coordinator, add_pending};
 use super::groups::Group;
 use super::pending::PendingOffsets;
 use super::records::{ConsumerRecord, Record, RecordError};
@@ -145,10 +145,10 @@ impl Loader {
             }
         };
         // After a migration the group keeps its offsets. After a deletion it has none.
-        if let Some(group) = ended.filter(|group| !offsets.has_stored(group)) {
-            if groups.classic_mut(&group).is_some_and(|classic| classic.is_untouched()) {
-                groups.remove(&group);
-            }
+        if let Some(group) = ended.filter(|group| !offsets.has_stored(group))
+            && groups.classic_mut(&group).is_some_and(|classic| classic.is_untouched())
+        {
+            groups.remove(&group);
         }
     }
 

@@ -112,11 +112,7 @@ impl JoinRequest {
     }
 
     pub(super) fn rebalance_timeout_ms(&self) -> i32 {
-        if self.rebalance_timeout_ms < 0 {
-            self.session_timeout_ms
-        } else {
-            self.rebalance_timeout_ms
-        }
+        if self.rebalance_timeout_ms < 0 { self.session_timeout_ms } else { self.rebalance_timeout_ms }
     }
 
     pub(super) fn session_timeout(&self) -> Duration {

@@ -3,8 +3,8 @@
 //! Readers get only offsets that are committed in the log. Otherwise a consumer could continue from an offset that
 //! the log then loses, and that no later coordinator knows (KAFKA-15784).
 
-use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::footprint;
 use super::invariants::ENTRIES_MAX;
 use super::pending::PendingOffsets;
 use super::records::{CopyMark, OffsetValue, Record};
-use super::topics::{is_same, Partition};
+use super::topics::{Partition, is_same};
 use crate::reload::{same, same_entries};
 use crate::state_limit::{Growth, Priority};
 
@@ -53,10 +53,10 @@ impl Offsets {
                 let live = self.get(group, topic, *index);
                 let mut stored = loaded.get(group, topic, *index).cloned();
                 // A record without a topic id gets that of the existing topic, in memory only.
-                if let (Some(live), Some(stored)) = (live, &mut stored) {
-                    if stored.topic_id == TopicId::NONE {
-                        stored.topic_id = live.topic_id;
-                    }
+                if let (Some(live), Some(stored)) = (live, &mut stored)
+                    && stored.topic_id == TopicId::NONE
+                {
+                    stored.topic_id = live.topic_id;
                 }
                 same("a committed offset", (group, key), live, stored.as_ref())?;
             }

@@ -10,8 +10,8 @@ use super::load::Loader;
 use super::member::Member;
 use super::records::Record;
 use super::state::ClassicGroup;
-use crate::reload::{replay, same, Logged, Reload};
 use crate::Millis;
+use crate::reload::{Logged, Reload, replay, same};
 
 impl Reload for Coordinator {
     fn compare_with_log(&self, log: &[Logged], now: Instant) -> Result<(), String> {

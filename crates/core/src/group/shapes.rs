@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use imbl::ordmap::DiffItem;
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 use norn_protocol::TopicId;
 
 use crate::metadata::{Image, ImageDelta};

@@ -1,8 +1,8 @@
 //! Checks whether a change that a member requests fits into `max.message.bytes`. Records that result from accepted changes are
 //! written regardless of their size.
 
-use norn_protocol::batch::HEADER_LEN;
 use norn_protocol::ErrorCode;
+use norn_protocol::batch::HEADER_LEN;
 
 use super::action::Refusal;
 use super::config::GroupConfig;

@@ -17,8 +17,8 @@ use super::growth;
 use super::member::{Member, Members};
 use super::records::{GroupValue, MemberValue, OffsetValue, Record};
 use super::subscription::{self, CONSUMER_PROTOCOL};
-use crate::state_limit::Growth;
 use crate::Millis;
+use crate::state_limit::Growth;
 
 /// The state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -249,11 +249,7 @@ impl ClassicGroup {
                 return Err(ErrorCode::FencedInstanceId);
             }
         }
-        if self.members.contains(member_id) {
-            Ok(())
-        } else {
-            Err(ErrorCode::UnknownMemberId)
-        }
+        if self.members.contains(member_id) { Ok(()) } else { Err(ErrorCode::UnknownMemberId) }
     }
 
     /// Adds a member. The first one becomes the leader, and sets the group's protocol type.
@@ -276,10 +272,10 @@ impl ClassicGroup {
         self.pending_join.remove(member_id);
         self.pending_sync.remove(member_id);
         let member = self.members.remove(member_id)?;
-        if let Some(instance_id) = &member.instance_id {
-            if self.static_members.get(instance_id) == Some(&member.id) {
-                self.static_members.remove(instance_id);
-            }
+        if let Some(instance_id) = &member.instance_id
+            && self.static_members.get(instance_id) == Some(&member.id)
+        {
+            self.static_members.remove(instance_id);
         }
         if self.is_leader(member_id) {
             self.leader = self.members.iter().next().map(|member| member.id.clone());

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use imbl::ordmap::DiffItem;
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 
 use super::invariants::ENTRIES_MAX;
 use super::topics::Topics;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use norn_protocol::{PartitionIndex, TopicId};
 
 use super::records::OffsetValue;
+use crate::Millis;
 use crate::metadata::{ConfigMap, Image, RetentionDefaults};
 use crate::mirror::definition::PRODUCER_ID_STEP;
-use crate::Millis;
 
 /// A partition, by the name of its topic.
 pub(super) type Partition = (Arc<str>, PartitionIndex);

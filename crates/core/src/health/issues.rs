@@ -182,7 +182,9 @@ impl<'a> Facts<'a> {
                     )
                 }
                 node if node == self.node => {
-                    format!("this broker, {node}, is fenced: it leads no partitions until the controller hears from it")
+                    format!(
+                        "this broker, {node}, is fenced: it leads no partitions until the controller hears from it"
+                    )
                 }
                 node => format!(
                     "broker {node} is fenced: it has stopped, cannot reach the controller, or is still \

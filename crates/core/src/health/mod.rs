@@ -8,7 +8,7 @@ mod subject;
 mod tests;
 
 pub use issues::{Change, Facts, HealthIssues, Link};
-pub use stopping::{obstacles, Obstacle, Peers};
+pub use stopping::{Obstacle, Peers, obstacles};
 pub use subject::{HealthIssue, Subject, Visibility};
 
 /// The maximum number of partitions that a message names.

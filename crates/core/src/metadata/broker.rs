@@ -20,11 +20,7 @@ impl Endpoint {
     /// Returns `HOST:PORT`, as settings take it.
     pub fn address(&self) -> String {
         let Endpoint { host, port } = self;
-        if host.contains(':') {
-            format!("[{host}]:{port}")
-        } else {
-            format!("{host}:{port}")
-        }
+        if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
     }
 }
 

@@ -57,7 +57,7 @@ impl ConfigsImage {
     }
 
     /// The records of a snapshot that restore the settings of groups.
-    pub fn group_records(&self) -> impl Iterator<Item = Record> + Send {
+    pub fn group_records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         self.groups.clone().into_iter().flat_map(|(group, configs)| {
             let record = move |(name, value)| Record::GroupConfig {
                 group: group.to_string(),

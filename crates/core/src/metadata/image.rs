@@ -27,7 +27,7 @@ use super::size::Resize;
 use super::tiers::TiersImage;
 use super::topics::{Topic, TopicsImage};
 use super::users::Users;
-use crate::acl::{Acls, Agreement, Mode, MODE_SETTING};
+use crate::acl::{Acls, Agreement, MODE_SETTING, Mode};
 use crate::quota::Quotas;
 
 /// The cluster's metadata as of one entry of the metadata log.
@@ -234,7 +234,7 @@ impl Image {
     }
 
     /// The topics from this name on, by name.
-    pub fn topics_by_name_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> {
+    pub fn topics_by_name_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
         self.topics.sorted_by_name_from(name)
     }
 

@@ -14,8 +14,8 @@ use super::mirror_notes::{Exclusions, MirrorNotes, NoteKind};
 use super::record::Record;
 use super::size::Resize;
 use super::topics::Topic;
-use crate::acl::Acl;
 use crate::Millis;
+use crate::acl::Acl;
 
 /// The size of a record's ids, numbers and lengths, for the bound on the image.
 const FIXED_BYTES: usize = 64;

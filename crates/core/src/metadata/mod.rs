@@ -42,14 +42,14 @@ mod users;
 pub use apply::ApplyError;
 pub use broker::{Broker, Endpoint, FeatureRange};
 pub use config_def::{
-    list, mentions_secret, Allowed, ConfigDef, ConfigError, ConfigMap, ConfigTable, ConfigType, Synonym,
-    UpdateMode,
+    Allowed, ConfigDef, ConfigError, ConfigMap, ConfigTable, ConfigType, Synonym, UpdateMode, list,
+    mentions_secret,
 };
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use copied_settings::CopiedSettings;
 pub use delta::{ImageDelta, TopicDelta};
 pub use group_config::{
-    may_renew_locks, Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset,
+    Bounded, GroupDefaults, GroupSettings, MigrationPolicy, OffsetReset, may_renew_locks,
 };
 pub use group_config_table::GROUP_CONFIGS;
 pub use image::Image;
@@ -77,10 +77,10 @@ pub use sync_intervals::unkept as unkept_sync_interval;
 pub(crate) use sync_intervals::{
     bears_on_them as bears_on_sync_intervals, check_change as check_sync_intervals,
 };
+pub use tier_config::{TIERED_SETTING, TierConfig};
 pub(crate) use tier_config::{check_change as check_tier_change, is_tiered};
-pub use tier_config::{TierConfig, TIERED_SETTING};
 pub use tiers::{Tier, TierOwner, TierStore};
 pub use topic_config::{CleanupPolicy, FlushMode, TimestampSource, TopicConfig};
 pub use topic_config_table::TOPIC_CONFIGS;
-pub use topics::{is_internal, Topic};
+pub use topics::{Topic, is_internal};
 pub use users::{CredentialId, ScramCredential, ScramMechanism, Users};

@@ -152,11 +152,11 @@ impl Partition {
     pub(crate) fn without_log(&self, node: NodeId) -> Partition {
         let mut next = self.without(node);
         next.elr.remove(&node);
-        if next.isr.contains(&node) {
-            if let Some(other) = next.replicas.iter().find(|replica| next.elr.contains(replica)) {
-                next.isr = BTreeSet::from([*other]);
-                next.elr.remove(other);
-            }
+        if next.isr.contains(&node)
+            && let Some(other) = next.replicas.iter().find(|replica| next.elr.contains(replica))
+        {
+            next.isr = BTreeSet::from([*other]);
+            next.elr.remove(other);
         }
         next
     }

@@ -49,8 +49,11 @@ impl fmt::Display for MoveWait {
             MoveWait::Broker(node) => write!(f, "broker {node} is down, or its data directory has failed"),
             MoveWait::Copy(node) => write!(f, "broker {node} is still copying the records"),
             MoveWait::InSync { present, needed } => {
-                write!(f, "{present} replicas of the target are in sync, and {needed} must be: start the brokers of the others, or \
-                    remove them with `norn node remove`")
+                write!(
+                    f,
+                    "{present} replicas of the target are in sync, and {needed} must be: start the brokers of the others, or \
+                    remove them with `norn node remove`"
+                )
             }
             MoveWait::Handover => f.write_str("the leader is handing over its leadership"),
         }

@@ -12,7 +12,7 @@ use super::apply::ApplyError;
 use super::config_def::ConfigMap;
 use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
-use super::record::{put_record, records, Batch, ConfigResource, Record, RecordError, RequestId};
+use super::record::{Batch, ConfigResource, Record, RecordError, RequestId, put_record, records};
 use super::registrations::Registrations;
 use super::request_window::RequestWindow;
 use super::state::State;
@@ -57,7 +57,7 @@ impl State {
     }
 
     /// The records that make this state, in the order in which they apply, without the footer.
-    pub fn records(&self) -> impl Iterator<Item = Record> + Send {
+    pub fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         let state = self.clone();
         // The lists are built lazily, with the first record.
         std::iter::once_with(move || records_of(state)).flatten()
@@ -222,11 +222,7 @@ impl Restore {
 
     /// The state, if all chunks were read.
     pub fn finish(self) -> Result<State, RestoreError> {
-        if self.ended {
-            Ok(self.state)
-        } else {
-            Err(RestoreError::Inconsistent("the end is missing"))
-        }
+        if self.ended { Ok(self.state) } else { Err(RestoreError::Inconsistent("the end is missing")) }
     }
 }
 

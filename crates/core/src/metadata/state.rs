@@ -6,7 +6,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use super::apply::ApplyError;
 use super::broker::Broker;
 use super::image::Image;
-use super::record::{put_record, Batch, Record};
+use super::record::{Batch, Record, put_record};
 use super::request_window::RequestWindow;
 
 /// The replicated state. Equal on all nodes that have applied the same batches. Cheap to clone.

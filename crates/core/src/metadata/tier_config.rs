@@ -2,7 +2,7 @@
 
 use super::config_def::{ConfigError, ConfigMap};
 use super::config_layers::ConfigLayers;
-use super::topic_config::{unlimited, Typed};
+use super::topic_config::{Typed, unlimited};
 use crate::tier::Retention;
 
 /// The setting that makes a topic tiered. Brokers have no default for it.

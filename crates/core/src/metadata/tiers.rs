@@ -73,11 +73,7 @@ impl Tier {
 
     /// The log start that clients see. A topic may have deleted records before it was tiered, which only its logs know.
     pub fn log_start(&self, local_start: Offset) -> Offset {
-        if self.has_records() || self.is_outdated {
-            self.start
-        } else {
-            self.start.max(local_start)
-        }
+        if self.has_records() || self.is_outdated { self.start } else { self.start.max(local_start) }
     }
 }
 

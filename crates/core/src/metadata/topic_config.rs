@@ -2,12 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::config_def::{list, ConfigError, ConfigMap};
+use super::config_def::{ConfigError, ConfigMap, list};
 use super::config_layers::ConfigLayers;
 use super::sync_intervals;
 use super::tier_config::is_tiered;
 use super::topic_config_table::TOPIC_CONFIGS;
-use crate::throttle::{ThrottledReplicas, FOLLOWER_REPLICAS, LEADER_REPLICAS};
+use crate::throttle::{FOLLOWER_REPLICAS, LEADER_REPLICAS, ThrottledReplicas};
 
 /// When an append counts as durable (Norn's own; `flush.mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]

@@ -267,7 +267,14 @@ const DEFS: &[ConfigDef] = &[
         &[],
         "Allows remote.storage.enable=false for a tiered topic, which deletes its records in the remote storage.",
     ),
-    topic("remote.storage.enable", Boolean, "false", Any, &[], "Whether the topic is tiered: its records are copied to the remote storage."),
+    topic(
+        "remote.storage.enable",
+        Boolean,
+        "false",
+        Any,
+        &[],
+        "Whether the topic is tiered: its records are copied to the remote storage.",
+    ),
     topic(
         "retention.bytes",
         Long,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use norn_protocol::topic::{collision_key, TopicName};
+use norn_protocol::topic::{TopicName, collision_key};
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
@@ -17,7 +17,7 @@ use super::partition::{Partition, PartitionChange};
 use super::partition_summary::PartitionSummary;
 use super::size::{self, Resize};
 use super::tier_config::is_tiered;
-use super::tiers::{Tier, TIER_BYTES};
+use super::tiers::{TIER_BYTES, Tier};
 
 /// A topic.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -128,7 +128,7 @@ impl TopicsImage {
         self.ids.values().filter_map(|id| self.by_id.get(id))
     }
 
-    pub fn sorted_by_name_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> {
+    pub fn sorted_by_name_from(&self, name: &str) -> impl Iterator<Item = &Arc<Topic>> + use<'_> {
         self.ids.range(TopicName::from(name)..).filter_map(|(_, id)| self.by_id.get(id))
     }
 

@@ -131,7 +131,7 @@ impl Users {
     }
 
     /// The records of a snapshot. There are none without users, since a lower feature level does not know them.
-    pub(super) fn records(&self) -> impl Iterator<Item = Record> + Send {
+    pub(super) fn records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         let count = (self.created > 0).then_some(Record::CredentialCount { created: self.created });
         let credentials =
             self.credentials.clone().into_iter().map(|((user, mechanism), (serial, credential))| {

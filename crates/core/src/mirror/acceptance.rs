@@ -23,7 +23,9 @@ pub enum AcceptError {
     Unknown { mirror: String, name: String },
     #[error("{open}. Remove each cause, or repeat the command with each name, as in --accept {}", .open.example())]
     Promotion { open: Unaccepted },
-    #[error("{open}. Remove each cause, accept it with `norn mirror accept`, or pass --force to delete the mirror anyway")]
+    #[error(
+        "{open}. Remove each cause, accept it with `norn mirror accept`, or pass --force to delete the mirror anyway"
+    )]
     Deletion { open: Unaccepted },
     /// No broker sends this. It is part of the pinned encoding of version 0.6.
     #[error("the feature level is too low: raise it with `norn cluster upgrade`")]

@@ -8,9 +8,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::defaults::{Defaults, ALLOW_EVERYONE, AUTHORIZER};
+use super::defaults::{ALLOW_EVERYONE, AUTHORIZER, Defaults};
 use super::incompatibility::{Incompatibility, IncompatibilityKind};
-use crate::acl::{Acl, Operation, Permission, ResourceType, MODE_SETTING, WILDCARD};
+use crate::acl::{Acl, MODE_SETTING, Operation, Permission, ResourceType, WILDCARD};
 use crate::metadata::Image;
 
 fn covers(acl: &Acl, topics: &[&str]) -> bool {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use norn_protocol::batch::{
-    empty_batch, message_set, verify_crc, Batch, BatchError, BatchHeader, BatchIter, EndMarker, RecordError,
+    Batch, BatchError, BatchHeader, BatchIter, EndMarker, RecordError, empty_batch, message_set, verify_crc,
 };
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
@@ -99,7 +99,7 @@ pub fn convert(at: Position, fetched: &Fetched) -> Result<Converted, ConvertErro
             Err(error) => Err(error.into()),
             // Kafka takes the last stable offset before it reads, so newer batches may follow.
             Ok((header, _)) if out.next.end >= fetched.last_stable && header.base_offset >= out.next.end => {
-                break
+                break;
             }
             Ok((header, bytes)) => add(
                 &mut out,

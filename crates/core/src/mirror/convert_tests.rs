@@ -1,6 +1,6 @@
 use bytes::Bytes;
 use norn_protocol::batch::{
-    build_batch, decode_records, empty_batch, Batch, BatchOptions, EndMarker, Record,
+    Batch, BatchOptions, EndMarker, Record, build_batch, decode_records, empty_batch,
 };
 use norn_protocol::compression::Compression;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};

@@ -7,7 +7,7 @@
 use norn_protocol::types::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::acl::{Mode, MODE_SETTING};
+use crate::acl::{MODE_SETTING, Mode};
 use crate::metadata::{ConfigLayers, ConfigMap, Image, TOPIC_CONFIGS};
 
 pub(super) const AUTHORIZER: &str = "authorizer.class.name";

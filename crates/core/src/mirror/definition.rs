@@ -7,7 +7,7 @@ use norn_protocol::ErrorCode;
 use super::widening::{self, TopicPatterns};
 use crate::assignor::{Pattern, PatternError};
 use crate::controller::Failure;
-use crate::metadata::{is_internal, Exclusions, Image, Mirror, MirrorOptions};
+use crate::metadata::{Exclusions, Image, Mirror, MirrorOptions, is_internal};
 
 /// The maximum number of mirrors in a cluster. Each has its own tasks, connections and metric series.
 pub const MIRRORS_MAX: usize = 32;
@@ -49,7 +49,9 @@ pub enum MirrorError {
     Unknown { name: String },
     #[error("mirror {name} has no topic {topic}: `norn mirror status {name}` lists its topics")]
     UnknownTopic { name: String, topic: String },
-    #[error("mirror {name} still has topics, such as {first}: promote them first, with --force if the source is gone")]
+    #[error(
+        "mirror {name} still has topics, such as {first}: promote them first, with --force if the source is gone"
+    )]
     HasTopics { name: String, first: String },
     #[error(
         "topic {topic} has halted: {reason}. Accepting a difference does not end a halt. Promote this topic alone with --force, and then the others as planned, or delete it to have it copied again"
@@ -271,11 +273,7 @@ pub(crate) fn adds_topics(
 
 /// A pattern with groups counts as one alternative.
 fn alternatives(pattern: &str) -> Vec<&str> {
-    if pattern.contains('(') {
-        vec![pattern]
-    } else {
-        pattern.split('|').collect()
-    }
+    if pattern.contains('(') { vec![pattern] } else { pattern.split('|').collect() }
 }
 
 /// Whether the cluster may get this mirror.

@@ -12,7 +12,9 @@ use crate::group::LocalOffset;
 /// The way in which a group's own offset conflicts with its progress at the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Drift {
-    #[error("has its own offsets here, and has read further at the source, so it would repeat that work: delete or reset its offsets here")]
+    #[error(
+        "has its own offsets here, and has read further at the source, so it would repeat that work: delete or reset its offsets here"
+    )]
     Behind,
     #[error(
         "started consuming here before its offsets were copied, and is ahead of its offsets at the \

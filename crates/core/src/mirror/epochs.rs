@@ -152,11 +152,7 @@ impl Lineage {
     /// truncation.
     pub fn resumed_epoch(self, epoch: LeaderEpoch) -> LeaderEpoch {
         // The consumer may know of a promotion before its coordinator does.
-        if self.is_mirrored && epoch < promoted(self.current) {
-            epoch.min(self.current)
-        } else {
-            epoch
-        }
+        if self.is_mirrored && epoch < promoted(self.current) { epoch.min(self.current) } else { epoch }
     }
 }
 

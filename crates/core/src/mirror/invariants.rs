@@ -2,12 +2,12 @@
 
 use norn_protocol::types::Offset;
 
-use super::convert::{source_epoch, Position, Run};
+use super::convert::{Position, Run, source_epoch};
 use super::plan::TopicUpdate;
-use super::topics::{TopicChange, COPIED_SETTINGS, OPTIONAL_SETTINGS};
+use super::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS, TopicChange};
 use super::translation::SourceSettings;
-use crate::metadata::{Mirrored, Topic};
 use crate::Millis;
+use crate::metadata::{Mirrored, Topic};
 
 /// Checks that converted runs describe their batches, and that a later leader would read the position `next` from them.
 pub(super) fn check_runs(first: Offset, runs: &[Run], next: Position) {

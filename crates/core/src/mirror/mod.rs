@@ -32,7 +32,7 @@ mod reservation;
 mod widening;
 
 pub use convert::{
-    convert, skip_to, source_epoch, ConvertError, Converted, Fetched, Position, Run, MARKER_PRODUCER,
+    ConvertError, Converted, Fetched, MARKER_PRODUCER, Position, Run, convert, skip_to, source_epoch,
 };
 pub use divergence::{Continuity, SourceLog};
 pub use reservation::Reservation;

@@ -6,22 +6,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::TopicId;
 use serde::{Deserialize, Serialize};
 
 use super::defaults::Defaults;
 use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use super::settings::Following;
-use super::topics::{changes, found, Comparison, Listing, TopicChange};
+use super::topics::{Comparison, Listing, TopicChange, changes, found};
 use super::translation::SourceSettings;
-use crate::controller::{rehearse_updates, ControllerConfig, ControllerError, Failure};
+use crate::Millis;
+use crate::controller::{ControllerConfig, ControllerError, Failure, rehearse_updates};
 use crate::health::Partitions;
 use crate::metadata::{ConfigMap, CopiedSettings, Image, Topic};
-use crate::Millis;
 
-const UNGROWN: &str =
-    "cannot get the source's new partitions. Accepting this does not allow a planned promotion of the \
+const UNGROWN: &str = "cannot get the source's new partitions. Accepting this does not allow a planned promotion of the \
      topic. Promote this topic alone with --force, which leaves their records behind, or remove the cause";
 
 /// A change of a topic, with its replication factor and the origins of its settings.
@@ -115,8 +114,7 @@ impl Plan {
     /// Warns about topic names that differ only in case. On a case-insensitive file system the later topic stays offline, which
     /// the health report shows and which blocks its planned promotion.
     fn note_spellings(&mut self, image: &Image) {
-        const REMARK: &str =
-            "another topic's name differs only in case, which needs data directories on a case-sensitive \
+        const REMARK: &str = "another topic's name differs only in case, which needs data directories on a case-sensitive \
              file system";
         if self.new.is_empty() {
             return;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::invariants::check_note;
 use super::readiness::{Readiness, Wait};
 use super::topics::TopicChange;
-use crate::metadata::{Mirrored, Topic, TopicConfig};
 use crate::Millis;
+use crate::metadata::{Mirrored, Topic, TopicConfig};
 
 /// The maximum number of progress records for one topic within the usual interval between them.
 const NOTES_MAX: i64 = 60;

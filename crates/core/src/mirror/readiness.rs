@@ -14,7 +14,9 @@ const QUIET_MAX: Duration = Duration::from_secs(10);
 pub enum Wait {
     #[error("the source has not answered yet")]
     Unread,
-    #[error("it has {here} partitions here and {source_count} at the source. If this cluster rejects the others, remove the cause, or promote this topic alone with --force, which leaves their records behind")]
+    #[error(
+        "it has {here} partitions here and {source_count} at the source. If this cluster rejects the others, remove the cause, or promote this topic alone with --force, which leaves their records behind"
+    )]
     Partitions { here: usize, source_count: usize },
     #[error("partition {partition} has no responding leader here")]
     NoLeaderHere { partition: usize },

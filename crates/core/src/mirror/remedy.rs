@@ -1,8 +1,8 @@
 //! Decides how a mirror handles an error from its source. Halting a topic is final, so an error counts as permanent only if
 //! neither time nor a change of settings can fix it.
 
-use norn_protocol::types::Offset;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::Offset;
 
 use super::convert::ConvertError;
 
@@ -13,11 +13,9 @@ const GRANT: &str = "grant the mirror's user READ on the topic at the source";
 const LOGIN: &str = "correct the login in the mirror's file in mirror.config.dir";
 const ADDRESS: &str = "correct the mirror's addresses, or the source's advertised.listeners";
 const UPGRADE: &str = "upgrade the source, and raise its inter.broker.protocol.version";
-const REPAIR: &str =
-    "let another replica lead the partition at the source, or delete the records there up to the next intact batch";
+const REPAIR: &str = "let another replica lead the partition at the source, or delete the records there up to the next intact batch";
 const ASK_SOURCE: &str = "look for the cause in the log of that broker, or ask the source's provider";
-const OLD_RECORDS: &str =
-    "raise message.format.version there, and delete this copy once the old records are gone, so that the \
+const OLD_RECORDS: &str = "raise message.format.version there, and delete this copy once the old records are gone, so that the \
                            topic is copied again. To keep those records, move the topic with MirrorMaker";
 const OTHER_TOOL: &str =
     "name the topic in --exclude-topics, delete this copy, and move the topic with MirrorMaker";
@@ -120,11 +118,7 @@ impl Attempts {
             return remedy;
         }
         self.lasting_in_a_row = self.lasting_in_a_row.saturating_add(1);
-        if self.lasting_in_a_row < LASTING_ATTEMPTS {
-            Remedy::Retry
-        } else {
-            Remedy::Halt
-        }
+        if self.lasting_in_a_row < LASTING_ATTEMPTS { Remedy::Retry } else { Remedy::Halt }
     }
 }
 

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use super::definition::Selection;
-use crate::metadata::{is_internal, Image, Mirror};
+use crate::metadata::{Image, Mirror, is_internal};
 
 /// The names that one mirror may still copy.
 #[derive(Debug)]

@@ -5,12 +5,12 @@
 
 use norn_protocol::types::TopicId;
 
-use super::defaults::{has_value, Defaults};
+use super::defaults::{Defaults, has_value};
 use super::incompatibility::{Incompatibility, IncompatibilityKind};
 use super::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS};
-use super::translation::{SourceSettings, FLUSH_MODE, MIN_IN_SYNC, UNCLEAN_ELECTIONS};
+use super::translation::{FLUSH_MODE, MIN_IN_SYNC, SourceSettings, UNCLEAN_ELECTIONS};
 use crate::metadata::{
-    is_tiered, unkept_sync_interval, ConfigLayers, ConfigMap, CopiedSettings, Image, Topic, TIERED_SETTING,
+    ConfigLayers, ConfigMap, CopiedSettings, Image, TIERED_SETTING, Topic, is_tiered, unkept_sync_interval,
 };
 
 /// A mirrored topic, as it will be once it has adopted its source's settings.
@@ -157,11 +157,18 @@ impl<'a> Following<'a> {
                 .map_or_else(String::new, |here| format!(", so the copy has '{here}'"));
             of_setting(
                 name,
-                format!("topic {topic} has {name}={value} at the source, which Norn does not support{instead}. Change it at the source"),
+                format!(
+                    "topic {topic} has {name}={value} at the source, which Norn does not support{instead}. Change it at the source"
+                ),
             );
         }
         for Weakness { name, needed, effect } in self.weaknesses() {
-            of_setting(name, format!("topic {topic} {effect}. Once it exists here, run `norn topic config {topic} {name}={needed}`"));
+            of_setting(
+                name,
+                format!(
+                    "topic {topic} {effect}. Once it exists here, run `norn topic config {topic} {name}={needed}`"
+                ),
+            );
         }
         all
     }

@@ -6,7 +6,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::api::{Behind, MirrorStatus, TopicState, TopicStatus};
-use super::definition::{one_line, NamedServiceTopics};
+use super::definition::{NamedServiceTopics, one_line};
 use super::progress::Copied;
 use crate::health::Partitions;
 use crate::metadata::{Image, Mirror, MirrorStage, Mirrored, NoteKind, Topic};

@@ -7,8 +7,8 @@ use norn_protocol::types::{LeaderEpoch, NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::definition::Selection;
-use crate::metadata::{ConfigMap, Image, Topic};
 use crate::Millis;
+use crate::metadata::{ConfigMap, Image, Topic};
 
 /// The settings that decide which records a topic has. Their effective values are copied, since the source's defaults may differ.
 pub const COPIED_SETTINGS: [&str; 11] = [

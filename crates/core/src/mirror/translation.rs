@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::topics::{COPIED_SETTINGS, OPTIONAL_SETTINGS};
-use crate::metadata::{list, Allowed, ConfigDef, ConfigMap, ConfigType, TIERED_SETTING, TOPIC_CONFIGS};
+use crate::metadata::{Allowed, ConfigDef, ConfigMap, ConfigType, TIERED_SETTING, TOPIC_CONFIGS, list};
 
 pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 pub(super) const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";

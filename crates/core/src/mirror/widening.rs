@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use norn_protocol::topic::NAME_LENGTH_MAX;
-use regex_automata::dfa::{dense, Automaton, StartKind};
+use regex_automata::dfa::{Automaton, StartKind, dense};
 use regex_automata::util::primitives::StateID;
 use regex_automata::util::{start, syntax};
 use regex_automata::{Anchored, MatchKind};

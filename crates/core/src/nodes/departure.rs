@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use norn_protocol::types::NodeId;
 
 use super::{
+    Roster,
     layout::Layout,
     listed,
-    planner::{plan, Objective},
+    planner::{Objective, plan},
     status::obstacles,
     usage::Usage,
-    Roster,
 };
-use crate::controller::{check_remaining_brokers, check_store_remains, NodeError, NodeRequest};
+use crate::controller::{NodeError, NodeRequest, check_remaining_brokers, check_store_remains};
 use crate::metadata::{Departure, Image};
 
 /// The next step of one node's removal. Each may be repeated.

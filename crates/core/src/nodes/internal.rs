@@ -48,6 +48,9 @@ impl InternalFactors {
 impl std::fmt::Display for ShortTopic {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let ShortTopic { name, wanted, .. } = self;
-        write!(f, "{name} has fewer replicas than the {wanted} that the cluster could give it: `norn cluster balance` adds them")
+        write!(
+            f,
+            "{name} has fewer replicas than the {wanted} that the cluster could give it: `norn cluster balance` adds them"
+        )
     }
 }

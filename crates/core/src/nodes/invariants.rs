@@ -2,10 +2,10 @@
 
 use norn_protocol::types::NodeId;
 
+use super::MOVES_PER_BROKER;
 use super::layout::{Layout, Mobility, Placed, Role};
 use super::loads::{Effect, Loads};
 use super::planner::{PlannedMove, Stranded};
-use super::MOVES_PER_BROKER;
 use crate::metadata::{Image, MoveWait, ReplicaCount};
 
 /// The maximum number of partitions of a plan that is checked.

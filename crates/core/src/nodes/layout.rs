@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 
-use super::usage::{Space, Usage};
 use super::InternalFactors;
+use super::usage::{Space, Usage};
 use crate::metadata::{Broker, Image, StoreReach};
 
 /// A broker's role in a plan.

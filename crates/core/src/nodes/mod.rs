@@ -25,11 +25,11 @@ use norn_protocol::types::NodeId;
 pub use norn_protocol::types::PartitionId;
 
 pub use api::{Command, MoveStatus, NodeState, NodeStatus, NodesResponse};
-pub use departure::{check_removal, next_steps, unmet_defaults, DefaultFactor, Step};
+pub use departure::{DefaultFactor, Step, check_removal, next_steps, unmet_defaults};
 pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
-pub use mover::{Mover, MOVES_PER_BROKER};
-pub use planner::{plan, plan_growth, Objective, Plan, PlannedMove};
+pub use mover::{MOVES_PER_BROKER, Mover};
+pub use planner::{Objective, Plan, PlannedMove, plan, plan_growth};
 pub(crate) use promotion::bootstraps_alone;
 pub use promotion::check_promotion;
 pub use status::{blocked_removals, describe, describe_plan_for, obstacles};

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::NodeId;
 
-use super::planner::{Plan, PlannedMove};
 use super::PartitionId;
+use super::planner::{Plan, PlannedMove};
 use crate::controller::NodeRequest;
 use crate::metadata::{Balance, Broker, Image, MoveWait, StoreReach};
 

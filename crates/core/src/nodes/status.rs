@@ -6,8 +6,8 @@ use norn_protocol::types::NodeId;
 
 use super::api::{MoveStatus, NodeState, NodeStatus, NodesResponse};
 use super::departure::check_remaining_voters;
-use super::planner::{plan, Objective, Obstacle, Plan, PlannedMove};
-use super::{layout::Layout, usage::Usage, Roster};
+use super::planner::{Objective, Obstacle, Plan, PlannedMove, plan};
+use super::{Roster, layout::Layout, usage::Usage};
 use crate::controller::{check_store_remains, lack_of_store};
 use crate::health::Partitions;
 use crate::metadata::{Departure, Endpoint, Image, MoveWait, Partition, StoreReach};

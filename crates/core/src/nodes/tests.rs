@@ -8,7 +8,7 @@ use uuid::Uuid;
 
 use super::layout::{Host, Mobility, Placed, Role};
 use super::planner::Obstacle;
-use super::{plan, plan_growth, Command, Layout, Objective, Plan, Space};
+use super::{Command, Layout, Objective, Plan, Space, plan, plan_growth};
 
 const DISK: u64 = 10_000;
 

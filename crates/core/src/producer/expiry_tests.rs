@@ -3,7 +3,7 @@
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
 
 use super::expiry::SHORT_EXPIRATION_MS;
-use super::tests::{append, batch, NOW};
+use super::tests::{NOW, append, batch};
 use super::transaction_tests::{self, marker, write};
 use super::{Cause, Ending, MarkerVerdict, Markers, ProducerTable, Verdict, Verified};
 use crate::Millis;

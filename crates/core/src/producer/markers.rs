@@ -18,13 +18,13 @@
 
 use std::collections::BTreeMap;
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::EndMarker;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId};
-use norn_protocol::ErrorCode;
 
 use super::expiry::SHORT_EXPIRATION_MS;
 use super::table::ProducerTable;
-use crate::{txn, Millis};
+use crate::{Millis, txn};
 
 /// How long a marker is remembered: far longer than any call between nodes lasts.
 const REMEMBERED_MS: i64 = 3_600_000;

@@ -42,6 +42,6 @@ pub use rewind::Rewind;
 pub use snapshot::SnapshotError;
 pub use stored::{StoredProducers, Trust};
 pub use suspects::{Fate, Suspect, Suspects, Suspicion};
-pub use table::{ProducerState, ProducerTable, Rollback, Verdict, BATCHES_KEPT, PRODUCER_BYTES};
+pub use table::{BATCHES_KEPT, PRODUCER_BYTES, ProducerState, ProducerTable, Rollback, Verdict};
 pub use transactions::{OpenTransaction, Transactions, Unread};
 pub use verification::{Unverified, Verified};

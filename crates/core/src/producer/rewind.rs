@@ -11,7 +11,7 @@ use norn_protocol::batch::{BatchIter, EndMarker};
 use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
 use super::entry::ProducerEntry;
-use super::table::{ProducerTable, BATCHES_KEPT};
+use super::table::{BATCHES_KEPT, ProducerTable};
 use crate::Millis;
 
 /// The offsets in the first window. Each further window doubles the searched range.

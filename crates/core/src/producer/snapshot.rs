@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::entry::{BatchSpan, LastMarker, ProducerEntry};
 use super::foreign::{ForeignBatch, ForeignBatches};
-use super::table::{ProducerTable, BATCHES_KEPT};
+use super::table::{BATCHES_KEPT, ProducerTable};
 use super::transaction_fields::TransactionFields;
 use super::transactions::Transactions;
 use crate::Millis;

@@ -11,12 +11,12 @@ use norn_protocol::types::Offset;
 use prost::Message;
 
 use super::entry::ProducerEntry;
-use super::foreign::{digest_of, ForeignBatch};
+use super::foreign::{ForeignBatch, digest_of};
 use super::snapshot::SnapshotError;
-use super::table::{ProducerTable, BATCHES_KEPT};
+use super::table::{BATCHES_KEPT, ProducerTable};
+use crate::Millis;
 use crate::metadata::{TierOwner, TierStore};
 use crate::tier::OwnerEpoch;
-use crate::Millis;
 
 /// The maximum number of producers in a manifest, which keeps those that wrote last. Each takes 60 to 250 bytes.
 pub(super) const PRODUCERS_MAX: usize = 10_000;

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, EndMarker, Record};
+use norn_protocol::batch::{Batch, BatchOptions, EndMarker, Record, build_batch};
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::stored::PRODUCERS_MAX;
 use super::{ProducerTable, Rewind, StoredProducers, Trust, Verdict};
+use crate::Millis;
 use crate::metadata::{TierOwner, TierStore};
 use crate::tier::{FencingToken, OwnerEpoch};
-use crate::Millis;
 
 const NOW: Millis = Millis(1_000);
 /// The producers from this id on are transactional.

@@ -4,8 +4,8 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId};
 
 use super::transaction_tests::{batch, end, marker, prepared, write};
 use super::{Fate, ProducerTable, Suspect, Suspects, Suspicion};
-use crate::txn::TxnCoordinatorState;
 use crate::Millis;
+use crate::txn::TxnCoordinatorState;
 
 /// Producer 1 has a transaction open in epoch 3.
 fn with_open() -> ProducerTable {

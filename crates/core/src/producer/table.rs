@@ -10,8 +10,8 @@ use super::entry::ProducerEntry;
 use super::error::ProduceError;
 use super::foreign::ForeignBatches;
 use super::transactions::{OpenTransaction, Transactions};
-use crate::state_limit::{Growth, Priority};
 use crate::Millis;
+use crate::state_limit::{Growth, Priority};
 
 /// The number of batches that are recorded per producer. Clients have at most as many in flight
 /// (`max.in.flight.requests.per.connection`), so that every batch that they may send again is recorded.

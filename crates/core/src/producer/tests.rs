@@ -1,11 +1,11 @@
 //! Compares the table to a model that searches the whole log.
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use norn_protocol::ErrorCode;
 use proptest::prelude::*;
 
-use super::{ProduceError, ProducerTable, Rejections, Rollback, Verdict, BATCHES_KEPT};
+use super::{BATCHES_KEPT, ProduceError, ProducerTable, Rejections, Rollback, Verdict};
 use crate::Millis;
 
 pub(super) fn batch(producer: i64, epoch: i16, sequence: i32, records: i32) -> BatchHeader {
@@ -167,11 +167,7 @@ fn restored_batches_are_known_as_if_they_had_never_been_corrupt() {
         let is_corrupt = |n: usize| corrupt >> n & 1 == 1;
         let mut table = ProducerTable::new();
         for (n, header) in log.iter().enumerate() {
-            if is_corrupt(n) {
-                table.accept_gaps()
-            } else {
-                table.visit(header, NOW)
-            }
+            if is_corrupt(n) { table.accept_gaps() } else { table.visit(header, NOW) }
         }
 
         // A batch may also be reported that the table knows.

@@ -86,6 +86,6 @@ impl TransactionFields {
 
 /// The items of a list, with `N` numbers each.
 fn items<const N: usize>(numbers: &[i64]) -> Option<impl Iterator<Item = [i64; N]> + '_> {
-    let items = numbers.chunks_exact(N);
-    items.remainder().is_empty().then(|| items.filter_map(|item| <[i64; N]>::try_from(item).ok()))
+    let (items, rest) = numbers.as_chunks::<N>();
+    rest.is_empty().then(|| items.iter().copied())
 }

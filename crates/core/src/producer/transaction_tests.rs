@@ -1,8 +1,8 @@
 //! Compares the transactions of the table to a model that searches the whole log, and checks markers and verifications.
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use norn_protocol::ErrorCode;
 use proptest::prelude::*;
 
 use super::{

@@ -19,9 +19,9 @@
 
 use std::collections::BTreeMap;
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerId, Sequence};
-use norn_protocol::ErrorCode;
 
 use super::error::ProduceError;
 use super::table::{ProducerTable, Verdict};

@@ -3,7 +3,7 @@
 use norn_protocol::ErrorCode;
 use serde::{Deserialize, Serialize};
 
-use super::entity::{address_name, Entity, Name, CLIENT_ID, IP, USER};
+use super::entity::{CLIENT_ID, Entity, IP, Name, USER, address_name};
 use super::rates::{QuotaKind, Rate, Rates};
 
 /// The longest name in an entity, in bytes: enough for the subject of a certificate.
@@ -134,11 +134,7 @@ fn rate(kind: QuotaKind, value: f64) -> Result<Rate, QuotaError> {
         return Err(QuotaError::TooLarge(kind.key()));
     }
     let rate = Rate::new(value).ok_or(QuotaError::NotPositive(kind.key()))?;
-    if is_whole && value.fract() != 0.0 {
-        Err(QuotaError::Fractional(kind.key()))
-    } else {
-        Ok(rate)
-    }
+    if is_whole && value.fract() != 0.0 { Err(QuotaError::Fractional(kind.key())) } else { Ok(rate) }
 }
 
 fn quoted(text: &str) -> String {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use imbl::OrdMap;
 
-use super::entity::{address_name, Entity, Name, IP};
+use super::entity::{Entity, IP, Name, address_name};
 use super::limit::{Limit, Payer};
 use super::rates::{QuotaKind, Rates};
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::NodeId;
 
-use super::metadata::{recovered, PartitionPlan};
+use super::metadata::{PartitionPlan, recovered};
 use super::report::{FoundLog, MetadataCopy, Report};
 use crate::metadata::{ApplyError, FeatureLevel, Image, State};
 

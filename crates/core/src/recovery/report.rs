@@ -92,9 +92,9 @@ impl Report {
 /// A state as the chunks of its snapshot, in base64. It lacks the users, whose keys stay in the data directory: the node that
 /// bootstraps the new quorum takes them from its own log.
 mod snapshot_text {
-    use base64::engine::general_purpose::STANDARD;
     use base64::Engine;
-    use serde::{de::Error, Deserialize, Deserializer, Serializer};
+    use base64::engine::general_purpose::STANDARD;
+    use serde::{Deserialize, Deserializer, Serializer, de::Error};
 
     use crate::metadata::State;
 

@@ -1,7 +1,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, Records};
+use norn_protocol::batch::{Batch, BatchOptions, Records, build_batch};
 use norn_protocol::types::{
     LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
 };
@@ -11,7 +11,7 @@ use crate::group::share::ShareRecord;
 use crate::group::{ConsumerRecord, GroupEpoch, GroupValue, MemberValue, OffsetValue};
 use crate::producer::ProducerTable;
 use crate::share_state::{Fence, Progress, ShareKey, Snapshot, Stored, Version};
-use crate::{group, share_state, txn, Millis};
+use crate::{Millis, group, share_state, txn};
 
 fn some_instant() -> Instant {
     #[allow(clippy::disallowed_methods, reason = "some instant to count from")]

@@ -1,7 +1,7 @@
 //! Decides which offsets of a partition can be read, from the bounds that its task publishes.
 
-use norn_protocol::types::{LeaderEpoch, Offset};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{LeaderEpoch, Offset};
 
 /// Log start, high watermark and log end of a partition. `start <= high_watermark <= end`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -79,11 +79,7 @@ pub fn check_epoch(current: LeaderEpoch, claimed: LeaderEpoch) -> Result<(), Err
 /// How far a replica lags behind, as DescribeLogDirs gives it: the records below the high watermark that it does not
 /// have; -1 while its log is not online (Kafka: `ReplicaManager.getLogEndOffsetLag`).
 pub fn offset_lag(online: bool, high_watermark: Offset, end: Offset) -> i64 {
-    if online {
-        high_watermark.0.saturating_sub(end.0).max(0)
-    } else {
-        -1
-    }
+    if online { high_watermark.0.saturating_sub(end.0).max(0) } else { -1 }
 }
 
 /// Whether a Fetch with this error in one partition is answered at once, although other partitions could wait for records. True

@@ -117,28 +117,26 @@ pub(super) fn response_to_open(
 impl Follower {
     /// Sends Ready for an Open that need not wait any longer, and an Ack when one of its offsets has changed.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
-        if shared.log.write.is_none() {
-            if let Some(from) = self.copies_from.take() {
-                self.copy_again(from, shared, now, actions);
-            }
+        if shared.log.write.is_none()
+            && let Some(from) = self.copies_from.take()
+        {
+            self.copy_again(from, shared, now, actions);
         }
 
         let has_opened = shared.partition.as_ref().is_some_and(|partition| {
             let open = shared.pending_open.as_ref();
             open.is_some_and(|open| response_to_open(open, Some(partition), shared.node).is_none())
         });
-        if has_opened {
-            if let Some(PendingOpen { leader, id, .. }) = shared.pending_open.take() {
-                let follows_unacknowledged_write =
-                    self.exchange.as_ref().is_some_and(Exchange::has_unacknowledged_write);
-                self.exchange = Some(Exchange {
-                    leader,
-                    id,
-                    stage: Stage::Writing,
-                    is_stalled: false,
-                    follows_unacknowledged_write,
-                });
-            }
+        if has_opened && let Some(PendingOpen { leader, id, .. }) = shared.pending_open.take() {
+            let follows_unacknowledged_write =
+                self.exchange.as_ref().is_some_and(Exchange::has_unacknowledged_write);
+            self.exchange = Some(Exchange {
+                leader,
+                id,
+                stage: Stage::Writing,
+                is_stalled: false,
+                follows_unacknowledged_write,
+            });
         }
 
         let Some(exchange) = &mut self.exchange else { return };
@@ -257,10 +255,10 @@ impl Follower {
     /// A write has ended. If it was an Append, its high watermark and log start apply now.
     pub fn appended(&mut self, shared: &mut Shared, actions: &mut Vec<Action>) {
         let Some(exchange) = &mut self.exchange else { return };
-        if let Stage::Replicating { appending, .. } = &mut exchange.stage {
-            if let Some((high_watermark, log_start)) = appending.take() {
-                apply_bounds(shared, high_watermark, log_start, actions);
-            }
+        if let Stage::Replicating { appending, .. } = &mut exchange.stage
+            && let Some((high_watermark, log_start)) = appending.take()
+        {
+            apply_bounds(shared, high_watermark, log_start, actions);
         }
     }
 

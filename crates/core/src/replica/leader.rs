@@ -5,8 +5,8 @@ mod resignation;
 
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 pub(super) use self::resignation::Resignation;
 use super::departure::Departure;
@@ -15,7 +15,7 @@ use super::epochs::{EpochEnd, EpochStart};
 use super::followers::Followers;
 use super::isr::IsrRequests;
 use super::log::Log;
-use super::membership::{is_excluded_as_slow, keeps_full_isr, propose_isr, Proposal};
+use super::membership::{Proposal, is_excluded_as_slow, keeps_full_isr, propose_isr};
 use super::message::{Acks, Action, AlterOutcome, Slot};
 use super::peer::{Body, Message};
 use super::pending::PendingAcks;
@@ -319,11 +319,11 @@ impl Leader {
     /// Advances the high watermark, answers requests, replicates, and adapts the ISR, as far as the current state allows.
     pub fn advance(&mut self, shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
         self.waits_for_joiners_until = None;
-        if shared.has_min_isr() {
-            if let Some(end) = self.in_sync_end(shared) {
-                let end = self.wait_for_joiners(end, shared, now);
-                shared.raise_high_watermark(end, actions);
-            }
+        if shared.has_min_isr()
+            && let Some(end) = self.in_sync_end(shared)
+        {
+            let end = self.wait_for_joiners(end, shared, now);
+            shared.raise_high_watermark(end, actions);
         }
 
         let cleaned = &mut shared.log.cleaned;

@@ -5,12 +5,12 @@ use std::time::Instant;
 
 use norn_protocol::types::{BrokerEpoch, NodeId, Offset};
 
-use super::disk_space::{headroom_of, is_too_full, Headroom};
+use super::disk_space::{Headroom, headroom_of, is_too_full};
 use super::followers::Followers;
 use super::progress::Progress;
 use super::shared::Shared;
 use super::successors::Successors;
-use crate::metadata::{Partition, KNOWN_MEMBER};
+use crate::metadata::{KNOWN_MEMBER, Partition};
 
 /// The minimum number of other ISR members that must remain for a slow or full replica to leave, regardless of
 /// `min.insync.replicas`.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::disk_space::Headroom;
 use super::epochs::EpochStart;

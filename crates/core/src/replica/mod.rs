@@ -38,7 +38,7 @@ mod successors;
 mod tests;
 mod tier;
 
-pub use bounds::{check_epoch, fetch_responds_at_once, offset_lag, Bounds, FetchAt};
+pub use bounds::{Bounds, FetchAt, check_epoch, fetch_responds_at_once, offset_lag};
 pub use cleaned::{Cleaned, LeaderCleaned};
 pub use disk_space::Headroom;
 pub use epochs::{EpochEnd, EpochStart};
@@ -50,5 +50,5 @@ pub use peer::{Append, Body, DiskReport, DiskStatus, Message, OpenId};
 pub use reads::{Following, ReadReplica};
 pub use state::Replica;
 pub use status::{ReplicaState, Replication};
-pub use stuck::{StuckFollowers, STUCK_AFTER};
+pub use stuck::{STUCK_AFTER, StuckFollowers};
 pub use successors::{Handover, Service};

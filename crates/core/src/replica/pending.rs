@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use norn_protocol::types::Offset;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::Offset;
 
 use super::message::{Action, Slot};
 

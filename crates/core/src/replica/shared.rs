@@ -43,11 +43,7 @@ pub(super) struct Shared {
 impl Shared {
     /// The flushed offset. Under `flush.mode=async` a record counts as flushed once it is written.
     pub fn flushed_offset(&self) -> Offset {
-        if self.needs_syncs() {
-            self.log.flushed
-        } else {
-            self.log.end
-        }
+        if self.needs_syncs() { self.log.flushed } else { self.log.end }
     }
 
     /// Whether writes have to be flushed.

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::bounds::Bounds;
 use super::disk_space::Headroom;
 use super::disk_speed::DiskSpeed;
-use super::follower::{response_to_open, Followed, Follower, PendingOpen};
+use super::follower::{Followed, Follower, PendingOpen, response_to_open};
 use super::leader::Leader;
 use super::log::Log;
 use super::message::{Acks, Action, Event, OpenedLog, Settings};

@@ -1,8 +1,8 @@
 //! The acknowledgements of one request for one partition.
 
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 
-use super::runs::{count, Offsets};
+use super::runs::{Offsets, count};
 
 /// The type of a member's acknowledgement for an acquired record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -53,11 +53,7 @@ impl Acks {
     /// Parses the acknowledgement batches of a request. Each has a first offset, a last offset, and the types.
     pub fn parse<'a>(batches: impl IntoIterator<Item = (i64, i64, &'a [i8])>) -> Result<Acks, AckError> {
         let acks = Acks::parse_with_renewals(batches)?;
-        if acks.has_renewals() {
-            Err(AckError::Type(RENEW))
-        } else {
-            Ok(acks)
-        }
+        if acks.has_renewals() { Err(AckError::Type(RENEW)) } else { Ok(acks) }
     }
 
     /// As [`parse`](Self::parse), for a request that has announced renewals.

@@ -6,7 +6,7 @@
 
 use super::{
     partition::Holder,
-    runs::{count, Offsets},
+    runs::{Offsets, count},
 };
 
 /// The maximum number of records per response, in the attempt before they are delivered one by one. Each single delivery resends
@@ -73,11 +73,7 @@ impl Handout {
 
     /// How many offsets that were never delivered may follow.
     pub fn fresh_max(&self) -> usize {
-        if self.together_max.is_none() {
-            self.record_limit - self.taken
-        } else {
-            0
-        }
+        if self.together_max.is_none() { self.record_limit - self.taken } else { 0 }
     }
 
     pub fn add_fresh(&mut self, offsets: &Offsets) {

@@ -14,6 +14,6 @@ mod writes;
 
 pub use acks::{AckError, AckType, Acks};
 pub use handout::{AcquireRequest, Restriction};
-pub use partition::{Acquisition, Change, Holder, Outcome, Plan, SharePartition, Span, IN_FLIGHT_MAX};
-pub use runs::{count, Offsets};
+pub use partition::{Acquisition, Change, Holder, IN_FLIGHT_MAX, Outcome, Plan, SharePartition, Span};
+pub use runs::{Offsets, count};
 pub use writes::{WriteNumber, Writes};

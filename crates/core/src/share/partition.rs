@@ -11,12 +11,12 @@ use norn_protocol::types::Offset;
 
 use super::{
     acks::{AckError, AckType, Acks},
-    handout::{together_max, AcquireRequest, Handout, Restriction},
-    runs::{count, Offsets, Runs},
+    handout::{AcquireRequest, Handout, Restriction, together_max},
+    runs::{Offsets, Runs, count},
 };
 use crate::{
     metadata::GroupSettings,
-    share_state::{DeliveryState, Progress, StateBatch, BATCHES_MAX},
+    share_state::{BATCHES_MAX, DeliveryState, Progress, StateBatch},
 };
 
 /// The maximum number of offsets in flight, even if the rest of a batch exceeds `share.partition.max.record.locks`. Each needs at

@@ -62,11 +62,11 @@ impl<T: Copy + PartialEq> Runs<T> {
                 start = *first;
             }
         }
-        if let Some(&(end_after, value_after)) = self.runs.get(&end) {
-            if value_after == value {
-                self.runs.remove(&end);
-                end = end_after;
-            }
+        if let Some(&(end_after, value_after)) = self.runs.get(&end)
+            && value_after == value
+        {
+            self.runs.remove(&end);
+            end = end_after;
         }
         self.runs.insert(start, (end, value));
     }

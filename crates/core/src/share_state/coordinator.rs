@@ -17,11 +17,11 @@ use super::event::{Action, Event, Outcome, Request};
 use super::records::Record;
 use super::rules::{self, Decision};
 use super::snapshot::{Progress, ShareKey, StateError};
-use super::table::{state_bytes, Table};
-use crate::group::{AppendToken, RecordError, Slot, NAME_LEN_MAX};
-use crate::reload::{replay, same, Logged, Reload};
-use crate::state_limit::{Growth, Priority};
+use super::table::{Table, state_bytes};
 use crate::Millis;
+use crate::group::{AppendToken, NAME_LEN_MAX, RecordError, Slot};
+use crate::reload::{Logged, Reload, replay, same};
+use crate::state_limit::{Growth, Priority};
 
 /// The maximum size of an append with more than one record. Processing that size takes about a millisecond.
 const APPEND_BYTES_MAX: usize = 64 << 10;

@@ -19,7 +19,7 @@ pub use coordinator::{Coordinator, Loader};
 pub use event::{Action, Event, Outcome, Request, Response};
 pub use records::{Fence, Record, Stored};
 pub use snapshot::{
-    DeliveryState, Progress, ShareKey, Snapshot, StateBatch, StateError, Version, BATCHES_MAX,
+    BATCHES_MAX, DeliveryState, Progress, ShareKey, Snapshot, StateBatch, StateError, Version,
 };
 
 /// The internal topic that holds the state of share-partitions.

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 use super::snapshot::{DeliveryState, Progress, ShareKey, Snapshot, StateBatch, Version};
-use crate::record_format::{Reader, RecordError, Writer};
 use crate::Millis;
+use crate::record_format::{Reader, RecordError, Writer};
 
 const SNAPSHOT_KEY: i16 = 0;
 const VALUE_VERSION: i16 = 0;

@@ -9,8 +9,8 @@ use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use super::*;
-use crate::group::{AppendToken, Slot};
 use crate::Millis;
+use crate::group::{AppendToken, Slot};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
 

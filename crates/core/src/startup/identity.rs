@@ -15,8 +15,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId};
 use crate::metadata::Endpoint;
 
 /// The advice after the loss of a voter's data. A recovery from one of several brokers would lose the others' records.
-pub const RECOVER: &str =
-    "stop all nodes, run `norn metadata recover` on the nodes that have their current data (with --report \
+pub const RECOVER: &str = "stop all nodes, run `norn metadata recover` on the nodes that have their current data (with --report \
      and --survivor if there are several), and start them";
 
 /// The facts that one stage of the startup has found.

@@ -28,11 +28,7 @@ pub enum Detail {
 
 impl From<bool> for Detail {
     fn from(is_brief: bool) -> Detail {
-        if is_brief {
-            Detail::Brief
-        } else {
-            Detail::Full
-        }
+        if is_brief { Detail::Brief } else { Detail::Full }
     }
 }
 

@@ -49,7 +49,7 @@ impl Tier {
             }
             // Keep the outdated flag, since the folder may keep objects that a later leader must not mistake for garbage.
             TierChange::Cleared if self.manifest.is_none() => {
-                return Some(Tier { is_trimmed: false, ..*self })
+                return Some(Tier { is_trimmed: false, ..*self });
             }
             _ if self.is_outdated => return None,
             TierChange::Start(start) => return Some(self.starting_at(start)),

@@ -17,7 +17,7 @@ use std::{collections::BTreeSet, time::Duration};
 use norn_protocol::types::Offset;
 use uuid::Uuid;
 
-use super::{is_fork, DropCause, Dropped, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName};
+use super::{DropCause, Dropped, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, is_fork};
 use crate::metadata::Tier;
 
 /// The deletion delay of one partition, evaluated at one moment.

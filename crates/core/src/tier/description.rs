@@ -3,7 +3,7 @@
 use uuid::Uuid;
 
 use super::{Manifest, Retention};
-use crate::metadata::{ConfigLayers, ConfigMap, ConfigSource, Topic, TOPIC_CONFIGS};
+use crate::metadata::{ConfigLayers, ConfigMap, ConfigSource, TOPIC_CONFIGS, Topic};
 
 const RETENTION_SETTINGS: [&str; 2] = ["retention.ms", "retention.bytes"];
 

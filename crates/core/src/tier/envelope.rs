@@ -30,11 +30,7 @@ impl From<TryGetError> for FormatError {
 }
 
 pub(super) fn require(is_valid: bool, what: &'static str) -> Result<(), FormatError> {
-    if is_valid {
-        Ok(())
-    } else {
-        Err(FormatError::Invalid(what))
-    }
+    if is_valid { Ok(()) } else { Err(FormatError::Invalid(what)) }
 }
 
 pub(super) fn seal(magic: &[u8; 4], put_fields: impl FnOnce(&mut Vec<u8>)) -> Bytes {

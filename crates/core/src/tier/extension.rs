@@ -7,9 +7,9 @@ use norn_protocol::types::TopicId;
 use uuid::Uuid;
 
 use super::{
-    envelope::{get_id, get_list, get_offset, get_text, put_id, put_list, put_text, FormatError},
-    manifest::{get_entry, put_entry, ObjectEntry},
     Divergence,
+    envelope::{FormatError, get_id, get_list, get_offset, get_text, put_id, put_list, put_text},
+    manifest::{ObjectEntry, get_entry, put_entry},
 };
 
 /// The extension of a manifest. It is empty in a manifest of version 1, which Norn 0.4 wrote.

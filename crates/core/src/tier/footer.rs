@@ -13,7 +13,7 @@ use norn_protocol::{
 
 use super::{
     envelope::{
-        get_id, get_list, get_offset, open_up_to, put_id, put_list, require, seal, seal_as, FormatError,
+        FormatError, get_id, get_list, get_offset, open_up_to, put_id, put_list, require, seal, seal_as,
     },
     manifest::ObjectEntry,
     name::ObjectId,

@@ -11,14 +11,14 @@ use proptest::{prelude::*, sample::Index};
 use uuid::Uuid;
 
 use super::{
-    envelope::{seal_as, FormatError},
+    envelope::{FormatError, seal_as},
     extension::{DropCause, Dropped},
     fencing_token::FencingToken,
     footer::{Chunk, Footer},
     lease::{Lease, LeaseState, OwnerEpoch},
     manifest::{EpochStart, Manifest, ObjectEntry},
     name::{ObjectId, ObjectKind, ObjectName, Prefix},
-    object::{verify_object, ObjectBuilder},
+    object::{ObjectBuilder, verify_object},
 };
 use crate::producer::{Aborted, AbortedTransaction};
 

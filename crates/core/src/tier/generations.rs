@@ -12,7 +12,7 @@
 //! The names themselves are those of feature level 7, so every release that lists the whole folder sees the same leases.
 //! Overwriting one name instead would hide the renewals from those releases, and would pile up versions under that name.
 
-use super::{candidacy::is_announcement, FencingToken, Lease};
+use super::{FencingToken, Lease, candidacy::is_announcement};
 
 /// The number of renewals per broker in a generation. A listing skips at most twice as many delete markers per broker.
 const RENEWALS_PER_GENERATION: u32 = 64;
@@ -117,7 +117,7 @@ mod tests {
     use std::{collections::BTreeSet, time::Duration};
 
     use super::*;
-    use crate::tier::{closed_name, marker_name, reopened_name, OwnerEpoch};
+    use crate::tier::{OwnerEpoch, closed_name, marker_name, reopened_name};
 
     const FOLDER: &str = "c/store-1";
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use norn_protocol::types::TopicId;
 use serde::{Deserialize, Serialize};
 
-use super::{cluster_folder, FencingToken};
+use super::{FencingToken, cluster_folder};
 
 /// A longer interval in a lease counts as this one, so that a garbled name cannot block the store forever.
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);

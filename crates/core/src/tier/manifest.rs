@@ -8,8 +8,8 @@ use uuid::Uuid;
 
 use super::{
     envelope::{
-        get_id, get_list, get_offset, get_text, open_up_to, put_id, put_list, put_text, require, seal,
-        seal_as, FormatError,
+        FormatError, get_id, get_list, get_offset, get_text, open_up_to, put_id, put_list, put_text, require,
+        seal, seal_as,
     },
     extension::Extension,
     name::{ObjectId, Prefix},

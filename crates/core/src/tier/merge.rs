@@ -13,11 +13,11 @@ use norn_protocol::{
 };
 
 use super::{
-    envelope::{require, FormatError},
-    footer::{identity, Chunk, Footer},
+    envelope::{FormatError, require},
+    footer::{Chunk, Footer, identity},
     manifest::{EpochStart, Manifest, ObjectEntry},
     name::ObjectId,
-    object::{verify_object, BuiltObject},
+    object::{BuiltObject, verify_object},
 };
 use crate::producer::{Aborted, AbortedTransaction};
 

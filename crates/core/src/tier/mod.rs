@@ -62,21 +62,21 @@ pub use description::Description;
 pub use divergence::Divergence;
 pub use envelope::FormatError;
 pub use extension::{DropCause, Dropped, Extension};
-pub use fencing_token::{store_folder, FencingToken};
+pub use fencing_token::{FencingToken, store_folder};
 pub use footer::{Chunk, Footer};
 pub use fork::{fork_id, is_fork, is_fork_of};
 pub use lease::{
-    closed_name, marker_name, reopened_name, taken_folder, taken_name, Lease, LeaseState, OwnerEpoch,
+    Lease, LeaseState, OwnerEpoch, closed_name, marker_name, reopened_name, taken_folder, taken_name,
 };
-pub use manifest::{EpochStart, Manifest, ObjectEntry, Origin, MANIFEST_BYTES_MAX};
+pub use manifest::{EpochStart, MANIFEST_BYTES_MAX, Manifest, ObjectEntry, Origin};
 pub use merge::merge_objects;
 pub use merge_plan::MergeLimits;
-pub use name::{cluster_folder, cluster_of_folder, topic_folder, ObjectId, ObjectKind, ObjectName, Prefix};
-pub use object::{verify_object, BuiltObject, ObjectBuilder};
-pub use ownership::{OwnerFacts, OwnerListing, OwnerStep, OwnerWatch, CONFIRMED_INTERVALS, SILENT_CHECKS};
-pub use proof::{verify_chunks, Proofs};
+pub use name::{ObjectId, ObjectKind, ObjectName, Prefix, cluster_folder, cluster_of_folder, topic_folder};
+pub use object::{BuiltObject, ObjectBuilder, verify_object};
+pub use ownership::{CONFIRMED_INTERVALS, OwnerFacts, OwnerListing, OwnerStep, OwnerWatch, SILENT_CHECKS};
+pub use proof::{Proofs, verify_chunks};
 pub use rebuild::EpochSearch;
-pub use restore::{newest_manifest, StoredTopic};
+pub use restore::{StoredTopic, newest_manifest};
 pub use retention::{Retention, Span};
 pub use revision::{Amendments, Revision};
 pub use salvage::Salvage;

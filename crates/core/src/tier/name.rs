@@ -4,7 +4,7 @@
 
 use std::{fmt, sync::Arc};
 
-use norn_protocol::types::{parse_uuid, LeaderEpoch, TopicId};
+use norn_protocol::types::{LeaderEpoch, TopicId, parse_uuid};
 use serde::{Deserialize, Serialize};
 
 /// The folder of one partition.

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use norn_protocol::{
-    batch::{verify_crc, BatchHeader, BatchIter},
+    batch::{BatchHeader, BatchIter, verify_crc},
     types::Offset,
 };
 
 use super::{
-    envelope::{require, FormatError},
+    envelope::{FormatError, require},
     footer::{Chunk, Footer},
     manifest::{EpochStart, ObjectEntry},
     name::ObjectId,

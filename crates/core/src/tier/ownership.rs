@@ -41,8 +41,9 @@ use std::{
 };
 
 use super::{
+    FencingToken, Lease, LeaseState, OwnerEpoch,
     candidacy::{is_announcement, is_endpoints_name},
-    closed_name, marker_name, FencingToken, Lease, LeaseState, OwnerEpoch,
+    closed_name, marker_name,
 };
 use crate::metadata::TierStore;
 

@@ -9,7 +9,7 @@ use std::{
 
 use norn_protocol::types::Offset;
 
-use super::{envelope::require, Footer, FormatError, Manifest, ObjectEntry, ObjectId};
+use super::{Footer, FormatError, Manifest, ObjectEntry, ObjectId, envelope::require};
 
 /// The size from which an object counts as large. A smaller object is always read whole, which takes no more requests than
 /// reading its footer.

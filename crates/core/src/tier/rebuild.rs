@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use norn_protocol::{batch::BatchIter, types::Offset};
 
 use super::{
-    envelope::require, DropCause, Dropped, EpochStart, Footer, FormatError, Manifest, ObjectEntry, ObjectId,
+    DropCause, Dropped, EpochStart, Footer, FormatError, Manifest, ObjectEntry, ObjectId, envelope::require,
 };
 use crate::metadata::Tier;
 

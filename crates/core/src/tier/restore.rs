@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{Manifest, ObjectId, ObjectKind, ObjectName, Prefix};
 use crate::metadata::{
-    check_sync_intervals, check_tier_change, ConfigError, ConfigLayers, ConfigMap, TierConfig, TopicConfig,
-    TOPIC_CONFIGS,
+    ConfigError, ConfigLayers, ConfigMap, TOPIC_CONFIGS, TierConfig, TopicConfig, check_sync_intervals,
+    check_tier_change,
 };
 
 /// Returns the newest manifest among the objects of one partition. Committed or not, it lists only stable records.

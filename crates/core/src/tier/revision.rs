@@ -7,8 +7,8 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_protocol::types::{Offset, TopicId};
 
 use super::{
-    divergence::add_divergences, Delay, Description, Divergence, DropCause, Dropped, Extension, Manifest,
-    ObjectEntry, ObjectId, Retention, Span, Uploads,
+    Delay, Description, Divergence, DropCause, Dropped, Extension, Manifest, ObjectEntry, ObjectId,
+    Retention, Span, Uploads, divergence::add_divergences,
 };
 use crate::metadata::Tier;
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use norn_protocol::{
-    batch::{verify_crc, BatchHeader, BatchIter},
+    batch::{BatchHeader, BatchIter, verify_crc},
     types::Offset,
 };
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use norn_protocol::{
-    batch::{empty_batch, BatchIter},
+    batch::{BatchIter, empty_batch},
     types::{LeaderEpoch, Offset},
 };
 use proptest::{prelude::*, sample::Index, test_runner::RngSeed};

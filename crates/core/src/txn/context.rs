@@ -9,8 +9,8 @@ use norn_protocol::types::LeaderEpoch;
 use super::action::{Action, Note, Response};
 use super::config::TxnConfig;
 use super::records::Record;
-use crate::group::{AppendToken, Slot};
 use crate::Millis;
+use crate::group::{AppendToken, Slot};
 
 /// The id or the search that waits for the outcome of an append.
 #[derive(Debug)]

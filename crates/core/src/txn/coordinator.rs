@@ -14,15 +14,15 @@ use super::action::{Action, TxnReply};
 use super::config::TxnConfig;
 use super::context::{Appender, Appends, StepContext};
 use super::coordinator_state::TxnCoordinatorState;
-use super::entry::{self, from_append, Entry};
+use super::entry::{self, Entry, from_append};
 use super::event::Event;
 use super::records::Record;
 use super::rules;
 use super::state::{Producer, State, TopicPartition, Transaction};
-use crate::group::{RecordError, Slot};
-use crate::reload::{replay, same, Logged, Reload};
-use crate::state_limit::Growth;
 use crate::Millis;
+use crate::group::{RecordError, Slot};
+use crate::reload::{Logged, Reload, replay, same};
+use crate::state_limit::Growth;
 
 /// The maximum number of ids whose deadlines one step handles, since each may request an append.
 const DUE_AT_ONCE_MAX: usize = 256;

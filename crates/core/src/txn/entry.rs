@@ -32,9 +32,9 @@ use super::event::Request;
 use super::records::Record;
 use super::rules::{self, Facts, Verdict};
 use super::state::{State, Transaction};
+use crate::Millis;
 use crate::group::Slot;
 use crate::state_limit::{Growth, Priority};
-use crate::Millis;
 
 /// How long a request waits for its turn. Then its client gets CONCURRENT_TRANSACTIONS, and retries.
 pub(super) const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -374,11 +374,11 @@ impl Entry {
             self.is_idle(),
             "a transactional id may have one change at a time, and none while its transaction is prepared"
         );
-        if cfg!(debug_assertions) {
-            if let Some(next) = &state {
-                next.assert_follows(self.state());
-                super::invariants::check_change(self.state(), next, note, ctx.wall);
-            }
+        if cfg!(debug_assertions)
+            && let Some(next) = &state
+        {
+            next.assert_follows(self.state());
+            super::invariants::check_change(self.state(), next, note, ctx.wall);
         }
 
         let completion = self.completion_due.take().map(|_| self.record(self.state.clone()));

@@ -24,7 +24,7 @@ mod tests;
 pub use aborts::Aborts;
 pub use action::{Action, Note, Response, TxnReply};
 pub use calls::{Marker, Verification};
-pub use config::{TxnConfig, TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC};
+pub use config::{TRANSACTION_STATE_SETTINGS, TRANSACTION_STATE_TOPIC, TxnConfig};
 pub use coordinator::{Coordinator, Loader};
 pub use coordinator_state::TxnCoordinatorState;
 pub use event::{Event, Request};

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
 use super::aborts::Aborts;
-use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
-use crate::record_format::{Reader, RecordError, Writer};
+use super::state::{LAST_EPOCH, Producer, State, TopicPartition, Transaction};
 use crate::Millis;
+use crate::record_format::{Reader, RecordError, Writer};
 
 const KEY_VERSION: i16 = 0;
 const VALUE_VERSION: i16 = 1;

@@ -8,7 +8,7 @@ use norn_protocol::types::{ErrorCode, ProducerEpoch, ProducerId};
 use super::aborts::Aborts;
 use super::config::TxnConfig;
 use super::event::Request;
-use super::state::{Producer, State, TopicPartition, Transaction, LAST_EPOCH};
+use super::state::{LAST_EPOCH, Producer, State, TopicPartition, Transaction};
 use crate::Millis;
 
 /// The version of the transaction protocol (KIP-890).
@@ -251,9 +251,5 @@ fn prepare(txn: &mut Transaction, epoch: ProducerEpoch, state: State, protocol: 
 }
 
 fn prepared(is_commit: bool) -> State {
-    if is_commit {
-        State::PrepareCommit
-    } else {
-        State::PrepareAbort
-    }
+    if is_commit { State::PrepareCommit } else { State::PrepareAbort }
 }

@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::{calls, PageCacheId};
+use super::{PageCacheId, calls};
 use crate::rand;
 
 /// The drivers that have a directory in `/sys/fs` for each mounted device.

@@ -154,7 +154,7 @@ pub(super) fn unique_mount_id(_: &Path) -> Option<u64> {
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 pub(super) fn is_tmpfs(path: &Path) -> bool {
-    use nix::sys::statfs::{statfs, TMPFS_MAGIC};
+    use nix::sys::statfs::{TMPFS_MAGIC, statfs};
     statfs(path).is_ok_and(|stat| stat.filesystem_type() == TMPFS_MAGIC)
 }
 
@@ -169,7 +169,7 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
     }
     #[cfg(target_os = "linux")]
     {
-        use nix::fcntl::{fallocate, FallocateFlags};
+        use nix::fcntl::{FallocateFlags, fallocate};
         let len = off_t(len)?;
         match retry(|| fallocate(file, FallocateFlags::empty(), 0, len)) {
             Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => {}
@@ -177,11 +177,7 @@ pub(super) fn allocate(file: &fs::File, len: u64) -> io::Result<()> {
         }
     }
     // The file system cannot reserve space: set at least the length.
-    if file.metadata()?.len() < len {
-        file.set_len(len)
-    } else {
-        Ok(())
-    }
+    if file.metadata()?.len() < len { file.set_len(len) } else { Ok(()) }
 }
 
 pub(crate) fn space(root: &Path) -> io::Result<Space> {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::early::EarlySync;
-use super::{back, Open};
+use super::{Open, back};
 
 /// An open file. Clones share the descriptor, and the last clone closes it.
 #[derive(Clone)]
@@ -142,11 +142,7 @@ impl Descriptor {
 
     /// Fails if a sync has failed, since the file may show older content than was written.
     pub fn check_trusted(&self) -> io::Result<()> {
-        if self.back.sync_has_failed() {
-            Err(untrusted())
-        } else {
-            Ok(())
-        }
+        if self.back.sync_has_failed() { Err(untrusted()) } else { Ok(()) }
     }
 
     pub fn path(&self) -> &str {

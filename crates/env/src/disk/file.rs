@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::cache::{for_reader, removed, CachedFile};
+use super::cache::{CachedFile, for_reader, removed};
 use super::descriptor::Descriptor;
 
 /// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed; but see

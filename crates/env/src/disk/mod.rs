@@ -311,11 +311,7 @@ impl Disk {
     pub async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         let dir = relative(dir)?;
         self.wait("sync directory", dir, async {
-            if dir.is_empty() {
-                self.root_sync.run(&self.back).await
-            } else {
-                self.back.sync_dir(dir).await
-            }
+            if dir.is_empty() { self.root_sync.run(&self.back).await } else { self.back.sync_dir(dir).await }
         })
         .await
     }

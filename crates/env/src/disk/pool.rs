@@ -167,12 +167,15 @@ impl Pool {
 
     /// Like [`Pool::run`], followed by `then` on the same thread if `op` has succeeded. Returns the outcome of `then`, which runs
     /// even without a caller.
-    pub(super) async fn run_then(
+    pub(super) async fn run_then<
+        T: FnOnce() -> io::Result<()> + Send + 'static,
+        U: FnOnce() -> io::Result<()> + Send + 'static,
+    >(
         &self,
         kind: QueueKind,
-        op: impl FnOnce() -> io::Result<()> + Send + 'static,
-        then: impl FnOnce() -> io::Result<()> + Send + 'static,
-    ) -> io::Result<impl Future<Output = io::Result<()>>> {
+        op: T,
+        then: U,
+    ) -> io::Result<impl Future<Output = io::Result<()>> + use<T, U>> {
         let (done, result) = oneshot::channel();
         let (all_done, last_result) = oneshot::channel();
         let job: Job = Box::new(move || {
@@ -306,8 +309,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::sync::mpsc;
 
-    use futures::future::join_all;
     use futures::FutureExt;
+    use futures::future::join_all;
 
     use super::*;
 

@@ -329,10 +329,10 @@ impl Disk {
 
 impl File {
     pub(super) async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {
-        if len <= INLINE_READ_MAX {
-            if let Some(read) = self.read_cached(pos, len) {
-                return read;
-            }
+        if len <= INLINE_READ_MAX
+            && let Some(read) = self.read_cached(pos, len)
+        {
+            return read;
         }
         self.run_read(move |opened| opened.pages.read(&opened.file, pos, len)).await
     }
@@ -400,7 +400,7 @@ impl File {
         &self,
         pos: u64,
         bufs: Vec<Bytes>,
-    ) -> io::Result<impl Future<Output = io::Result<()>>> {
+    ) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         let written = self.0.clone();
         let sync = self.0.clone();
         let write = move || written.write_named(pos, bufs);

@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use futures::future::join_all;
 use tokio::sync::oneshot;
 
-use super::pool::{await_result, is_run_together, Pool, QueueKind};
+use super::pool::{Pool, QueueKind, await_result, is_run_together};
 use crate::clock::{self, Duration};
 use crate::sync::Mutex;
 

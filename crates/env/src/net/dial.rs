@@ -4,8 +4,8 @@ use std::io;
 
 use futures::stream::{FuturesUnordered, StreamExt};
 
-use super::resolver::Addresses;
 use super::Stream;
+use super::resolver::Addresses;
 use crate::clock::{self, Duration, Instant};
 
 /// How long a connection attempt runs before the next address is tried in parallel. It is shortened to fit all within the

@@ -4,11 +4,11 @@
 //! [`Encrypter`] writes, so a peer that does not read never stops the reading side. An idle connection has no large buffer.
 
 use std::collections::VecDeque;
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{ready, Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures::future::{BoxFuture, MaybeDone};
@@ -17,7 +17,7 @@ use rustls::Connection;
 use super::back;
 use crate::disk;
 use crate::sync::{Mutex, MutexGuard};
-use crate::tls::{CertificateDer, HandshakeError, ALERT, HANDSHAKE};
+use crate::tls::{ALERT, CertificateDer, HANDSHAKE, HandshakeError};
 
 /// Bytes that are encrypted for one write, or received in one read. They still fit the CPU's cache.
 pub const TLS_BUFFER_BYTES: usize = 128 << 10;

@@ -195,7 +195,7 @@ fn a_file_that_is_too_short_is_an_unexpected_end() {
 #[cfg(all(target_os = "linux", not(madsim)))]
 #[test]
 fn a_disk_thread_reads_uncached_bytes_before_they_are_sent() {
-    use nix::fcntl::{posix_fadvise, PosixFadviseAdvice::POSIX_FADV_DONTNEED};
+    use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_DONTNEED, posix_fadvise};
 
     /// The threads that read for a disk.
     fn readers() -> std::collections::BTreeSet<std::path::PathBuf> {

@@ -6,15 +6,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use futures::future::join;
 use futures::FutureExt;
+use futures::future::join;
 
 use super::{Listener, ReadHalf, Stream};
 use crate::clock::{now, sleep, timeout_at};
 use crate::disk::{Disk, Open};
 use crate::testing::run;
 use crate::tls::tests::Authority;
-use crate::tls::{starts_handshake, ClientAuth, ClientTls, HostCheck, ServerTls, TlsOptions, PROTOCOLS};
+use crate::tls::{ClientAuth, ClientTls, HostCheck, PROTOCOLS, ServerTls, TlsOptions, starts_handshake};
 
 const SOON: Duration = Duration::from_secs(60);
 

@@ -3,18 +3,18 @@
 use std::{str::FromStr, sync::Arc};
 
 use object_store::{
+    Certificate, ClientOptions, Error, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key},
     azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder},
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey},
     list::PaginatedListStore,
     prefix::PrefixStore,
-    Certificate, ClientOptions, Error, ObjectStore, RetryConfig,
 };
 
 use super::{
-    location::{consists_of, Location, Provider},
-    responses::explain_setup,
     StoreError,
+    location::{Location, Provider, consists_of},
+    responses::explain_setup,
 };
 
 /// The option that opts in to instance credentials. By default, `object_store` would query the machine's metadata service for them.

@@ -13,30 +13,31 @@ use std::{
 
 use bytes::Bytes;
 use futures::{
-    stream::{self, BoxStream},
     StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
 };
 use object_store::{
+    Error, GetOptions, GetResultPayload, ObjectStore, PutMode, PutOptions, PutPayload,
     list::{PaginatedListOptions, PaginatedListResult, PaginatedListStore},
     local::LocalFileSystem,
     path::Path,
     prefix::PrefixStore,
-    Error, GetOptions, GetResultPayload, ObjectStore, PutMode, PutOptions, PutPayload,
 };
 use tokio::{
     runtime::{Builder, Runtime},
-    sync::{oneshot, OnceCell, Semaphore},
+    sync::{OnceCell, Semaphore, oneshot},
 };
 
 use super::{
+    Created, Listed, Page, StoreError, StoreErrorKind, Wanted,
     cloud::{self, Bucket},
     directory,
     location::{Location, Place},
-    responses, with_slash, Created, Listed, Page, StoreError, StoreErrorKind, Wanted,
+    responses, with_slash,
 };
 use crate::{
     clock::Instant,
-    disk::{calls, Space},
+    disk::{Space, calls},
     os, task,
 };
 
@@ -136,10 +137,10 @@ impl Backend {
         let this = self.clone();
         let name = name.to_owned();
         let put = async move {
-            if !this.clients.initialized() {
-                if let Some(root) = this.directory() {
-                    task::blocking("create the store", move || directory::create_durably(&root)).await?;
-                }
+            if !this.clients.initialized()
+                && let Some(root) = this.directory()
+            {
+                task::blocking("create the store", move || directory::create_durably(&root)).await?;
             }
             let path = Path::parse(name)?;
             let payload: PutPayload = parts.into_iter().collect();

@@ -5,8 +5,8 @@ use std::error::Error as _;
 use object_store::Error;
 
 use super::{
-    location::{consists_of, Location, Place, Provider},
     Created, StoreError, StoreErrorKind,
+    location::{Location, Place, Provider, consists_of},
 };
 
 /// The most characters that an error quotes from the store's message.

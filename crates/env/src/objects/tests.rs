@@ -128,7 +128,7 @@ fn the_file_of_an_interrupted_put_is_listed_and_can_be_deleted() {
 #[cfg(madsim)]
 #[test]
 fn a_late_put_takes_effect_after_its_caller_has_given_up() {
-    use crate::sim::{objects::ObjectFaults, ObjectsCtl};
+    use crate::sim::{ObjectsCtl, objects::ObjectFaults};
     run(|| async {
         let store = ObjectStore::new("s3://a", []);
         let control = ObjectsCtl::of("s3://a");

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::BorrowedFd;
 
 use nix::poll::PollFlags;
-use nix::sys::resource::{getrusage, UsageWho};
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::sendfile::sendfile;
 
 /// The event with which poll(2) reports that the peer has closed its half of a connection.

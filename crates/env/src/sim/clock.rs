@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use super::node;
-use super::world::{world, World};
+use super::world::{World, world};
 use crate::sync::Mutex;
 
 #[derive(Clone, Copy, Default)]

@@ -29,7 +29,7 @@ fn next_syscall() -> SyscallFn {
 ///
 /// # Safety
 /// As libc's.
-#[no_mangle]
+#[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(
     number: c_long,
     a: c_long,
@@ -44,15 +44,18 @@ pub unsafe extern "C" fn syscall(
         // simulation.
         let world = match try_world() {
             Some(world) if b > 0 => world,
-            _ => return libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long,
+            _ => return unsafe { libc::getrandom(a as *mut c_void, b as usize, c as u32) as c_long },
         };
-        // The buffer may be uninitialised.
-        std::ptr::write_bytes(a as *mut u8, 0, b as usize);
+        // SAFETY: the caller passes a buffer of this length. It may be uninitialised, so it is zeroed first.
+        let buffer = unsafe {
+            std::ptr::write_bytes(a as *mut u8, 0, b as usize);
+            std::slice::from_raw_parts_mut(a as *mut u8, b as usize)
+        };
         let stream = world.streams().stream(&format!("entropy/{}", node::current()));
-        stream.fill(std::slice::from_raw_parts_mut(a as *mut u8, b as usize));
+        stream.fill(buffer);
         return b;
     }
-    next_syscall()(number, a, b, c, d, e, f)
+    unsafe { next_syscall()(number, a, b, c, d, e, f) }
 }
 
 /// Keeps this module in the binary that calls it.

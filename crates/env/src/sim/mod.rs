@@ -36,7 +36,7 @@ pub use probes::probes;
 pub use random::RandomStreams;
 pub use run::simulate;
 pub use trace::TraceHash;
-pub use world::{install, reseed, try_world, world, Options, World};
+pub use world::{Options, World, install, reseed, try_world, world};
 
 pub use crate::seeded::Stream;
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use madsim::task::NodeId;
 
-use super::world::{world, World};
+use super::world::{World, world};
 use crate::seeded::Stream;
 use crate::sync::Mutex;
 

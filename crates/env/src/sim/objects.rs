@@ -11,10 +11,10 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{activity::RequestedListing, node, world, Stream};
+use super::{Stream, activity::RequestedListing, node, world};
 use crate::{
     clock::{self, Duration, Instant},
-    objects::{with_slash, Created, Listed, Location, Page, StoreError, StoreErrorKind, Wanted},
+    objects::{Created, Listed, Location, Page, StoreError, StoreErrorKind, Wanted, with_slash},
     sync::{Mutex, MutexGuard},
 };
 

@@ -109,7 +109,7 @@ pub fn usages(node: u64, since: Duration) -> Vec<Usage> {
 mod tests {
     use super::*;
     use crate::budget::Budget;
-    use crate::sim::{simulate, Options};
+    use crate::sim::{Options, simulate};
 
     #[test]
     fn each_budget_shows_its_use_without_being_pending_work() {

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use super::world::{try_world, world};
-use crate::seeded::{derive, mix, Stream};
+use crate::seeded::{Stream, derive, mix};
 use crate::sync::Mutex;
 
 /// The fraction of `buggify!` points that a seed enables.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::trace::Trace;
-use crate::seeded::{derive, mix, Stream};
+use crate::seeded::{Stream, derive, mix};
 use crate::sync::Mutex;
 
 /// The streams of one world, by name: `network`, `disk`, `faults`, `workload`, `buggify`, `node`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use madsim::runtime::Runtime;
 
-use super::world::{install, Options};
+use super::world::{Options, install};
 
 /// The virtual time after which a simulation is considered stuck.
 const TIME_LIMIT: Duration = Duration::from_secs(24 * 3600);

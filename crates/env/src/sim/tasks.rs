@@ -1,12 +1,12 @@
 //! Numbers the tasks of a simulation, and makes each poll an event of the trace.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use super::node;
 use super::trace::Event;
-use super::world::{world, World};
+use super::world::{World, world};
 
 /// The number of spawns after which madsim is made to forget finished tasks. Its nodes keep a weak pointer to each task, which
 /// holds the task's memory until the tasks are counted.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use madsim::runtime::Handle;
 
 use super::trace::{self, Event};
-use super::{node, probes, simulate, try_world, world, ClockCtl, DiskCtl, Options, Stream};
+use super::{ClockCtl, DiskCtl, Options, Stream, node, probes, simulate, try_world, world};
 use crate::clock::{now, sleep, timeout_at, wall_ms};
 use crate::disk::{Disk, Open};
 use crate::task::{self, spawn, supervised};

@@ -1,6 +1,6 @@
 //! Sleeps: one queue of deadlines for the whole world. A dropped sleep leaves the queue.
 
-use std::future::{poll_fn, Future};
+use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -12,7 +12,7 @@ use super::alarm::Alarm;
 use super::deadlines::{Deadlines, Key};
 use super::node;
 use super::trace::{Event, Trace};
-use super::world::{world, World};
+use super::world::{World, world};
 use crate::clock::Elapsed;
 use crate::sync::Mutex;
 

@@ -83,7 +83,6 @@ const BLOCKS_FROM: usize = 128;
 
 /// Hashes content.
 pub fn digest(bytes: &[u8]) -> u64 {
-    let word = |word: &[u8]| u64::from_le_bytes(word.try_into().expect("chunks of eight"));
     let mut state = HashState::START;
     let (blocks, rest) = if bytes.len() < BLOCKS_FROM {
         bytes.split_at(0)
@@ -92,9 +91,9 @@ pub fn digest(bytes: &[u8]) -> u64 {
     };
     if !blocks.is_empty() {
         let mut apart = [HashState::START; BLOCK / 8];
-        for block in blocks.chunks_exact(BLOCK) {
-            for (state, bytes) in apart.iter_mut().zip(block.chunks_exact(8)) {
-                state.fold(word(bytes));
+        for block in blocks.as_chunks::<BLOCK>().0 {
+            for (state, bytes) in apart.iter_mut().zip(block.as_chunks().0) {
+                state.fold(u64::from_le_bytes(*bytes));
             }
         }
         for HashState(a, b) in apart {
@@ -103,13 +102,13 @@ pub fn digest(bytes: &[u8]) -> u64 {
         }
     }
 
-    let mut words = rest.chunks_exact(8);
-    for bytes in &mut words {
-        state.fold(word(bytes));
+    let (words, remainder) = rest.as_chunks();
+    for bytes in words {
+        state.fold(u64::from_le_bytes(*bytes));
     }
 
     let mut last = [0; 8];
-    last[..words.remainder().len()].copy_from_slice(words.remainder());
+    last[..remainder.len()].copy_from_slice(remainder);
     state.fold(u64::from_le_bytes(last));
     state.fold(bytes.len() as u64);
     state.value()

@@ -12,14 +12,20 @@ pub enum TlsError {
     Pem(&'static str),
     #[error("there is no private key with a certificate")]
     NoIdentity,
-    #[error("the private key does not match the certificate: use the key that the certificate was issued for, and put the certificate \
-     first in the chain")]
+    #[error(
+        "the private key does not match the certificate: use the key that the certificate was issued for, and put the certificate \
+     first in the chain"
+    )]
     KeyMismatch,
-    #[error("the private key is not supported: use RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519")]
+    #[error(
+        "the private key is not supported: use RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519"
+    )]
     UnsupportedKey,
     #[error("there is no usable certificate to trust")]
     NoRoots,
-    #[error("the revocation list cannot be used ({0}): it must be a complete list of version 2, with a CRL number")]
+    #[error(
+        "the revocation list cannot be used ({0}): it must be a complete list of version 2, with a CRL number"
+    )]
     RevocationList(String),
     #[error("none of the cipher suites belongs to an enabled protocol")]
     NoCipherSuite,
@@ -34,9 +40,13 @@ pub enum TlsError {
 pub enum HandshakeError {
     #[error("the peer speaks plaintext, but this port needs TLS: set security.protocol to SSL or SASL_SSL")]
     PlaintextClient,
-    #[error("the peer does not answer with TLS: unless it is shutting down, check that its listener is SSL or SASL_SSL")]
+    #[error(
+        "the peer does not answer with TLS: unless it is shutting down, check that its listener is SSL or SASL_SSL"
+    )]
     PlaintextServer,
-    #[error("the peer closed the connection during the TLS handshake: it timed out, or does not trust the certificate that it received")]
+    #[error(
+        "the peer closed the connection during the TLS handshake: it timed out, or does not trust the certificate that it received"
+    )]
     Abandoned,
     #[error("{}", explain("the peer's", .0))]
     Protocol(Error),
@@ -100,7 +110,9 @@ fn explain(whose: &str, error: &Error) -> String {
 fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     let cause = match error {
-        E::Expired | E::ExpiredContext { .. } => "has expired, or an issuer's certificate has: renew it, or correct the clock",
+        E::Expired | E::ExpiredContext { .. } => {
+            "has expired, or an issuer's certificate has: renew it, or correct the clock"
+        }
         E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet: correct the clock",
         E::Revoked => "is revoked",
         E::UnknownIssuer | E::BadSignature => {
@@ -145,7 +157,11 @@ fn explain_alert(alert: AlertDescription) -> &'static str {
     use AlertDescription as A;
     match alert {
         A::CertificateRequired => ": it requires a certificate, so set ssl.keystore.location",
-        A::UnknownCA | A::BadCertificate | A::CertificateUnknown | A::DecryptError | A::UnsupportedCertificate => {
+        A::UnknownCA
+        | A::BadCertificate
+        | A::CertificateUnknown
+        | A::DecryptError
+        | A::UnsupportedCertificate => {
             ": it does not accept the certificate of this end. Check its trust store, and the host names in the certificate"
         }
         A::CertificateExpired => ": the certificate of this end has expired by the peer's clock",

@@ -19,18 +19,18 @@ mod trust_tests;
 use std::fmt;
 use std::sync::Arc;
 
-use rustls::client::danger::ServerCertVerifier;
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
-pub use rustls::pki_types::{pem::PemObject, CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
-use rustls::server::danger::ClientCertVerifier;
+pub use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, pem::PemObject};
 use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, ServerConfig};
 
 use crate::crypto::WallClock;
 pub use error::{HandshakeError, TlsError};
-pub use options::{certificates_of_pem, ClientAuth, Identity, TlsOptions};
-pub use suites::{cipher_suites, PROTOCOLS};
+pub use options::{ClientAuth, Identity, TlsOptions, certificates_of_pem};
+pub use suites::{PROTOCOLS, cipher_suites};
 use verifier::{ClientVerifier, ServerVerifier};
 
 /// The content types of the records with which a peer may begin.

@@ -9,8 +9,8 @@ use x509_cert::crl::CertificateList;
 use x509_cert::der::asn1::{AnyRef, BitStringRef};
 use x509_cert::der::oid::AssociatedOid;
 use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::ext::Extensions;
+use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 
 use super::error::TlsError;
 use crate::crypto;

@@ -1,11 +1,11 @@
 //! Which certificates are accepted, and an authority for the tests of this crate.
 
 use rcgen::{
-    date_time_ymd, BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer,
-    DnType, ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, RevokedCertParams,
+    BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
+    ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
 
-use super::{cipher_suites, ClientAuth, Identity, ServerTls, TlsOptions};
+use super::{ClientAuth, Identity, ServerTls, TlsOptions, cipher_suites};
 use crate::testing::run;
 
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);

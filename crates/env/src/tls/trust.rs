@@ -10,7 +10,7 @@ use x509_cert::ext::pkix::{self, BasicConstraints};
 
 use super::error::TlsError;
 use super::options::TlsOptions;
-use super::revocation::{is_signed_by, PublicKey, Revocations};
+use super::revocation::{PublicKey, Revocations, is_signed_by};
 use super::version1::{Algorithm, Readable};
 use crate::crypto;
 

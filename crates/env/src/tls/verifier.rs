@@ -4,16 +4,16 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::client::verify_server_name;
 use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::KeyUsage;
 
-use super::error::{convert_webpki_error, TlsError};
+use super::HostCheck;
+use super::error::{TlsError, convert_webpki_error};
 use super::options::{ClientAuth, TlsOptions};
 use super::trust::Trust;
 use super::version1::Readable;
-use super::HostCheck;
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {

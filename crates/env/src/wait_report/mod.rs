@@ -18,7 +18,7 @@ use std::time::Duration;
 
 pub use members::{MemberWait, Members, Question};
 pub use registry::members;
-pub(crate) use registry::{note_explained, Registered, Registry};
+pub(crate) use registry::{Registered, Registry, note_explained};
 pub use summary::{is_stuck, summarise};
 pub use wait::Wait;
 

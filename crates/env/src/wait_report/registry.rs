@@ -12,8 +12,8 @@ use slab::Slab;
 use tokio::sync::mpsc;
 
 use super::{
-    members::{MemberWaitsSlot, Members, Question},
     TaskWait, WaitKind,
+    members::{MemberWaitsSlot, Members, Question},
 };
 use crate::clock;
 use crate::sync::Mutex;

@@ -5,8 +5,8 @@ use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-use super::registry::{explained, note_explained, DescriptionSlot, WaitEntry};
 use super::WaitKind;
+use super::registry::{DescriptionSlot, WaitEntry, explained, note_explained};
 
 pin_project_lite::pin_project! {
     /// A future that is in the wait-for report while it is pending. See [`crate::task::wait`].

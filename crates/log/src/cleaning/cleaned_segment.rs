@@ -10,7 +10,7 @@ use super::step::{Change, CleaningStep, Swap};
 use super::temporary::TemporaryFile;
 use crate::config::LogConfig;
 use crate::partition::view::LogView;
-use crate::segment::{age::Arrivals, Segment, OFFSETS_MAX};
+use crate::segment::{OFFSETS_MAX, Segment, age::Arrivals};
 
 /// The prefix of the names of temporary files.
 const PREFIX: &str = "cleaned-";

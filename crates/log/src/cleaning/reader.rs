@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use norn_env::task;
-use norn_protocol::batch::{empty_batch, Batch, HEADER_LEN};
+use norn_protocol::batch::{Batch, HEADER_LEN, empty_batch};
 use norn_protocol::types::Offset;
 
 use super::error::RewriteError;
 use crate::epoch_cache::EpochCache;
 use crate::partition::view::LogView;
-use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
-use crate::segment::validation::{validate, Check, Validity};
 use crate::segment::Segment;
+use crate::segment::batch_scanner::{BatchScanner, CHUNK_LONG, Next};
+use crate::segment::validation::{Check, Validity, validate};
 
 /// The most bytes of one read, unless a batch is longer. Memory holds a few times as much.
 const CHUNK_MAX: usize = 4 << 20;
@@ -77,14 +77,14 @@ impl<'a> SegmentReader<'a> {
         let io = || RewriteError::io(file.path());
         // The file may just end early.
         let is_corrupt = first < start && scanner.next(Check::Crc).await.map_err(io())? == Next::Corrupt;
-        if is_corrupt && scanner.resync(self.segment.next_offset()).await.map_err(io())? {
-            if let Next::Batch { position, header } = scanner.next(Check::Header).await.map_err(io())? {
-                if header.base_offset <= start {
-                    self.position = position;
-                    self.expected = header.base_offset;
-                    return Ok(empty_batch(first, header.base_offset, header.leader_epoch));
-                }
-            }
+        if is_corrupt
+            && scanner.resync(self.segment.next_offset()).await.map_err(io())?
+            && let Next::Batch { position, header } = scanner.next(Check::Header).await.map_err(io())?
+            && header.base_offset <= start
+        {
+            self.position = position;
+            self.expected = header.base_offset;
+            return Ok(empty_batch(first, header.base_offset, header.leader_epoch));
         }
         Err(RewriteError::Corrupt { offset: first.max(start) })
     }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use norn_env::task;
-use norn_protocol::batch::{empty_batch, verify_crc, BatchIter};
+use norn_protocol::batch::{BatchIter, empty_batch, verify_crc};
 use norn_protocol::types::Offset;
 
 use super::error::RewriteError;
 use super::step::{Change, CleaningStep, Swap};
 use super::temporary::TemporaryFile;
 use crate::partition::view::LogView;
-use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
-use crate::segment::{age::Arrivals, Opened, Segment};
+use crate::segment::recovery_scan::{CorruptRange, KnownState, ScanResult, recovery_scan};
+use crate::segment::{Opened, Segment, age::Arrivals};
 
 /// The prefix of the names of temporary files.
 const PREFIX: &str = "repaired-";

@@ -8,7 +8,7 @@ use norn_protocol::types::Offset;
 use super::error::RewriteError;
 use crate::durability::SyncFuture;
 use crate::partition::view::LogView;
-use crate::segment::{age::Arrivals, Opened, Segment};
+use crate::segment::{Opened, Segment, age::Arrivals};
 
 /// One change, for [`PartitionLog::apply_cleaning`](crate::PartitionLog::apply_cleaning). It is ignored if the log was truncated
 /// or opened again after the view that it is based on.

@@ -5,7 +5,7 @@ use norn_env::disk::{Disk, File, Open, TEMPORARY_SUFFIX};
 
 use super::error::RewriteError;
 use crate::error::none_if_missing;
-use crate::segment::{Segment, SEGMENT_BYTES_MAX};
+use crate::segment::{SEGMENT_BYTES_MAX, Segment};
 
 /// The file is fsynced after this many bytes. One long fsync at the end would delay the fsyncs that producers wait for.
 const SYNC_BYTES: u64 = 16 << 20;

@@ -18,11 +18,7 @@ pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError
 
 /// Durably removes the marker file.
 pub(super) async fn forget(files: &Files) -> Result<(), DirError> {
-    if exists(files).await? {
-        files.remove(FILE).await
-    } else {
-        Ok(())
-    }
+    if exists(files).await? { files.remove(FILE).await } else { Ok(()) }
 }
 
 async fn exists(files: &Files) -> Result<bool, DirError> {

@@ -36,7 +36,9 @@ pub enum DirError {
     )]
     NotMigrated { dir: String },
     /// The directory belongs to another cluster.
-    #[error("the data directory {dir} belongs to cluster {found}, not {expected}; set the log.dirs of this cluster")]
+    #[error(
+        "the data directory {dir} belongs to cluster {found}, not {expected}; set the log.dirs of this cluster"
+    )]
     OtherCluster { dir: String, found: String, expected: String },
     /// The directory belongs to another node.
     #[error(

@@ -16,7 +16,11 @@ impl Files {
         self.disk.root().display().to_string()
     }
 
-    pub fn error(&self, operation: &'static str, file: &str) -> impl FnOnce(std::io::Error) -> DirError {
+    pub fn error(
+        &self,
+        operation: &'static str,
+        file: &str,
+    ) -> impl FnOnce(std::io::Error) -> DirError + use<> {
         let file = file.to_owned();
         let dir = self.dir();
         move |source| DirError::Disk { operation, file, dir, source }

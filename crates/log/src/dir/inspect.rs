@@ -5,8 +5,8 @@ use super::clean_shutdown;
 use super::journal::entry::{self, Change, Entry, JournalFrame};
 use super::journal::{replay_plan, ring_files};
 use super::log_state::RecoveryPoint;
-use crate::frames::{self, Tail};
 use crate::FilePosition;
+use crate::frames::{self, Tail};
 use bytes::Bytes;
 use std::sync::Arc;
 

@@ -5,8 +5,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_protocol::types::BrokerEpoch;
 use uuid::Uuid;
 
-use super::error::DirError;
 use super::LogDir;
+use super::error::DirError;
 use crate::frames;
 use crate::log_id::LogId;
 

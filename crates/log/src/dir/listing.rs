@@ -3,8 +3,8 @@
 use norn_env::disk::{DirEntry, TEMPORARY_SUFFIX};
 use norn_protocol::types::TopicId;
 
-use super::error::DirError;
 use super::LogDir;
+use super::error::DirError;
 use crate::error::LogError;
 use crate::format_version::META_FILE;
 use crate::log_id::{LogId, RenameReason};

@@ -25,11 +25,7 @@ impl RecoveryPoint {
     /// Returns this recovery point after a truncation to `to`. File order alone does not decide the result, because a compacted
     /// log may restart in a later segment at an earlier offset.
     pub(super) fn limited_to(self, to: RecoveryPoint) -> RecoveryPoint {
-        if to.end < self.end {
-            to
-        } else {
-            self.min(to)
-        }
+        if to.end < self.end { to } else { self.min(to) }
     }
 }
 
@@ -135,11 +131,7 @@ pub(super) fn get_epoch(bytes: &mut Bytes) -> Option<EpochStart> {
 
 /// Bytes of a checkpoint that this log needs for epochs that only the journal has.
 pub(super) fn epochs_bytes(name: &str, state: &LogState) -> usize {
-    if state.epochs.is_empty() {
-        0
-    } else {
-        changed_epochs_bytes(name, state.epochs.started().len())
-    }
+    if state.epochs.is_empty() { 0 } else { changed_epochs_bytes(name, state.epochs.started().len()) }
 }
 
 /// Bytes of a checkpoint for a log with this number of epochs that only the journal has.

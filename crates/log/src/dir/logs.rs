@@ -1,9 +1,9 @@
 //! Opens, closes, renames and removes the logs of a data directory.
 
+use super::LogDir;
 use super::error::DirError;
 use super::group_commit::queue::Submission;
 use super::log_state::{LogState, RecoveryPoint};
-use super::LogDir;
 use crate::config::LogConfig;
 use crate::durability::{LogKey, SyncError};
 use crate::error::LogError;

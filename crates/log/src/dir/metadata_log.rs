@@ -5,7 +5,7 @@
 
 use super::error::DirError;
 use super::files::Files;
-use super::{LogDir, Meta, METADATA_DIR};
+use super::{LogDir, METADATA_DIR, Meta};
 use uuid::Uuid;
 
 /// The name suffixes of a prepared log, and of the log that it has replaced.

@@ -20,7 +20,7 @@ use super::files::Files;
 use super::journal::entry::{self, JournalFrame};
 use super::journal::{replay, replay_plan, ring_files};
 use super::log_state::{LogState, LogStates, RecoveryPoint};
-use super::meta_properties::{self, Meta, METADATA_DIR, MIGRATING};
+use super::meta_properties::{self, METADATA_DIR, MIGRATING, Meta};
 use crate::checkpoint_file::{self, CheckpointContent};
 use crate::format_version::{FORMAT_VERSION, META_FILE};
 use crate::log_id::LogId;

@@ -31,24 +31,24 @@ pub use crate::format_version::FORMAT_VERSION;
 pub use error::DirError;
 pub use group_commit::SyncTimes;
 pub use health::Health;
-pub use inspect::{data_directory_of, recorded_recovery_points, JournalFrames};
-pub use journal::dry_run::JournalDryRun;
+pub use inspect::{JournalFrames, data_directory_of, recorded_recovery_points};
 pub use journal::JournalConfig;
+pub use journal::dry_run::JournalDryRun;
 pub use last_run::LastRun;
 pub use listing::FoundLogs;
 pub use log_state::RecoveryPoint;
 pub use logs::MovedLog;
 pub use lost_journal::ACCEPT_LOSS_FILE;
-pub use meta_properties::{Meta, METADATA_DIR};
+pub use meta_properties::{METADATA_DIR, Meta};
 pub use migration::{
-    check_migratable, check_migrated, ConvertSnapshot, OlderDir, OlderFrame, OlderLogs, RecoveryPoints,
-    MIGRATED_VERSION, STAGED_METADATA_DIR,
+    ConvertSnapshot, MIGRATED_VERSION, OlderDir, OlderFrame, OlderLogs, RecoveryPoints, STAGED_METADATA_DIR,
+    check_migratable, check_migrated,
 };
 
 use self::clean_shutdown::CleanShutdown;
 use self::files::Files;
-use self::group_commit::queue::{Queue, Submission, Submit};
 use self::group_commit::GroupCommitTask;
+use self::group_commit::queue::{Queue, Submission, Submit};
 use self::health::HealthSender;
 use self::log_state::LogStates;
 use self::lost_journal::JournalState;
@@ -354,7 +354,7 @@ impl LogDir {
                 return Ok(Closed {
                     has_marker: self.has_marker.get().is_some(),
                     open: self.queue.open_logs(),
-                })
+                });
             }
             Err(_) => "its task was stopped".to_owned(),
         };
@@ -423,7 +423,9 @@ async fn last_process(
         norn_env::sometimes!("corrupt journal found");
         tracing::error!(
             code = "journal-corrupt",
-            dir = files.dir(), file, at,
+            dir = files.dir(),
+            file,
+            at,
             "a journal file is corrupt or missing: entries are lost, and logs verify their leader epochs against their records"
         );
     }

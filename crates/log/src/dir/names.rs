@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use norn_env::sync::Mutex;
 
+use super::LogDir;
 use super::error::DirError;
 use super::files::Files;
-use super::LogDir;
 use crate::error::{LogError, NameTaken};
 use crate::format_version::META_FILE;
 use crate::log_id::LogId;
@@ -73,11 +73,7 @@ impl LogDir {
 
     /// Claims the name of a log's directory, or fails.
     pub(super) async fn require_name(&self, id: &LogId) -> Result<(), LogError> {
-        if self.claim_name(id).await? {
-            Ok(())
-        } else {
-            Err(self.name_taken(&id.dir_name()))
-        }
+        if self.claim_name(id).await? { Ok(()) } else { Err(self.name_taken(&id.dir_name())) }
     }
 
     /// Claims the name of a log's directory if that exists, and is not the directory of another name.
@@ -97,11 +93,7 @@ impl LogDir {
     /// than case.
     pub(super) async fn require_listed(&self, name: &str) -> Result<(), LogError> {
         let entries = self.disk().list("").await.map_err(LogError::io("list the parent of", name))?;
-        if entries.iter().any(|entry| entry.name == name) {
-            Ok(())
-        } else {
-            Err(self.name_taken(name))
-        }
+        if entries.iter().any(|entry| entry.name == name) { Ok(()) } else { Err(self.name_taken(name)) }
     }
 
     fn name_taken(&self, name: &str) -> LogError {

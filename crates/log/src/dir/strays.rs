@@ -3,8 +3,8 @@
 
 use std::io::ErrorKind;
 
-use super::error::DirError;
 use super::LogDir;
+use super::error::DirError;
 
 impl LogDir {
     /// Returns the size of the stray directories found at startup or renamed since. Reads nothing if there are none.

@@ -3,10 +3,10 @@
 use norn_protocol::types::Offset;
 
 use crate::error::LogError;
-use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
+use crate::segment::Segment;
+use crate::segment::batch_scanner::{BatchScanner, CHUNK_LONG, Next};
 use crate::segment::index::floor_by_offset;
 use crate::segment::validation::Check;
-use crate::segment::Segment;
 
 /// The end of a batch in a segment.
 pub(super) struct BatchEnd {

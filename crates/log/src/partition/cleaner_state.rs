@@ -6,7 +6,7 @@ use norn_protocol::types::Offset;
 
 use super::files::LogFiles;
 use crate::checkpoint_file;
-use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
+use crate::cleaning::checkpoint::{CLEANER_FILE, CleanerCheckpoint};
 use crate::error::LogError;
 use crate::format_version::DirFormat;
 
@@ -58,11 +58,7 @@ impl CleanerState {
     ) -> Result<(), LogError> {
         let mut changed = CleanerCheckpoint::clone(&self.checkpoint);
         change(&mut changed);
-        if changed == *self.checkpoint {
-            Ok(())
-        } else {
-            self.save(files, changed).await
-        }
+        if changed == *self.checkpoint { Ok(()) } else { self.save(files, changed).await }
     }
 
     /// Removes the checkpoint, durably.

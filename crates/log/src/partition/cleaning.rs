@@ -29,13 +29,13 @@ use std::sync::Arc;
 use norn_env::disk::Open;
 use norn_protocol::types::Offset;
 
-use super::{log_start, PartitionLog};
+use super::{PartitionLog, log_start};
 use crate::cleaning::checkpoint::{CleanerCheckpoint, ReplicaNotes};
 use crate::cleaning::step::{Applied, Change, CleaningStep, Swap};
 use crate::durability::FileChange;
 use crate::error::LogError;
 use crate::segment::writer::Writer;
-use crate::segment::{Rewritten, Segment, SegmentName, LOG_SUFFIX};
+use crate::segment::{LOG_SUFFIX, Rewritten, Segment, SegmentName};
 
 impl PartitionLog {
     /// The state of the log's compaction.
@@ -70,10 +70,10 @@ impl PartitionLog {
             Err(error) if error.is_full() && self.fault().is_none() => Applied::Full,
             applied => applied?,
         };
-        if !applied.is_done() {
-            if let Some(temporary) = temporary {
-                let _left_to_the_next_rewrite = self.files.disk.remove(&temporary).await;
-            }
+        if !applied.is_done()
+            && let Some(temporary) = temporary
+        {
+            let _left_to_the_next_rewrite = self.files.disk.remove(&temporary).await;
         }
         self.in_operation = false;
         Ok(applied)
@@ -89,7 +89,7 @@ impl PartitionLog {
             Change::Repair(_) if basis.cleaned < self.cleaning().cleaned => return Ok(Applied::Cancelled),
             Change::Repair(swap) => return self.swap_repaired(swap).await,
             Change::Finish { cleaned, .. } if !self.cleaner.may_finish_at(cleaned) => {
-                return Ok(Applied::Cancelled)
+                return Ok(Applied::Cancelled);
             }
             Change::Finish { cleaned, first_removable } => {
                 assert!(

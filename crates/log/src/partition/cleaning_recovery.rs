@@ -8,9 +8,9 @@ use norn_protocol::types::Offset;
 use super::open::{LastShutdown, OpenLog};
 use super::producer_snapshots::SNAPSHOT_SUFFIX;
 use crate::checkpoint_file::{self, CheckpointContent};
-use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
-use crate::error::{none_if_missing, LogError};
-use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::cleaning::checkpoint::{CLEANER_FILE, CleanerCheckpoint};
+use crate::error::{LogError, none_if_missing};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, SegmentName, path};
 
 /// The state of compaction that recovery finds in a log's directory.
 #[derive(Default)]

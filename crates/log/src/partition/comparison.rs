@@ -9,11 +9,11 @@ use bytes::Bytes;
 use norn_protocol::batch::BatchIter;
 use norn_protocol::types::Offset;
 
-use super::{log_start, PartitionLog, SNAPSHOT_SUFFIX, START_FILE};
+use super::{PartitionLog, SNAPSHOT_SUFFIX, START_FILE, log_start};
 use crate::checkpoint_file::unseal;
-use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
+use crate::cleaning::checkpoint::{CLEANER_FILE, CleanerCheckpoint};
 use crate::segment::index::{self, Entry, Seal};
-use crate::segment::{parse_name, Segment, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Segment, SegmentName, parse_name};
 
 /// Gives the content of the file with this name in the log's directory.
 type Read<'a> = &'a dyn Fn(&str) -> Option<Bytes>;

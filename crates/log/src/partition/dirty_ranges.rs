@@ -4,7 +4,7 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 
-use crate::durability::{DirtyRange, COPIED_RANGE_BYTES_MAX};
+use crate::durability::{COPIED_RANGE_BYTES_MAX, DirtyRange};
 
 /// Written ranges, at most one per segment.
 #[derive(Debug, Default)]

@@ -12,10 +12,10 @@ use crate::epoch_cache::{EpochCache, EpochRun};
 use crate::epoch_changes::EpochChanges;
 use crate::error::LogError;
 use crate::log_id::LogId;
-use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
+use crate::segment::Segment;
+use crate::segment::batch_scanner::{BatchScanner, CHUNK_LONG, CHUNK_SHORT, Next};
 use crate::segment::index::Entry;
 use crate::segment::validation::Check;
-use crate::segment::Segment;
 
 /// The most runs of one epoch that [`EpochCache::from_runs`] compares. A log has few; more are a sign of widespread
 /// corruption.

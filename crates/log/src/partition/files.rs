@@ -9,7 +9,7 @@ use norn_protocol::types::Offset;
 
 use super::open::OpenLog;
 use crate::durability::{FileChange, GroupCommitHandle, LogKey};
-use crate::error::{is_full, none_if_missing, LogError};
+use crate::error::{LogError, is_full, none_if_missing};
 use crate::log_id::LogId;
 use crate::observation::LogObservation;
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
+use super::EPOCHS_FILE;
 use super::epoch_recovery::EpochSource;
 use super::files::LogFiles;
-use super::EPOCHS_FILE;
 use crate::checkpoint_file;
 use crate::durability::EpochFuture;
 use crate::epoch_cache::EpochCache;
@@ -135,11 +135,7 @@ impl LeaderEpochs {
         let is_wanted =
             || files.group_commit.should_save_epochs() || norn_env::buggify!("epochs are saved early", 0.5);
         let is_save_due = self.unsaved_changes > CHANGES_MAX || (self.unsaved_changes > 0 && is_wanted());
-        if is_recorded && !is_save_due {
-            Ok(())
-        } else {
-            Box::pin(self.save(files)).await
-        }
+        if is_recorded && !is_save_due { Ok(()) } else { Box::pin(self.save(files)).await }
     }
 
     /// Writes the checkpoint file, durably.

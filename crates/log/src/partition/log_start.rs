@@ -7,12 +7,12 @@
 use norn_env::disk::{DirEntry, Open};
 use norn_protocol::types::Offset;
 
+use super::START_FILE;
 use super::files::LogFiles;
 use super::open::OpenLog;
-use super::START_FILE;
 use crate::checkpoint_file::{self, CheckpointContent};
 use crate::error::{self, LogError};
-use crate::segment::{parse_name, path, SegmentName};
+use crate::segment::{SegmentName, parse_name, path};
 
 const MARKER_SUFFIX: &str = ".start";
 

@@ -32,7 +32,7 @@ use super::segment_recovery::RecoveredSegment;
 use crate::config::FlushMode;
 use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
-use crate::segment::{path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, OFFSETS_MAX, SegmentName, path};
 use crate::unverified;
 
 impl OpenLog {
@@ -181,12 +181,12 @@ impl OpenLog {
         let filled = || segments.iter().filter(|recovered| recovered.segment.size() > 0);
         let suspects = filled().filter(|recovered| recovered.was_scanned).chain(filled().next_back());
         let mut samples: Vec<_> = suspects.map(|recovered| (recovered, Offset(i64::MAX))).collect();
-        if !self.epochs.replaces_file() {
-            if let Some(next) = self.epochs.started().first() {
-                let last_covered = filled().rfind(|recovered| recovered.segment.base() < next.start);
-                if let Some(recovered) = last_covered {
-                    samples.push((recovered, next.start));
-                }
+        if !self.epochs.replaces_file()
+            && let Some(next) = self.epochs.started().first()
+        {
+            let last_covered = filled().rfind(|recovered| recovered.segment.base() < next.start);
+            if let Some(recovered) = last_covered {
+                samples.push((recovered, next.start));
             }
         }
 

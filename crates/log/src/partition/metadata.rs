@@ -6,10 +6,10 @@
 use std::io;
 
 use norn_env::disk::{DirEntry, Disk, TEMPORARY_SUFFIX};
-use norn_protocol::types::{parse_uuid, Offset, TopicId};
+use norn_protocol::types::{Offset, TopicId, parse_uuid};
 
 use super::START_FILE;
-use crate::segment::{file_name, LOG_SUFFIX};
+use crate::segment::{LOG_SUFFIX, file_name};
 
 /// Kafka's name of the file.
 pub(crate) const METADATA_FILE: &str = "partition.metadata";

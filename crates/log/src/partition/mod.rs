@@ -56,8 +56,8 @@ use crate::error::LogError;
 use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use crate::observation::{LogObservation, Observation};
-use crate::segment::writer::{Limits, Writer};
 use crate::segment::Segment;
+use crate::segment::writer::{Limits, Writer};
 use cleaner_state::CleanerState;
 use dirty_ranges::DirtyRanges;
 use files::LogFiles;
@@ -68,7 +68,7 @@ use truncation_history::TruncationHistory;
 
 pub use metadata::read_topic_id;
 pub(crate) use metadata::{
-    has_only_first_files, is_unfinished, shows_topic_id, write as write_topic_id, METADATA_FILE,
+    METADATA_FILE, has_only_first_files, is_unfinished, shows_topic_id, write as write_topic_id,
 };
 pub use open::{LastShutdown, OpenLog, Recovered};
 pub(crate) use producer_snapshots::SNAPSHOT_SUFFIX;

@@ -14,22 +14,22 @@ use super::dirty_ranges::DirtyRanges;
 use super::epoch_recovery::{EpochRecovery, EpochSource};
 use super::files::LogFiles;
 use super::leader_epochs::LeaderEpochs;
-use super::producer_snapshots::{ProducerSnapshots, Visitor, SNAPSHOT_SUFFIX};
+use super::producer_snapshots::{ProducerSnapshots, SNAPSHOT_SUFFIX, Visitor};
 use super::recent_ends::RecentEnds;
 use super::segment_recovery::{RecoveredSegment, SegmentRecovery};
 use super::truncation_history::TruncationHistory;
-use super::{log_start, metadata, PartitionLog, EPOCHS_FILE, METADATA_FILE, START_FILE};
+use super::{EPOCHS_FILE, METADATA_FILE, PartitionLog, START_FILE, log_start, metadata};
 use crate::checkpoint_file::{self, CheckpointContent};
 use crate::config::LogConfig;
 use crate::durability::{GroupCommitHandle, LogKey};
 use crate::epoch_cache::EpochCache;
 use crate::epoch_changes::EpochChanges;
-use crate::error::{none_if_missing, LogError};
+use crate::error::{LogError, none_if_missing};
 use crate::format_version::DirFormat;
 use crate::log_id::LogId;
 use crate::segment::recovery_scan::CorruptRange;
 use crate::segment::writer::Writer;
-use crate::segment::{file_name, parse_name, path, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, SegmentName, file_name, parse_name, path};
 
 /// The parameters of opening a log.
 #[derive(Clone, Debug)]

@@ -12,10 +12,10 @@ use super::view;
 use crate::checkpoint_file::{self, CheckpointContent};
 use crate::epoch_cache::EpochCache;
 use crate::error::LogError;
-use crate::segment::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
+use crate::segment::batch_scanner::{BatchScanner, CHUNK_LONG, Next};
 use crate::segment::index::floor_by_offset;
 use crate::segment::validation::Check;
-use crate::segment::{file_name, Segment};
+use crate::segment::{Segment, file_name};
 
 pub(crate) const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The number of snapshots to keep. The second serves if the latest is corrupt or lies above a truncation.

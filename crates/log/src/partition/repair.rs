@@ -12,8 +12,8 @@ use norn_protocol::types::Offset;
 use super::{LogView, PartitionLog};
 use crate::error::{LogError, ReadError};
 use crate::segment::recovery_scan::CorruptRange;
-use crate::segment::validation::{validate, Check, Validity};
-use crate::segment::{path, Opened, Segment, LOG_SUFFIX, SEGMENT_BYTES_MAX};
+use crate::segment::validation::{Check, Validity, validate};
+use crate::segment::{LOG_SUFFIX, Opened, SEGMENT_BYTES_MAX, Segment, path};
 
 /// Valid batches for a part of a corrupt range.
 #[derive(Clone, Debug)]

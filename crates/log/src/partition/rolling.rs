@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use norn_protocol::types::Offset;
 
-use super::{log_start, PartitionLog};
+use super::{PartitionLog, log_start};
 use crate::config::FlushMode;
 use crate::durability::FileChange;
-use crate::error::{is_full, LogError};
-use crate::segment::writer::Writer;
+use crate::error::{LogError, is_full};
 use crate::segment::Segment;
+use crate::segment::writer::Writer;
 
 impl PartitionLog {
     /// Closes the active segment and creates the next, unless the active one is empty.

@@ -13,11 +13,11 @@ use norn_protocol::types::Offset;
 
 use super::open::{LastShutdown, OpenLog, Recovered};
 use crate::epoch_cache::EpochCache;
-use crate::error::{none_if_missing, LogError};
-use crate::segment::index::{self, Seal, SEAL_LEN};
-use crate::segment::recovery_scan::{recovery_scan, CorruptRange, KnownState, ScanResult};
+use crate::error::{LogError, none_if_missing};
+use crate::segment::index::{self, SEAL_LEN, Seal};
+use crate::segment::recovery_scan::{CorruptRange, KnownState, ScanResult, recovery_scan};
 use crate::segment::writer::Writer;
-use crate::segment::{offset_bound, Opened, Segment, SegmentName, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Opened, Segment, SegmentName, offset_bound};
 
 /// A recovered tail up to this length is rewritten before it is fsynced. After a failed fsync, the page cache may hold pages that
 /// are marked clean but are not on disk, and an fsync alone would skip them. A log that fsyncs before it acknowledges never has a

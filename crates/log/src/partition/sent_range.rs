@@ -13,8 +13,8 @@ use norn_protocol::types::Offset;
 
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
-use crate::segment::reader::FileRange;
 use crate::segment::Segment;
+use crate::segment::reader::FileRange;
 
 /// The verifier of one range. It holds no view, which would keep the files of all deleted segments open.
 pub(super) struct SentRange {

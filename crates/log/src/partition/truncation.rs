@@ -15,13 +15,13 @@
 
 use norn_protocol::types::Offset;
 
-use super::batch_search::{batch_end_before, first_timestamp, BatchEnd};
-use super::{log_start, retention, Deleted, PartitionLog};
+use super::batch_search::{BatchEnd, batch_end_before, first_timestamp};
+use super::{Deleted, PartitionLog, log_start, retention};
 use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::durability::FileChange;
 use crate::error::LogError;
 use crate::segment::writer::Writer;
-use crate::segment::{path, Segment, INDEX_SUFFIX, LOG_SUFFIX};
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Segment, path};
 
 impl PartitionLog {
     /// Removes all records from `offset` on, and the whole batch that contains it. Epochs that start at the new end or

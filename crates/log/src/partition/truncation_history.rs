@@ -1,8 +1,8 @@
 //! The truncations of a log since it was opened. After a truncation, the same offsets may refer to different records, so earlier
 //! views and flush futures must detect it.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use norn_env::sync::Mutex;
 use norn_protocol::types::Offset;
@@ -39,7 +39,7 @@ impl TruncationHistory {
     }
 
     /// A function for a flush future that is issued now. It lowers the future's flushed offset to the ends of all later truncations.
-    pub fn flush_limit(&self) -> impl FnOnce(Offset) -> Offset {
+    pub fn flush_limit(&self) -> impl FnOnce(Offset) -> Offset + use<> {
         let ends = self.ends.clone();
         let known = self.ended;
         move |flushed| ends.lock().iter().skip(known).fold(flushed, |flushed, end| flushed.min(*end))

@@ -1,8 +1,8 @@
 //! A snapshot of a log for its readers: bounds and segments of one moment, published as one value and cheap to clone.
 //! Reads through it need nothing from the log's owner.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use bytes::Bytes;
 use norn_env::task;
@@ -15,10 +15,10 @@ use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
 use crate::observation::Located;
+use crate::segment::Segment;
 use crate::segment::reader::{FileRange, Wanted};
 use crate::segment::timestamps::TimestampedOffset;
-use crate::segment::validation::{valid_prefix, Check};
-use crate::segment::Segment;
+use crate::segment::validation::{Check, valid_prefix};
 
 /// The length in bytes at which verifying batches takes longer than other tasks should wait.
 const LONG_BYTES: usize = 8 << 20;

@@ -4,10 +4,10 @@ use std::io;
 
 use bytes::Bytes;
 use norn_env::disk::File;
-use norn_protocol::batch::{verify_crc, BatchHeader, HEADER_LEN};
+use norn_protocol::batch::{BatchHeader, HEADER_LEN, verify_crc};
 use norn_protocol::types::Offset;
 
-use super::validation::{next_resync_point, validate, Check, Validity};
+use super::validation::{Check, Validity, next_resync_point, validate};
 
 /// Bytes per read of a scan through much of a segment.
 pub(crate) const CHUNK_LONG: usize = 256 << 10;

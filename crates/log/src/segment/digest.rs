@@ -22,8 +22,8 @@ use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::batch::{BatchHeader, BatchIter, HEADER_LEN};
 
-use super::batch_scanner::CHUNK_SHORT;
 use super::Interval;
+use super::batch_scanner::CHUNK_SHORT;
 
 /// From this length of batches on, a system call for each header costs less than a copy of the records between them.
 const LONG_BATCH: usize = 8 << 10;

@@ -28,11 +28,11 @@ use crate::error::none_if_missing;
 use crate::numbered_name;
 use age::Arrivals;
 use digest::Digest;
-use index::{floor_by_position, Entry, Seal};
-use recovery_scan::{recovery_scan, KnownState};
+use index::{Entry, Seal, floor_by_position};
+use recovery_scan::{KnownState, recovery_scan};
 
-pub use name::{Rewritten, SegmentName};
 pub(crate) use name::{INDEX_SUFFIX, LOG_SUFFIX};
+pub use name::{Rewritten, SegmentName};
 
 /// Largest size of a segment, since the index counts bytes in 32 bits.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = u32::MAX as u64;
@@ -285,10 +285,10 @@ impl Segment {
             index.digests.truncate(len);
             index.verified.truncate(len.div_ceil(64));
             let bits_in_last_word = len % 64;
-            if bits_in_last_word > 0 {
-                if let Some(last) = index.verified.last_mut() {
-                    *last &= (1 << bits_in_last_word) - 1;
-                }
+            if bits_in_last_word > 0
+                && let Some(last) = index.verified.last_mut()
+            {
+                *last &= (1 << bits_in_last_word) - 1;
             }
         }
     }

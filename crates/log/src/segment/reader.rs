@@ -13,10 +13,10 @@ use norn_env::task;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::Offset;
 
-use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG, CHUNK_SHORT};
+use super::batch_scanner::{BatchScanner, CHUNK_LONG, CHUNK_SHORT, Next};
 use super::digest::{Digest, HeaderReader};
-use super::index::{floor_by_offset, floor_by_position, Entry};
-use super::validation::{confirmed_boundary, valid_prefix, Check};
+use super::index::{Entry, floor_by_offset, floor_by_position};
+use super::validation::{Check, confirmed_boundary, valid_prefix};
 use super::{Interval, Segment};
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;

@@ -23,10 +23,10 @@ use norn_env::disk::File;
 use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 use norn_protocol::types::Offset;
 
-use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
+use super::batch_scanner::{BatchScanner, CHUNK_LONG, Next};
 use super::entry;
 use super::index::Entry;
-use super::validation::{is_torn_epoch, Check};
+use super::validation::{Check, is_torn_epoch};
 use crate::epoch_cache::EpochCache;
 
 /// Offsets below the flushed offset whose records are corrupt on this disk.

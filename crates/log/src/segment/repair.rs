@@ -8,10 +8,10 @@ use bytes::Bytes;
 use norn_protocol::batch::BatchIter;
 use norn_protocol::types::Offset;
 
-use super::batch_scanner::{BatchScanner, Next, CHUNK_LONG};
+use super::batch_scanner::{BatchScanner, CHUNK_LONG, Next};
 use super::recovery_scan::CorruptRange;
 use super::validation::Check;
-use super::{entry, Interval, Segment};
+use super::{Interval, Segment, entry};
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;
 

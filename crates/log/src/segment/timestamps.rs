@@ -2,13 +2,13 @@
 
 use std::ops::ControlFlow;
 
-use norn_protocol::batch::{scan_records, Batch, TimestampType};
+use norn_protocol::batch::{Batch, TimestampType, scan_records};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::batch_scanner::{BatchScanner, Next, CHUNK_SHORT};
+use super::Segment;
+use super::batch_scanner::{BatchScanner, CHUNK_SHORT, Next};
 use super::index::floor_by_timestamp;
 use super::validation::Check;
-use super::Segment;
 use crate::decoding::Decoding;
 use crate::epoch_cache::EpochCache;
 use crate::error::ReadError;

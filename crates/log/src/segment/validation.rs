@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use norn_protocol::batch::{verify_crc, BatchHeader, HEADER_LEN};
+use norn_protocol::batch::{BatchHeader, HEADER_LEN, verify_crc};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::epoch_cache::EpochCache;

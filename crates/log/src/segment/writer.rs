@@ -9,8 +9,8 @@ use norn_env::disk::{Disk, Open};
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::Offset;
 
-use super::index::{encode_block, encode_seal, BLOCK_ENTRIES};
-use super::{path, Segment, LOG_SUFFIX, OFFSETS_MAX, SEGMENT_BYTES_MAX};
+use super::index::{BLOCK_ENTRIES, encode_block, encode_seal};
+use super::{LOG_SUFFIX, OFFSETS_MAX, SEGMENT_BYTES_MAX, Segment, path};
 
 /// Appends to one segment. The log owns the writer; readers share the [`Segment`].
 pub(crate) struct Writer {

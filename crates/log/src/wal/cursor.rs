@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{segment, Record};
+use super::{Record, segment};
 
 /// The place in a WAL up to which its records were read.
 #[derive(Debug)]

@@ -27,7 +27,9 @@ pub enum WalError {
     )]
     Newer { file: String, version: u8 },
     /// An earlier write or sync failed.
-    #[error("the WAL is stopped, since an earlier write or sync of it failed; restart the node once its disk works")]
+    #[error(
+        "the WAL is stopped, since an earlier write or sync of it failed; restart the node once its disk works"
+    )]
     Stopped,
 }
 

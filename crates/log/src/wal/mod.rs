@@ -12,7 +12,7 @@ mod segment;
 mod tests;
 
 pub use cursor::Cursor;
-pub use error::{WalError, REMEDY};
+pub use error::{REMEDY, WalError};
 
 use crate::{frames, reserve};
 use bytes::Bytes;

@@ -11,17 +11,17 @@ use norn_core::{
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::rpc::{CallResult, Handler, MirrorCall};
 use norn_protocol::types::{NodeId, Offset, PartitionId};
-use serde::{de::DeserializeOwned, Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tonic::Status;
 use uuid::Uuid;
 
 use super::{
-    defaults,
+    Mirrors, defaults,
     error::RoundError,
     mailbox::Order,
     offsets::{self, GroupOffsets},
     probe::{self, Probed},
-    shares, Mirrors,
+    shares,
 };
 
 /// How long a broker may take to answer from its memory.

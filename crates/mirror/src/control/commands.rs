@@ -9,10 +9,10 @@ use norn_core::{
     mirror::{
         acceptance,
         api::{Command, MirrorStatus},
-        definition::{self, one_line, MirrorError},
+        definition::{self, MirrorError, one_line},
         incompatibility::Incompatibilities,
         losses,
-        status::{describe, forced_alone, Copies, Report},
+        status::{Copies, Report, describe, forced_alone},
     },
 };
 use norn_env::{
@@ -20,16 +20,16 @@ use norn_env::{
     rand,
 };
 use norn_node::controller::LEADERS_TIMEOUT;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 use uuid::Uuid;
 
 use super::{
+    Mirrors,
     calls::{Call, REPORT_TIMEOUT},
     creation::{self, Creation},
     defaults,
     mailbox::{Coverage, Order, Reply},
     verdict::Verdict,
-    Mirrors,
 };
 
 /// The maximum number of notes per controller request. The controller handles nothing else during a request.

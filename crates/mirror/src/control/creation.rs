@@ -9,10 +9,10 @@ use norn_core::{
     mirror::{
         acceptance,
         api::MirrorStatus,
-        definition::{self, one_line, Selection},
+        definition::{self, Selection, one_line},
         incompatibility::Incompatibilities,
         losses,
-        status::{describe, Copies},
+        status::{Copies, describe},
     },
 };
 use norn_env::{clock::Instant, rand};
@@ -20,9 +20,9 @@ use norn_protocol::ErrorCode;
 use uuid::Uuid;
 
 use super::{
+    Mirrors,
     calls::{Call, ProbeFailure},
     probe::Probed,
-    Mirrors,
 };
 
 /// The mirror that the operator asks for.

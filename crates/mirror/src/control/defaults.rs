@@ -13,8 +13,8 @@ use norn_protocol::types::{BrokerEpoch, NodeId, TopicId};
 use tracing::warn;
 
 use super::{
-    calls::{Call, REPORT_TIMEOUT},
     Mirrors,
+    calls::{Call, REPORT_TIMEOUT},
 };
 
 /// The cached answers of the other brokers. Each is valid until its broker registers again.

@@ -8,7 +8,7 @@ use tracing::info;
 
 use super::{
     error::RoundError,
-    round::{request, Round},
+    round::{Round, request},
 };
 
 /// The maximum number of partitions per controller request. The controller handles nothing else during a request.

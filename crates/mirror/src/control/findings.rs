@@ -14,10 +14,10 @@ use norn_core::{
         definition::one_line,
         incompatibility::{Incompatibilities, Incompatibility},
         losses,
-        status::{lines_by_text, Copies},
+        status::{Copies, lines_by_text},
     },
 };
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 
 /// Findings by topic, where the key `None` means all topics. Only the first finding per key is kept.
 type ByTopic = BTreeMap<Option<String>, String>;

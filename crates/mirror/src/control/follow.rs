@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use norn_core::{
+    Millis,
     acl::Operation,
     controller::{Failure, MirrorStep, Response},
     metadata::Image,
@@ -13,7 +14,6 @@ use norn_core::{
         topics::{self, Comparison, Listed, Listing, TopicChange},
         translation::SourceSettings,
     },
-    Millis,
 };
 use norn_env::{clock, rand};
 use norn_protocol::types::TopicId;
@@ -26,7 +26,7 @@ use super::{
     findings::Findings,
     reader::View,
     report::{new_topics, note_plan},
-    round::{late, request, Round},
+    round::{Round, late, request},
 };
 
 /// The maximum number of changes per controller request. The controller handles nothing else during a request.

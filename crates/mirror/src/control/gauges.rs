@@ -11,7 +11,7 @@ use norn_node::status::{MirrorHealth, SharedStatus};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::{MetricType, gauge::ConstGauge},
 };
 use tokio::sync::watch;
 

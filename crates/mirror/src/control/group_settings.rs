@@ -1,15 +1,15 @@
 //! Compares the settings that decide which records a share group gets. A mirror does not copy them.
 
-use kafka_protocol::messages::{describe_configs_request::DescribeConfigsResource, DescribeConfigsRequest};
+use kafka_protocol::messages::{DescribeConfigsRequest, describe_configs_request::DescribeConfigsResource};
 use norn_client::str_bytes;
 use norn_core::{
     acl::Operation,
     metadata::{GroupSettings, OffsetReset},
     mirror::incompatibility::{Incompatibility, IncompatibilityKind},
 };
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 
-use super::{error::RoundError, findings::Findings, reader::Reader, Mirrors};
+use super::{Mirrors, error::RoundError, findings::Findings, reader::Reader};
 
 /// The type of a group in DescribeConfigs.
 const GROUP_RESOURCE: i8 = 32;

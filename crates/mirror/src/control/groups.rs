@@ -6,10 +6,10 @@ use std::{
 };
 
 use kafka_protocol::messages::{
+    DescribeShareGroupOffsetsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
     describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as RequestedShareGroup,
     describe_share_group_offsets_response::DescribeShareGroupOffsetsResponseGroup as ShareGroup,
     list_groups_response::ListedGroup, offset_fetch_request::OffsetFetchRequestGroup,
-    DescribeShareGroupOffsetsRequest, GroupId, ListGroupsRequest, OffsetFetchRequest,
 };
 use norn_core::{
     acl::Operation,
@@ -21,11 +21,12 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
-    types::{NodeId, Offset, PartitionIndex, TopicId},
     ErrorCode, StrBytes,
+    types::{NodeId, Offset, PartitionIndex, TopicId},
 };
 
 use super::{
+    Mirrors,
     error::RoundError,
     findings::Findings,
     group_settings,
@@ -33,7 +34,6 @@ use super::{
     offsets::{self, GroupOffsets, TopicOffsets},
     positions,
     reader::{Reader, View},
-    Mirrors,
 };
 
 /// From this version on, OffsetFetch takes several groups.

@@ -10,10 +10,10 @@ use norn_core::{
 use norn_protocol::types::{Offset, TopicId};
 
 use super::{
-    offsets::{self, GroupOffsets, TopicOffsets},
-    positions::{listed, GroupIds},
-    round::Round,
     Mirrors,
+    offsets::{self, GroupOffsets, TopicOffsets},
+    positions::{GroupIds, listed},
+    round::Round,
 };
 
 /// The offsets that the source had in each topic at its promotion, as far as this supervisor knows them.

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use uuid::Uuid;
 
-use super::verdict::{Verdict, COMPARING};
+use super::verdict::{COMPARING, Verdict};
 
 /// An order expires unless it is repeated within this time, so that an interrupted command has no lasting effect.
 const ORDER_LASTS: Duration = Duration::from_secs(3);

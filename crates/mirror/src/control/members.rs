@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::{
+    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId,
     consumer_group_describe_response::DescribedGroup as ConsumerGroup,
     describe_groups_response::DescribedGroup as ClassicGroup, list_groups_response::ListedGroup,
-    ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId,
 };
 use norn_client::assignment::subscribed_topics;
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 
 use super::{
     error::RoundError,
     findings::Findings,
-    groups::{check, kind_of, GROUPS_AT_ONCE},
+    groups::{GROUPS_AT_ONCE, check, kind_of},
     reader::Reader,
 };
 

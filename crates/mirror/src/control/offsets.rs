@@ -8,7 +8,7 @@ use std::{
 
 use futures::future::join_all;
 use norn_coordinators::{
-    coordinator::{await_response, Coordinators},
+    coordinator::{Coordinators, await_response},
     groups::OFFSETS_TOPIC,
 };
 use norn_core::{
@@ -23,12 +23,12 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId},
 };
-use serde::{de::DeserializeOwned, Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{calls::Call, shares, Mirrors};
+use super::{Mirrors, calls::Call, shares};
 
 pub(super) const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of offsets per append. With offset metadata at the default size limit, they take half a MiB.

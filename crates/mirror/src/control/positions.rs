@@ -19,8 +19,8 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
-    types::{NodeId, Offset, TopicId},
     ErrorCode,
+    types::{NodeId, Offset, TopicId},
 };
 
 use super::{
@@ -113,14 +113,14 @@ impl Positions {
 
         let is_lasting = self.delay.as_ref().is_some_and(|delay| delay.since + tolerance <= clock::now());
         let mut lines = vec![];
-        if let Some(delay) = &self.delay {
-            if is_lasting || delay.is_stalled || !lacking.is_empty() || findings.has_errors() {
-                lines.push(format!(
-                    "the newest offsets of groups are held back until these partitions, which may contain \
+        if let Some(delay) = &self.delay
+            && (is_lasting || delay.is_stalled || !lacking.is_empty() || findings.has_errors())
+        {
+            lines.push(format!(
+                "the newest offsets of groups are held back until these partitions, which may contain \
                      the groups' output, are copied: {}",
-                    listed(&delay.lags)
-                ));
-            }
+                listed(&delay.lags)
+            ));
         }
         if !lacking.is_empty() {
             lines.push(format!(

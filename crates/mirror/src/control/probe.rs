@@ -7,24 +7,25 @@ use norn_core::{
     metadata::MirrorOptions,
     mirror::{
         acls,
-        definition::{prefixes, Selection},
+        definition::{Selection, prefixes},
         incompatibility::Incompatibility,
-        status::{shortened, Report},
-        topics::{compare, Listed},
+        status::{Report, shortened},
+        topics::{Listed, compare},
     },
 };
 use norn_env::clock::{self, Duration};
 use serde::{Deserialize, Serialize};
 
 use super::{
+    Mirrors,
     defaults::KnownDefaults,
     error::RoundError,
     findings::Findings,
     follow::{make_plan, note_unreadable},
     groups::{self, GroupReader, SourceOffsets},
-    reader::{Reader, View, SOURCE_TIMEOUT},
+    reader::{Reader, SOURCE_TIMEOUT, View},
     report::{new_topics, note_plan},
-    uncopied, Mirrors,
+    uncopied,
 };
 
 /// The timeout of a probe. It exceeds the timeout of one request, so that the error names the unresponsive address.
@@ -172,9 +173,5 @@ async fn find_hidden_groups(
 }
 
 fn or_any(prefix: String) -> String {
-    if prefix.is_empty() {
-        ANY_NAME.to_owned()
-    } else {
-        prefix
-    }
+    if prefix.is_empty() { ANY_NAME.to_owned() } else { prefix }
 }

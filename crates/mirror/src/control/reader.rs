@@ -5,22 +5,22 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::{
     messages::{
+        DescribeAclsRequest, DescribeConfigsRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
+        OffsetFetchRequest,
         describe_configs_request::DescribeConfigsResource,
         list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
         metadata_request::MetadataRequestTopic,
         metadata_response::MetadataResponseTopic,
-        DescribeAclsRequest, DescribeConfigsRequest, ListOffsetsRequest, MetadataRequest, MetadataResponse,
-        OffsetFetchRequest,
     },
     protocol::Request,
 };
-use norn_client::{by_topic, str_bytes, until, Client, ClientError};
+use norn_client::{Client, ClientError, by_topic, str_bytes, until};
 use norn_core::{
-    acl::{Acl, Operation, PatternType, Permission, ResourceType, OPERATIONS_NOT_REQUESTED},
+    acl::{Acl, OPERATIONS_NOT_REQUESTED, Operation, PatternType, Permission, ResourceType},
     metadata::is_internal,
     mirror::{
         definition::Selection,
-        topics::{found, Listed, Listing, SourceTopic},
+        topics::{Listed, Listing, SourceTopic, found},
         translation::SourceSettings,
     },
 };
@@ -29,14 +29,14 @@ use norn_env::{
     task,
 };
 use norn_protocol::{
+    ErrorCode,
     client::topic_name,
     topic,
     types::{LeaderEpoch, NodeId, Offset, TopicId},
-    ErrorCode,
 };
 
 use super::{error::RoundError, findings::Findings};
-use crate::source::{explain, Sources};
+use crate::source::{Sources, explain};
 
 /// How long the source may take to accept a connection, or to answer.
 pub(super) const SOURCE_TIMEOUT: Duration = Duration::from_secs(8);

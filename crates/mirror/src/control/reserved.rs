@@ -1,14 +1,14 @@
 //! Prevents automatic topic creation from taking the name of a topic that a mirror is about to copy.
 
 use futures::{
-    future::{join_all, BoxFuture},
     FutureExt,
+    future::{BoxFuture, join_all},
 };
 use norn_core::{
     metadata::Mirror,
     mirror::{
-        topics::{found, Listing},
         Reservation,
+        topics::{Listing, found},
     },
 };
 use norn_env::{
@@ -18,7 +18,7 @@ use norn_env::{
 };
 use tracing::info;
 
-use super::{error::RoundError, reader::Reader, Mirrors};
+use super::{Mirrors, error::RoundError, reader::Reader};
 
 /// How long automatic creation waits for a source. After a failover the source is gone, and must not prevent new topics.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 
 use norn_coordinators::groups::OFFSETS_TOPIC;
 use norn_core::{
+    Millis,
     controller::{MirrorRequest, MirrorStep, Promotion, Request, Response},
     group::CopyMark,
     metadata::{Image, Mirror},
     mirror::{
-        definition::{one_line, Selection},
+        definition::{Selection, one_line},
         progress::{Reading, Tracker},
         readiness::quiet_time,
         replacement::Replacement,
         status::{Copies, Report},
-        topics::{found, TopicChange},
+        topics::{TopicChange, found},
     },
-    Millis,
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::TopicId;
@@ -26,6 +26,7 @@ use tracing::info;
 use uuid::Uuid;
 
 use super::{
+    Mirrors,
     epochs::follow_epochs,
     error::RoundError,
     findings::Findings,
@@ -35,7 +36,6 @@ use super::{
     positions::{self, Positions},
     reader::{Reader, View},
     scan::{self, SourceScan},
-    Mirrors,
 };
 
 pub(super) const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -13,7 +13,7 @@ use norn_core::{
         holdback::Ends,
         incompatibility::IncompatibilityKind,
         progress::Reading,
-        topics::{merge, original, Listed},
+        topics::{Listed, merge, original},
     },
 };
 use norn_protocol::types::{NodeId, TopicId};

@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use norn_coordinators::{
-    coordinator::{await_response, Coordinators},
+    coordinator::{Coordinators, await_response},
     share::state::ShareStates,
 };
 use norn_core::{
     group::{
-        share::{ShareEvent, ShareResponse},
         Coordinator, CopyMark, CopyRequest, Event, LocalOffset, Response,
+        share::{ShareEvent, ShareResponse},
     },
     mirror::starts,
     share_state::{Request, ShareKey, Snapshot, StateError},
 };
 use norn_env::clock::{self, Instant};
-use norn_protocol::{types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionIndex};
 
 use super::{
-    calls::Call,
-    offsets::{ask_coordinators, code_of, outcome_of, GroupOffsets, Stored, STORE_TIMEOUT},
     Mirrors,
+    calls::Call,
+    offsets::{GroupOffsets, STORE_TIMEOUT, Stored, ask_coordinators, code_of, outcome_of},
 };
 
 /// The number of requests that a share group queues before it rejects further ones. It receives one request per topic.

@@ -24,7 +24,7 @@ use norn_core::{
         incompatibility::Incompatibilities,
         losses,
         progress::Tracker,
-        status::{self, shortened, Copies},
+        status::{self, Copies, shortened},
     },
 };
 use norn_env::{
@@ -39,13 +39,13 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::{
+    Mirrors,
     error::RoundError,
     findings::Findings,
     mailbox::{Coverage, Order, Published},
     reader::Reader,
-    round::{self, Memory, Round, CONTROLLER_TIMEOUT},
-    verdict::{self, Verdict, COMPARING},
-    Mirrors,
+    round::{self, CONTROLLER_TIMEOUT, Memory, Round},
+    verdict::{self, COMPARING, Verdict},
 };
 
 /// The pause between rounds while a promotion waits.

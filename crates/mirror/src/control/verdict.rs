@@ -14,7 +14,7 @@ use norn_core::{
 use norn_env::clock;
 use serde::{Deserialize, Serialize};
 
-use super::{findings::Findings, mailbox::Order, round::CONTROLLER_TIMEOUT, Mirrors};
+use super::{Mirrors, findings::Findings, mailbox::Order, round::CONTROLLER_TIMEOUT};
 
 pub(super) const COMPARING: &str = "the topics are compared with the source";
 

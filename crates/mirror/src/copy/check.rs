@@ -3,19 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::{
+    ListOffsetsRequest, OffsetForLeaderEpochRequest,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
     offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
-    ListOffsetsRequest, OffsetForLeaderEpochRequest,
 };
-use norn_client::{by_topic, ClientError, Connection};
+use norn_client::{ClientError, Connection, by_topic};
 use norn_core::mirror::SourceLog;
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset, TopicId},
 };
 
 use super::{
-    exchange::{accept, RequestedPartition, SourceResponse},
+    exchange::{RequestedPartition, SourceResponse, accept},
     leaders,
 };
 

@@ -14,9 +14,9 @@ use std::{
 };
 
 use futures::{
+    FutureExt, StreamExt,
     future::{Abortable, BoxFuture},
     stream::FuturesUnordered,
-    FutureExt, StreamExt,
 };
 use norn_client::{Client, ClientError, Connection, Connector};
 use norn_core::{metadata::Mirror, mirror::Position};
@@ -25,9 +25,10 @@ use norn_env::{
     select, task,
     watched_task::WatchedTask,
 };
-use norn_protocol::{frame::FrameError, types::PartitionId, ErrorCode};
+use norn_protocol::{ErrorCode, frame::FrameError, types::PartitionId};
 
 use super::{
+    Node,
     cursor::{Cursor, Need, OperationId},
     exchange::{Exchange, Exchanged, RequestedPartition, SourceResponse},
     failure::Failure,
@@ -36,7 +37,6 @@ use super::{
     local::Local,
     pace::Pace,
     progress::Reporter,
-    Node,
 };
 
 const TICK: Duration = Duration::from_millis(250);

@@ -9,15 +9,16 @@ mod invariants;
 use std::sync::Arc;
 
 use norn_core::mirror::{
+    Continuity, ConvertError, Converted, Position, Run, SourceLog,
     remedy::{Attempts, Diagnosis, Remedy},
-    skip_to, Continuity, ConvertError, Converted, Position, Run, SourceLog,
+    skip_to,
 };
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::stall::{Awaited, Kind, Work};
 use norn_protocol::{
-    types::{Offset, PartitionIndex},
     ErrorCode,
+    types::{Offset, PartitionIndex},
 };
 use tracing::{debug, warn};
 

@@ -4,15 +4,15 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use kafka_protocol::messages::{
+    FetchRequest, FetchResponse,
     fetch_request::{FetchPartition, FetchTopic},
     fetch_response::PartitionData,
-    FetchRequest, FetchResponse,
 };
 use norn_client::{ClientError, Connection, Connector, Grant};
 use norn_core::{
     acl::Operation,
     metadata::Mirror,
-    mirror::{convert, ConvertError, Converted, Fetched, Position, SourceLog},
+    mirror::{ConvertError, Converted, Fetched, Position, SourceLog, convert},
 };
 use norn_env::{
     budget::{Budget, Permit},

@@ -6,8 +6,8 @@ use std::{
     sync::Arc,
 };
 
-use kafka_protocol::messages::{metadata_request::MetadataRequestTopic, MetadataRequest, MetadataResponse};
-use norn_client::{host_port, until, Client, ClientError, Connector, Grant};
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse, metadata_request::MetadataRequestTopic};
+use norn_client::{Client, ClientError, Connector, Grant, host_port, until};
 use norn_core::{
     acl::Operation,
     controller::{MirrorRequest, Request},
@@ -15,9 +15,9 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_protocol::{
+    ErrorCode,
     client::topic_name,
     types::{LeaderEpoch, TopicId},
-    ErrorCode,
 };
 
 use super::Node;

@@ -2,7 +2,7 @@
 
 use std::{fmt, future::Future, sync::Arc};
 
-use norn_core::mirror::{source_epoch, Position, Run};
+use norn_core::mirror::{Position, Run, source_epoch};
 use norn_env::{
     budget::Permit,
     clock::{self, Duration},
@@ -11,9 +11,9 @@ use norn_env::{
 use norn_log::ReadError;
 use norn_partition::partition::{MirroredAppend, Partition};
 use norn_protocol::{
+    ErrorCode,
     batch::Batch,
     types::{LeaderEpoch, Offset},
-    ErrorCode,
 };
 use tokio::sync::oneshot;
 

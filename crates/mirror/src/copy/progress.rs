@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{cursor::Cursor, Node};
+use super::{Node, cursor::Cursor};
 
 /// A failure is reported after this number of sync intervals. With the default, that outlasts an election at the source.
 const UNHEALTHY_INTERVALS: u32 = 6;

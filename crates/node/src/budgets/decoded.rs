@@ -94,7 +94,7 @@ impl ConnectionMemory {
 mod tests {
     use std::pin::pin;
 
-    use futures::{poll, FutureExt};
+    use futures::{FutureExt, poll};
 
     use super::*;
 

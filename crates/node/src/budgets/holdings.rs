@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::select_all, FutureExt};
+use futures::{FutureExt, future::select_all};
 use norn_env::{
     budget::Budget,
     clock::{self, Duration},

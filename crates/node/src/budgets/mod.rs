@@ -21,7 +21,7 @@ pub(crate) use plan::{COORDINATOR_STATE_SETTING, PRODUCER_STATE_SETTING};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder},
-    metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
 /// The number of request patterns that are matched concurrently. Each keeps a core busy.

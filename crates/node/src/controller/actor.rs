@@ -10,14 +10,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use futures::{
+    FutureExt, StreamExt,
     future::BoxFuture,
     stream::{FuturesOrdered, FuturesUnordered},
-    FutureExt, StreamExt,
 };
 use norn_core::{
     controller::{
-        Action, Controller, ControllerConfig, CorrelationId, Event, IncomingRequest, Response, SessionEvent,
-        PROBE_TIMEOUT, SESSION_TICK,
+        Action, Controller, ControllerConfig, CorrelationId, Event, IncomingRequest, PROBE_TIMEOUT, Response,
+        SESSION_TICK, SessionEvent,
     },
     metadata::{Batch, Endpoint, Record, State},
 };
@@ -378,10 +378,10 @@ impl ControllerActor {
 
     /// Passes the outcome of a dial or a probe to the state machine.
     fn dialed(&mut self, event: Event) {
-        if let Event::Session { node, broker_epoch, event: SessionEvent::DialRefused } = event {
-            if norn_env::fail_point!("last frame of a process is late").is_some() {
-                self.step(Event::Session { node, broker_epoch, event: SessionEvent::Heard });
-            }
+        if let Event::Session { node, broker_epoch, event: SessionEvent::DialRefused } = event
+            && norn_env::fail_point!("last frame of a process is late").is_some()
+        {
+            self.step(Event::Session { node, broker_epoch, event: SessionEvent::Heard });
         }
         self.step(event);
     }

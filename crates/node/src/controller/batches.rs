@@ -6,8 +6,8 @@
 use std::{future::Future, sync::Arc};
 
 use futures::{
-    future::{BoxFuture, Shared, WeakShared},
     FutureExt,
+    future::{BoxFuture, Shared, WeakShared},
 };
 use norn_env::clock::{self, Duration};
 use norn_env::sync::Mutex;
@@ -47,11 +47,11 @@ impl<T: Send + 'static, O: Send + Sync + 'static> Batches<T, O> {
     {
         let mut latest = self.0.lock();
         let previous = latest.as_ref().and_then(|(_, batch)| batch.upgrade());
-        if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous) {
-            if let Some(items) = gathered.lock().as_mut().filter(|items| items.len() < ITEMS_MAX) {
-                items.push(item);
-                return (items.len() - 1, batch.clone());
-            }
+        if let (Some((gathered, _)), Some(batch)) = (&*latest, &previous)
+            && let Some(items) = gathered.lock().as_mut().filter(|items| items.len() < ITEMS_MAX)
+        {
+            items.push(item);
+            return (items.len() - 1, batch.clone());
         }
 
         let gathered: Gathered<T> = Arc::new(Mutex::new(Some(vec![item])));

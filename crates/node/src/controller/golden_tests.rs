@@ -4,9 +4,9 @@ use std::mem::discriminant;
 
 use norn_core::controller::{CreatedTopic, Failure, Request, Response};
 use norn_core::metadata::PartitionEpoch;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, ProducerId, TopicId};
 use norn_protocol::ErrorCode;
-use prost::encoding::{encode_key, WireType};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, ProducerId, TopicId};
+use prost::encoding::{WireType, encode_key};
 use uuid::Uuid;
 
 use super::forwarded::{EncodedDiskReport, Forwarded};

@@ -7,8 +7,8 @@ use std::{
 
 use norn_core::{
     controller::{
-        Failure, IsrChange, NodeError, Registration, Request, RequestHeader, Response, TierRequest, Upgrade,
-        OUTCOMES_MAX,
+        Failure, IsrChange, NodeError, OUTCOMES_MAX, Registration, Request, RequestHeader, Response,
+        TierRequest, Upgrade,
     },
     metadata::{Broker, FeatureLevel, Image, RequestId},
     replica::{AlterOutcome, LogStatus},
@@ -21,8 +21,8 @@ use norn_env::{
     task::wait,
 };
 use norn_protocol::{
-    types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId},
 };
 use norn_quorum::{Members, Quorum, ReadError, Status};
 use tokio::sync::watch;
@@ -33,7 +33,7 @@ use super::{
     batches::Batches,
     catch_up::SharedRead,
     isr_batches::IsrBatches,
-    request::{Remote, RequestError, RequestSender, ATTEMPT_TIMEOUT, RETRY_PAUSE},
+    request::{ATTEMPT_TIMEOUT, RETRY_PAUSE, Remote, RequestError, RequestSender},
     unanswered::Unanswered,
 };
 use crate::{peers::PeerReport, rpc::Calls};

@@ -63,8 +63,8 @@ mod tests {
     use norn_core::{controller::Failure, metadata::PartitionEpoch};
     use norn_env::sync::Mutex;
     use norn_protocol::{
-        types::{LeaderEpoch, PartitionIndex, TopicId},
         ErrorCode,
+        types::{LeaderEpoch, PartitionIndex, TopicId},
     };
 
     use super::*;

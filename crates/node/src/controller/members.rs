@@ -6,14 +6,14 @@ use norn_env::{
     stall::{Awaited, Retries},
     task::wait,
 };
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use norn_quorum::{Change, Members, ProposeError, Refusal};
 use tonic::Status;
 use tracing::info;
 
 use super::{
-    request::{Remote, RETRY_PAUSE},
     Controller, RequestError,
+    request::{RETRY_PAUSE, Remote},
 };
 use crate::rpc::{CallResult, ChangeRequest, ChangeResponse, Handler};
 

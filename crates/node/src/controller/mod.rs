@@ -43,7 +43,7 @@ mod request;
 mod stored;
 mod unanswered;
 
-pub use actor::{start, ControllerSetup};
+pub use actor::{ControllerSetup, start};
 pub use handle::{Controller, LEADERS_TIMEOUT};
 pub use metadata_machine::{MetadataMachine, PublishedMetadata};
 pub use request::{Remote, RequestError, RequestSender};

@@ -17,8 +17,8 @@ use norn_env::{
     task::wait,
 };
 use norn_protocol::{
-    types::{NodeId, TopicId},
     ErrorCode,
+    types::{NodeId, TopicId},
 };
 use norn_quorum::Status;
 use tokio::sync::{mpsc, oneshot, watch};

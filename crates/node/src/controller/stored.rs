@@ -2,7 +2,7 @@
 
 use norn_core::metadata::{Batch, Record, Restore, State};
 use norn_env::disk::Disk;
-use norn_log::dir::{check_migrated, DirError, METADATA_DIR};
+use norn_log::dir::{DirError, METADATA_DIR, check_migrated};
 use norn_quorum::{Fatal, Members, QuorumError, StoredEntry, StoredLog};
 
 /// Why stored metadata cannot be read.

@@ -7,7 +7,7 @@ use std::io;
 pub use migration::MigrationError;
 use norn_config::ConfigError;
 use norn_core::startup::identity::{Duplicate, Refusal};
-use norn_log::dir::{DirError, ACCEPT_LOSS_FILE};
+use norn_log::dir::{ACCEPT_LOSS_FILE, DirError};
 use norn_quorum::QuorumError;
 
 use crate::security::tls::KeysError;
@@ -19,7 +19,9 @@ pub enum BrokerError {
         "cannot listen on {listener}: {source}; set listeners to an address of this machine and a free port"
     )]
     Bind { listener: String, source: io::Error },
-    #[error("{listener} names a host that is not an IP address of this machine; set listeners to one, or leave it empty for all")]
+    #[error(
+        "{listener} names a host that is not an IP address of this machine; set listeners to one, or leave it empty for all"
+    )]
     BindHost { listener: String },
     #[error(
         "listener.security.protocol.map: listener {listener} uses {protocol}, but nodes authenticate each \
@@ -31,7 +33,9 @@ pub enum BrokerError {
     Settings(Box<ConfigError>),
     #[error("the keys of listener {listener} cannot be used: {source}")]
     Keys { listener: String, source: KeysError },
-    #[error("the JAAS file {path} (sasl.jaas.file, or -Djava.security.auth.login.config in KAFKA_OPTS) cannot be used: {reason}")]
+    #[error(
+        "the JAAS file {path} (sasl.jaas.file, or -Djava.security.auth.login.config in KAFKA_OPTS) cannot be used: {reason}"
+    )]
     JaasFile { path: String, reason: String },
     #[error("log.dirs: {dir} cannot be used: {source}")]
     Disk { dir: String, source: io::Error },
@@ -76,7 +80,9 @@ pub enum BrokerError {
          put the directory with the right one first in log.dirs"
     )]
     MetadataTwice { dirs: String },
-    #[error("another process has registered with this node.id, and replaced this one: give each node its own node.id")]
+    #[error(
+        "another process has registered with this node.id, and replaced this one: give each node its own node.id"
+    )]
     Superseded,
     #[error("{0} ended unexpectedly")]
     TaskEnded(&'static str),

@@ -10,7 +10,7 @@ use norn_protocol::types::NodeId;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::Counter, gauge::ConstGauge, MetricType},
+    metrics::{MetricType, counter::Counter, gauge::ConstGauge},
     registry::Registry,
 };
 

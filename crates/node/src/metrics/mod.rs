@@ -18,8 +18,8 @@ mod transactions;
 mod txn_coordinators;
 
 use std::sync::{
-    atomic::{AtomicI64, AtomicU64},
     Arc,
+    atomic::{AtomicI64, AtomicU64},
 };
 
 use kafka_protocol::messages::ApiKey;
@@ -30,8 +30,8 @@ use norn_env::sync::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{
-        text::{encode, encode_registry},
         EncodeLabelSet,
+        text::{encode, encode_registry},
     },
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,

@@ -7,7 +7,7 @@ use norn_core::metadata::{Broker, Image};
 use norn_protocol::types::NodeId;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::{MetricType, gauge::ConstGauge},
 };
 use serde::Serialize;
 

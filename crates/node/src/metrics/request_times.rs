@@ -1,8 +1,8 @@
 //! The histogram of one API's request times. The library's takes a lock for each observation, which all connections would share.
 
 use std::sync::{
-    atomic::{AtomicU64, Ordering::Relaxed},
     Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use norn_env::clock::Duration;

@@ -51,7 +51,11 @@ impl TierMetrics {
             ),
         ];
         let gauges = [
-("norn_tier_owner", "1 while this broker has confirmed that its cluster owns the remote storage, and so may modify it", &self.owner),
+            (
+                "norn_tier_owner",
+                "1 while this broker has confirmed that its cluster owns the remote storage, and so may modify it",
+                &self.owner,
+            ),
             (
                 "norn_tier_failing",
                 "Led partitions and other tasks of tiered storage whose last attempt has failed",

@@ -19,8 +19,7 @@ pub struct TransactionMetrics {
 impl TransactionMetrics {
     pub fn register(&self, registry: &mut Registry) {
         let name = "kafka_server_addpartitionstotxnmanager_verificationfailures";
-        let help =
-            "First batches of a transaction that failed verification, because the coordinator rejected \
+        let help = "First batches of a transaction that failed verification, because the coordinator rejected \
              them or was unreachable";
         registry.register(name, help, self.failed_verifications.clone());
         let name = "kafka_server_replicamanager_partitionswithlatetransactionscount";

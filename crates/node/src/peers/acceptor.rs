@@ -15,7 +15,7 @@ use norn_env::{
 use tracing::{debug, warn};
 
 use super::{
-    connection::{frames, read_first, Purpose},
+    connection::{Purpose, frames, read_first},
     context::PeerContext,
     raft_receiver, snapshot,
 };
@@ -97,11 +97,7 @@ async fn admit(
 ) -> io::Result<(BytesMut, OpenConnection)> {
     let first = read_first(reader).await?;
     let open = context.transport.admit(&first, (reader, writer), peer).await?;
-    if starts_handshake(&first) {
-        Ok((read_first(reader).await?, open))
-    } else {
-        Ok((first, open))
-    }
+    if starts_handshake(&first) { Ok((read_first(reader).await?, open)) } else { Ok((first, open)) }
 }
 
 async fn serve(stream: Stream, slot: LoginSlot, context: &Arc<PeerContext>) -> io::Result<()> {

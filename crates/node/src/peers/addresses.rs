@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Endpoint;
-use norn_quorum::{bootstrap::Hello, Address, Member, Members};
+use norn_quorum::{Address, Member, Members, bootstrap::Hello};
 
 /// The longest name in the DNS.
 const HOST_LEN_MAX: usize = 255;

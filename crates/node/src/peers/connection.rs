@@ -129,10 +129,10 @@ impl FrameSource {
             if self.first.is_some() {
                 return Ok(());
             }
-            if memory.is_none() {
-                if let Some(len) = self.frames.large_len() {
-                    memory = Some(slot.reserve(len).await);
-                }
+            if memory.is_none()
+                && let Some(len) = self.frames.large_len()
+            {
+                memory = Some(slot.reserve(len).await);
             }
             self.read().await?;
         }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    sync::{atomic::AtomicU64, Arc},
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use norn_core::{
@@ -16,7 +16,7 @@ use norn_env::{
     task::{idle, wait},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{bootstrap::Hello, Change, Incoming, Member, ProposeError, SnapshotFiles};
+use norn_quorum::{Change, Incoming, Member, ProposeError, SnapshotFiles, bootstrap::Hello};
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 

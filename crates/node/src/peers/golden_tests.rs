@@ -11,7 +11,7 @@ use norn_env::{
 use norn_quorum::RaftMessage;
 
 use super::{
-    connection::{frames, FrameSink, FrameSource},
+    connection::{FrameSink, FrameSource, frames},
     raft_receiver::{decode_ack, encode_ack},
     snapshot::{read_chunk, write_end, write_snapshot},
 };

@@ -12,12 +12,12 @@ use norn_core::{
     startup::identity::{Duplicate, DuplicateKind, EntryId},
 };
 use norn_env::clock::Instant;
-use norn_quorum::{bootstrap::Hello, Member};
+use norn_quorum::{Member, bootstrap::Hello};
 use prost::Message;
 use uuid::Uuid;
 
 use super::{
-    connection::{open, FrameSink, FrameSource, Purpose},
+    connection::{FrameSink, FrameSource, Purpose, open},
     processes::Company,
 };
 use crate::security::tls::PeerTransport;

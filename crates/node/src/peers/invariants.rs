@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use norn_core::metadata::Endpoint;
 use norn_env::task::Handle;
-use norn_quorum::{bootstrap::Hello, Members};
+use norn_quorum::{Members, bootstrap::Hello};
 use uuid::Uuid;
 
 use super::{addresses::Addresses, context::PeerContext, handshake::HandshakeRequest};

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{
     metadata::Endpoint,
     startup::identity::{self, ClusterIds, Duplicate, DuplicateKind, Evidence},
@@ -19,17 +19,17 @@ use norn_env::{
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    bootstrap::{Action, ClusterBootstrap, Event, Hello},
     Incoming, InitialVoters, Member, Members, QuorumError,
+    bootstrap::{Action, ClusterBootstrap, Event, Hello},
 };
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
 
 use super::{
     connection::Purpose,
-    context::{PeerContext, ReceivedHandshake, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext, ReceivedHandshake},
     handshake::{HandshakeRequest, HandshakeResponse, Refusal},
-    lost_data::{describe_split, Side, PEERS_TIMEOUT},
+    lost_data::{PEERS_TIMEOUT, Side, describe_split},
 };
 use crate::security::tls::PeerTransport;
 
@@ -303,10 +303,10 @@ impl Joining {
     }
 
     async fn step(&mut self, event: Event) -> Option<Joined> {
-        if let Event::Response { hello, .. } = &event {
-            if let Some(recovery) = self.context.outdated_by(hello) {
-                return Some(Joined::Refused(QuorumError::Outdated { recovery }));
-            }
+        if let Event::Response { hello, .. } = &event
+            && let Some(recovery) = self.context.outdated_by(hello)
+        {
+            return Some(Joined::Refused(QuorumError::Outdated { recovery }));
         }
 
         let mut actions = vec![];
@@ -322,7 +322,7 @@ impl Joining {
                 },
                 Action::MembershipEnded => return Some(Joined::Refused(QuorumError::MembershipEnded)),
                 Action::Start { initial_voters, raft_id } => {
-                    return Some(Joined::Member { initial_voters, raft_id })
+                    return Some(Joined::Member { initial_voters, raft_id });
                 }
                 Action::RenewDirectory | Action::LogMissing => return Some(Joined::LogMissing),
                 Action::Respond(_) | Action::Refuse(_) | Action::Admit(_) => {}

@@ -11,8 +11,8 @@ use norn_env::{
     task::wait,
 };
 use norn_quorum::{
-    bootstrap::{Identity, ProtocolVersions},
     Quorum,
+    bootstrap::{Identity, ProtocolVersions},
 };
 use tokio::sync::watch;
 

@@ -15,13 +15,13 @@ use std::{collections::BTreeSet, io};
 
 use norn_core::{
     metadata::Endpoint,
-    startup::identity::{decide, ClusterIds, EntryId, Evidence, LogTerms, Peer, Refusal, RECOVER},
+    startup::identity::{ClusterIds, EntryId, Evidence, LogTerms, Peer, RECOVER, Refusal, decide},
 };
 use norn_env::{clock::Duration, sync::Mutex, task};
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    bootstrap::{Hello, HelloError, HelloLog},
     Member, Members, MetadataLog, StateMachine, Status,
+    bootstrap::{Hello, HelloError, HelloLog},
 };
 use tokio::sync::watch;
 

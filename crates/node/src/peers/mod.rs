@@ -35,8 +35,8 @@ mod start;
 mod unknown_peers;
 mod vetting;
 
-pub use connection::{open, FrameSink, FrameSource, Piece, Purpose};
+pub use connection::{FrameSink, FrameSource, Piece, Purpose, open};
 pub use context::{PeerContext, PeerReport, REPORTS_MAX};
 pub use recovered::handshake_once;
 pub use renewal::renew_log;
-pub use start::{join, JoinedPeers, PeerSetup, PeerTasks};
+pub use start::{JoinedPeers, PeerSetup, PeerTasks, join};

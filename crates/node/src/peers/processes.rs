@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Endpoint;
-use norn_quorum::{bootstrap::Identity, Member, Members};
+use norn_quorum::{Member, Members, bootstrap::Identity};
 use uuid::Uuid;
 
 /// The processes that this one has admitted, or has reached itself.

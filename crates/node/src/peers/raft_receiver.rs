@@ -11,7 +11,7 @@ use norn_quorum::{Incoming, RaftMessage};
 
 use super::{
     connection::{FrameSink, FrameSource},
-    context::{PeerContext, PeerReport, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext, PeerReport},
     handshake::{HandshakeRequest, HandshakeResponse, Refusal},
     lost_data::Side,
 };

@@ -14,17 +14,17 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
-use norn_quorum::{bootstrap::HelloError, Incoming, Member, Outgoing};
+use norn_quorum::{Incoming, Member, Outgoing, bootstrap::HelloError};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 use uuid::Uuid;
 
 use super::{
     connection::{FrameSink, FrameSource, Purpose},
-    context::{PeerContext, PeerReport, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext, PeerReport},
     handshake::Refusal,
     liveness::Question,
-    lost_data::{describe_split, Side},
+    lost_data::{Side, describe_split},
     snapshot,
 };
 
@@ -86,10 +86,10 @@ pub(super) async fn run(
                 error
             }
             Err(error) => {
-                if let Some(known) = context.incarnation_of(node) {
-                    if error.kind() == io::ErrorKind::ConnectionRefused {
-                        context.liveness.refused(node, known);
-                    }
+                if let Some(known) = context.incarnation_of(node)
+                    && error.kind() == io::ErrorKind::ConnectionRefused
+                {
+                    context.liveness.refused(node, known);
                 }
                 context.liveness.removed(raft_id);
                 error
@@ -141,10 +141,10 @@ async fn send_handshake(
         }
         _ => context.outdated_by(&response.hello).map(|recovery| Incoming::Outdated { recovery }),
     };
-    if !response.is_accepted {
-        if let Some(removal) = removal {
-            let _ = context.incoming.try_send(removal);
-        }
+    if !response.is_accepted
+        && let Some(removal) = removal
+    {
+        let _ = context.incoming.try_send(removal);
     }
 
     let other = Side { hello: &response.hello, endpoint };

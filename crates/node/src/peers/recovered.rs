@@ -7,7 +7,7 @@ use norn_quorum::bootstrap::Hello;
 
 use super::{
     connection::Purpose,
-    context::{PeerContext, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext},
     handshake::HandshakeRequest,
 };
 use crate::security::tls::PeerTransport;

@@ -16,8 +16,8 @@ use norn_env::{
 };
 use norn_log::dir::LogDir;
 use norn_quorum::{
-    bootstrap::{Action, ClusterBootstrap, Event, Identity, LogAtStart},
     QuorumError,
+    bootstrap::{Action, ClusterBootstrap, Event, Identity, LogAtStart},
 };
 use tracing::{error, warn};
 

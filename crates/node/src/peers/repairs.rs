@@ -3,15 +3,15 @@
 use std::{
     fmt,
     sync::{
-        atomic::{AtomicU64, Ordering::Relaxed},
         Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, MetricType},
+    metrics::{MetricType, counter::ConstCounter},
 };
 
 /// The repairs since the start of this process. Clones share them.

@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    sync::{atomic::Ordering::Relaxed, Arc},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use tracing::{debug, warn};
 
 use super::{
     connection::{FrameSink, FrameSource, Purpose},
-    context::{PeerContext, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext},
     raft_receiver::accept_handshake,
 };
 

@@ -10,8 +10,8 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_quorum::{
-    bootstrap::{ClusterBootstrap, Hello},
     Incoming, MetadataLog, PeerQueues, Peers, Quorum, QuorumExit, StateMachine,
+    bootstrap::{ClusterBootstrap, Hello},
 };
 use tokio::sync::{mpsc, watch};
 use uuid::Uuid;

@@ -11,7 +11,7 @@ use norn_env::sync::{Mutex, MutexGuard};
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, MetricType},
+    metrics::{MetricType, counter::ConstCounter},
 };
 use tracing::warn;
 
@@ -52,8 +52,7 @@ impl UnknownPeers {
 
 impl Collector for UnknownPeers {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
-        let help =
-            "Connections and calls refused because the process has a node's ids but is not that node, \
+        let help = "Connections and calls refused because the process has a node's ids but is not that node, \
              such as a clone";
         let counter = encoder.encode_descriptor("norn_peer_strangers", help, None, MetricType::Counter)?;
         ConstCounter::new(self.refusals().count).encode(counter)

@@ -48,14 +48,14 @@ use norn_env::{
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::{
-    bootstrap::{Hello, HelloError},
     Member,
+    bootstrap::{Hello, HelloError},
 };
 use uuid::Uuid;
 
 use super::{
     connection::Purpose,
-    context::{PeerContext, HANDSHAKE_TIMEOUT},
+    context::{HANDSHAKE_TIMEOUT, PeerContext},
     handshake::{HandshakeRequest, Refusal},
     processes::{Company, ProbedProcess, Silence},
 };

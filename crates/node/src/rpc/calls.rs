@@ -12,7 +12,7 @@ use tonic::Status;
 use tracing::debug;
 use uuid::Uuid;
 
-use super::{client::Clients, Service, Services};
+use super::{Service, Services, client::Clients};
 use crate::peers::PeerContext;
 
 /// An RPC method: its request type, and the properties of its calls.

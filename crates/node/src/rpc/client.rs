@@ -11,8 +11,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::{
-    future::{BoxFuture, Shared},
     FutureExt,
+    future::{BoxFuture, Shared},
 };
 use http::uri::PathAndQuery;
 use hyper::{body::Incoming, client::conn::http2};
@@ -25,15 +25,15 @@ use norn_env::{
     task::{self, Handle},
 };
 use norn_protocol::types::NodeId;
-use tonic::{body::Body, metadata::AsciiMetadataValue, Request, Status};
+use tonic::{Request, Status, body::Body, metadata::AsciiMetadataValue};
 use tonic_prost::ProstCodec;
 use tracing::debug;
 use uuid::Uuid;
 
 use super::{
+    Address, CallResult, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, Method, TO_CLUSTER, TO_NODE,
     runtime::{Clock, ConnectionTasks},
     watched::{self, PING_TIMEOUT},
-    Address, CallResult, Method, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
 };
 use crate::{peers::PeerContext, security::tls::PeerTransport};
 

@@ -13,13 +13,13 @@ use norn_core::{
     txn::{Marker, TxnCoordinatorState, Verification},
 };
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
 };
 use norn_quorum::Change;
 use uuid::Uuid;
 
-use super::{methods::*, server::caller_of, Method, FROM, MISDIRECTED, TO_CLUSTER, TO_NODE};
+use super::{FROM, MISDIRECTED, Method, TO_CLUSTER, TO_NODE, methods::*, server::caller_of};
 use norn_golden::Golden;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(0x70));

@@ -5,14 +5,14 @@
 
 use std::sync::{Arc, OnceLock};
 
-use futures::{future::BoxFuture, stream, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream};
 use norn_env::{
     clock::{self, Duration, Instant},
     rand,
     sync::Mutex,
     task,
 };
-use tokio::sync::{mpsc, Notify};
+use tokio::sync::{Notify, mpsc};
 
 use super::{Method, Services};
 

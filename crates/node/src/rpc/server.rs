@@ -5,8 +5,8 @@ use std::{
     io,
     net::SocketAddr,
     sync::{
-        atomic::{AtomicBool, Ordering::Relaxed},
         Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
@@ -18,15 +18,15 @@ use norn_env::{
     select,
 };
 use tokio::sync::Notify;
-use tonic::{body::Body, server::UnaryService, Request, Response, Status};
+use tonic::{Request, Response, Status, body::Body, server::UnaryService};
 use tonic_prost::ProstCodec;
 use uuid::Uuid;
 
 use super::{
+    FROM, MESSAGE_BYTES_MAX, MISDIRECTED, Method, Services, TO_CLUSTER, TO_NODE,
     late::{LateCalls, LateQueue},
     runtime::{Clock, ConnectionTasks},
-    watched::{watch, PING_TIMEOUT},
-    Method, Services, FROM, MESSAGE_BYTES_MAX, MISDIRECTED, TO_CLUSTER, TO_NODE,
+    watched::{PING_TIMEOUT, watch},
 };
 use crate::{
     peers::PeerContext,

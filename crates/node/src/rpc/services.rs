@@ -13,9 +13,9 @@ use norn_env::{
     task,
 };
 use tokio::sync::watch;
-use tonic::{body::Body, Status};
+use tonic::{Status, body::Body};
 
-use super::{methods, server, CallResult, Method};
+use super::{CallResult, Method, methods, server};
 
 type Function<A, R> = dyn Fn(A) -> BoxFuture<'static, R> + Send + Sync;
 

@@ -6,10 +6,10 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
-    task::{ready, Context, Poll},
+    task::{Context, Poll, ready},
 };
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use hyper_util::rt::TokioIo;
 use norn_env::{
     clock::{self, Duration, Instant},

@@ -105,7 +105,7 @@ impl Authorizer {
         Explanation { allowed: decision.is_allowed(), reason: decision.into(), mode }
     }
 
-    pub fn metrics(&self) -> impl Collector {
+    pub fn metrics(&self) -> impl Collector + use<> {
         AuthorizerMetrics {
             own: self.own.clone(),
             images: self.controller.images(),
@@ -117,7 +117,9 @@ impl Authorizer {
 fn warn_at_startup(own: &OwnSettings, image: &Image) {
     match own.mode(image) {
         Some(Mode::Audit) => {
-            warn!("authorizer.mode=audit: denials are only logged, so every client may read and write all topics");
+            warn!(
+                "authorizer.mode=audit: denials are only logged, so every client may read and write all topics"
+            );
         }
         None if !image.acls().is_empty() => {
             warn!("the cluster has ACLs, and this broker ignores them: authorizer.class.name is not set");

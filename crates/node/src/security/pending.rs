@@ -17,7 +17,7 @@ use std::{
     sync::Arc,
 };
 
-use norn_config::{sasl, Config};
+use norn_config::{Config, sasl};
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Duration, Instant},
@@ -275,10 +275,12 @@ impl PendingLogins {
     /// Evicts all connections that make no progress. Called when another limit keeps new connections out.
     pub fn displace_stalled(&self) {
         let now = clock::now();
-        self.change(|table| loop {
-            let was_displaced = table.displace_stalled(now);
-            if !was_displaced {
-                break;
+        self.change(|table| {
+            loop {
+                let was_displaced = table.displace_stalled(now);
+                if !was_displaced {
+                    break;
+                }
             }
         });
     }

@@ -6,17 +6,17 @@
 //! A marker adds its producer whatever the limit, since the next round removes it. But a leader remembers its markers for longer,
 //! to recognise their copies. So they have a limit of their own, at which producers that are new to a partition have to wait.
 
-use norn_core::producer::{Markers, ProducerTable, PRODUCER_BYTES};
+use norn_core::producer::{Markers, PRODUCER_BYTES, ProducerTable};
 use norn_env::{
     clock::{self, Duration, Instant},
     log_limit::LogLimit,
     sync::Mutex,
 };
 use prometheus_client::metrics::{counter::Counter, gauge::Gauge};
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 
-use super::{state_memory::WARNING_INTERVAL, Rejected, SharedStatus};
+use super::{Rejected, SharedStatus, state_memory::WARNING_INTERVAL};
 use crate::{budgets::PRODUCER_STATE_SETTING, metrics::GaugeShare};
 
 /// Remembered markers may use this fraction of the limit. Each is smaller than that fraction of a producer, so they reach it only

@@ -12,14 +12,14 @@ use norn_env::{
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::Counter, gauge::Gauge, MetricType},
+    metrics::{MetricType, counter::Counter, gauge::Gauge},
 };
 use tracing::warn;
 
 use super::{Rejected, Rejections, SharedStatus};
 use crate::{
     budgets::{COORDINATOR_STATE_SETTING, PRODUCER_STATE_SETTING},
-    metrics::{encode_gauges, GaugeShare},
+    metrics::{GaugeShare, encode_gauges},
 };
 
 /// The least time between two warnings, since clients repeat their requests.

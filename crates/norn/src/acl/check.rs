@@ -8,7 +8,7 @@ use norn_core::nodes;
 use norn_env::clock::{self, Duration};
 use serde_json::json;
 
-use super::selection::{operation, principal, Resources};
+use super::selection::{Resources, operation, principal};
 use crate::client::{ClientError, Grant};
 use crate::columns::Format;
 use crate::failed::Failed;
@@ -71,9 +71,5 @@ pub(super) async fn run(args: &CheckArgs) -> Result<String, Failed> {
     };
     let json = || json!({ "allowed": explanation.allowed, "reason": explanation.reason.to_string(), "mode": explanation.mode });
     let output = args.format.either(json, || format!("{explanation}\n"));
-    if explanation.allowed {
-        Ok(output)
-    } else {
-        Err(Failed { output, error: String::new() })
-    }
+    if explanation.allowed { Ok(output) } else { Err(Failed { output, error: String::new() }) }
 }

@@ -8,11 +8,11 @@ use clap::Subcommand;
 use norn_core::acl::Acl;
 use serde_json::json;
 
-use crate::columns::{count, Columns, Format};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::target::Bootstrap;
 use check::CheckArgs;
-use selection::{principal, Resources, Selection};
+use selection::{Resources, Selection, principal};
 
 const ADD_HELP: &str = "\
 Deny takes precedence over allow. READ, WRITE, DELETE and ALTER

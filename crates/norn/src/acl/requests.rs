@@ -8,7 +8,7 @@ use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAcl
 use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 
 use super::selection::Filter;
-use crate::client::{str_bytes, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes};
 
 /// The code that matches any type in a filter.
 const ANY: i8 = 1;

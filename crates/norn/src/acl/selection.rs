@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use clap::Args;
-use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType, CLUSTER_NAME, WILDCARD};
+use norn_core::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType, WILDCARD};
 
 #[derive(Debug, Args)]
 pub(crate) struct Selection {
@@ -188,11 +188,7 @@ impl Selection {
 /// Returns each value wrapped in `Some`, or a single `None` if there are no values.
 fn each_or_any<T>(values: impl IntoIterator<Item = T>) -> Vec<Option<T>> {
     let each: Vec<_> = values.into_iter().map(Some).collect();
-    if each.is_empty() {
-        vec![None]
-    } else {
-        each
-    }
+    if each.is_empty() { vec![None] } else { each }
 }
 
 /// Parses a principal. A name without a type gets the type `User`. Brokers compare principals exactly, so `user:alice` is

@@ -8,7 +8,7 @@ use kafka_protocol::messages::{GroupId, OffsetCommitRequest, OffsetFetchRequest}
 use norn_core::acl::Operation;
 
 use super::offsets::Offsets;
-use super::{by_topic, str_bytes, Client, ClientError, Grant};
+use super::{Client, ClientError, Grant, by_topic, str_bytes};
 
 /// The sender of an offset commit: a member in one generation of the group, or a non-member. Only an empty group accepts commits
 /// from a non-member.

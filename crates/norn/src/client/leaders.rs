@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::MetadataRequest;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use norn_core::acl::Operation;
-use norn_protocol::client::topic_name;
 use norn_protocol::ErrorCode;
+use norn_protocol::client::topic_name;
 
-use super::{by_topic, ByTopic, Client, ClientError, Grant, Partition};
+use super::{ByTopic, Client, ClientError, Grant, Partition, by_topic};
 
 /// The leader of each partition; -1 where there is none.
 #[derive(Default)]

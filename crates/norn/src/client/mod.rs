@@ -7,13 +7,13 @@ pub mod offsets;
 mod retry;
 mod settings;
 
-pub use commits::{committed, Committer};
+pub use commits::{Committer, committed};
 pub use leaders::Leaders;
 pub use norn_client::{
-    addresses, assignment, by_topic, host_port, scram, str_bytes, ByTopic, ClientError, ClientSettingsError,
-    Grant, Partition,
+    ByTopic, ClientError, ClientSettingsError, Grant, Partition, addresses, assignment, by_topic, host_port,
+    scram, str_bytes,
 };
-pub use retry::{retrying, through_failover, until_ready, while_silent, Retry, PARTING_TIMEOUT};
+pub use retry::{PARTING_TIMEOUT, Retry, retrying, through_failover, until_ready, while_silent};
 pub use settings::ClientSettings;
 
 /// The connections of a command to a cluster.

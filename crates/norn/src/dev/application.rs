@@ -11,7 +11,7 @@ use serde::Serialize;
 use super::cluster::Nodes;
 use super::error::{DevError, NOT_EXECUTABLE, NOT_FOUND};
 use super::faults::{self, AppExit, Member, SharedSchedule};
-use super::process::{app_tree, shell_status, Child, Children};
+use super::process::{Child, Children, app_tree, shell_status};
 use super::workload::{Environment, GRACE};
 use crate::output::{note, warn};
 

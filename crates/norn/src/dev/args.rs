@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use clap::{value_parser, Args, Subcommand};
+use clap::{Args, Subcommand, value_parser};
 
 use super::control::FaultArgs;
 use super::error::DevError;

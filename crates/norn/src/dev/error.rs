@@ -20,7 +20,9 @@ pub(super) const NOT_FOUND: u8 = 127;
 pub(super) enum DevError {
     #[error("KAFKA_CREATE_TOPICS: {0}")]
     TopicVariable(#[from] InitialTopicError),
-    #[error("topic {topic} cannot have {replicas} replicas with --nodes {nodes}: add nodes, or ask for fewer replicas")]
+    #[error(
+        "topic {topic} cannot have {replicas} replicas with --nodes {nodes}: add nodes, or ask for fewer replicas"
+    )]
     Replicas { topic: String, replicas: u16, nodes: u16 },
     #[error("the ports of {nodes} nodes would exceed 65535: choose a lower --port")]
     PortRange { nodes: u16 },
@@ -30,7 +32,9 @@ pub(super) enum DevError {
     AllExcluded(&'static str),
     #[error(transparent)]
     Setting(#[from] SettingError),
-    #[error("could not listen on {address}: {source}. Choose another address with {flags}; port 0 takes a free one")]
+    #[error(
+        "could not listen on {address}: {source}. Choose another address with {flags}; port 0 takes a free one"
+    )]
     Listen { address: SocketAddr, flags: &'static str, source: io::Error },
     #[error("could not get a free port of 127.0.0.1: {0}")]
     NoFreePort(io::Error),
@@ -44,7 +48,9 @@ pub(super) enum DevError {
     Fault(#[from] FaultError),
     #[error("could not start the command {program:?}: {source}")]
     Command { program: String, source: io::Error },
-    #[error("could not start the application {script:?}: the shell exited with status {status}. Check the command line of --app")]
+    #[error(
+        "could not start the application {script:?}: the shell exited with status {status}. Check the command line of --app"
+    )]
     App { script: String, status: u8 },
     #[error("could not write {path:?}: {source}. Give --junit a regular file in an existing directory")]
     Junit { path: PathBuf, source: io::Error },

@@ -9,7 +9,7 @@ use super::args::RunArgs;
 use super::cluster::{DataDir, Launcher, Nodes};
 use super::error::DevError;
 use super::faults::{Faults, Schedule};
-use super::outcome::{Outcome, FAILED};
+use super::outcome::{FAILED, Outcome};
 use super::ports::{self, Ports};
 use super::process::{Children, Interrupts};
 use super::report::{Report, Reporter};
@@ -148,10 +148,14 @@ impl Runner<'_> {
     /// Warns of a run that has tested less than the user has asked for.
     fn warn_of_gaps(&self, cluster: &Cluster, outcome: &Outcome) {
         if (cluster.seed.is_some() || self.args.strict) && !cluster.reporter.has_seen_client() {
-            warn("no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS");
+            warn(
+                "no client has connected, so nothing was tested: read the address from KAFKA_BOOTSTRAP_SERVERS",
+            );
         }
         if self.args.crash && !outcome.faults.iter().any(|fault| fault.spec.fault.is_crash()) {
-            warn("this seed did not crash the application: the processes of --app sent too few matching requests");
+            warn(
+                "this seed did not crash the application: the processes of --app sent too few matching requests",
+            );
         }
     }
 

@@ -14,7 +14,7 @@ use super::args::RunArgs;
 use super::cluster::Nodes;
 use super::error::DevError;
 use super::faults::SharedSchedule;
-use super::process::{shell_status, status_of_signal, Child, Children, Interrupts};
+use super::process::{Child, Children, Interrupts, shell_status, status_of_signal};
 use crate::output::note;
 
 /// How long a process may take to exit after a signal. Docker kills a container after twice this time.

@@ -5,7 +5,7 @@ use norn_core::{acl::Operation, group::GroupType};
 use norn_protocol::ErrorCode;
 
 use super::read::Group;
-use crate::client::{str_bytes, until_ready, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes, until_ready};
 use crate::columns::count;
 use crate::output::printable;
 

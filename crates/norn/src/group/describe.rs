@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::messages::ListGroupsRequest;
 use norn_core::{acl::Operation, group::GroupType};
 use norn_protocol::ErrorCode;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::read::{Described, Group, Member};
-use crate::client::offsets::{self, Isolation, Offsets, EARLIEST, LATEST};
-use crate::client::{until_ready, Client, ClientError, Leaders, Partition};
-use crate::columns::{count, Columns, Format};
+use crate::client::offsets::{self, EARLIEST, Isolation, LATEST, Offsets};
+use crate::client::{Client, ClientError, Leaders, Partition, until_ready};
+use crate::columns::{Columns, Format, count};
 use crate::output::printable;
 
 /// Lists the groups of all brokers, with their states and types.

@@ -10,7 +10,7 @@ use norn_protocol::{ErrorCode, StrBytes};
 use super::start_offsets;
 use crate::client::assignment::assigned_partitions;
 use crate::client::offsets::Offsets;
-use crate::client::{committed, str_bytes, until_ready, Client, ClientError, Connection, Grant, Partition};
+use crate::client::{Client, ClientError, Connection, Grant, Partition, committed, str_bytes, until_ready};
 
 /// The state of a group that does not exist.
 const DEAD: &str = "Dead";

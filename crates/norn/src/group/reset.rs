@@ -9,8 +9,8 @@ use serde_json::json;
 
 use super::{read::Group, start_offsets};
 use crate::client::offsets::{self, Isolation, Offsets};
-use crate::client::{through_failover, Client, ClientError, Committer, Leaders, Partition};
-use crate::columns::{count, Columns, Format};
+use crate::client::{Client, ClientError, Committer, Leaders, Partition, through_failover};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
 use crate::position::Position;
@@ -75,7 +75,7 @@ pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
             (Some(_), None) => {
                 return Err(Failed::because(format!(
                     "{topic}-{index} has no committed offset to shift: use --to"
-                )))
+                )));
             }
         };
         let new = at.nearest(wanted);

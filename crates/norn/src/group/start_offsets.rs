@@ -8,7 +8,7 @@ use kafka_protocol::messages::{AlterShareGroupOffsetsRequest, DescribeShareGroup
 use norn_core::acl::Operation;
 
 use crate::client::offsets::Offsets;
-use crate::client::{by_topic, str_bytes, Client, ClientError, Connection, Grant};
+use crate::client::{Client, ClientError, Connection, Grant, by_topic, str_bytes};
 
 /// Reads the group's start offsets. A partition that no member has read yet has no start offset.
 pub async fn read(coordinator: &mut Connection, name: &str) -> Result<Offsets, ClientError> {

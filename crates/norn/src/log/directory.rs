@@ -8,8 +8,8 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use norn_env::disk::Disk;
-use norn_log::dir::stored::StoredDir;
 use norn_log::dir::LOCK;
+use norn_log::dir::stored::StoredDir;
 use norn_log::{CorruptRange, LogId};
 
 use crate::failed::Failed;
@@ -49,8 +49,7 @@ impl Directory {
                     warn("the node is running: its latest writes may look corrupt, and files may vanish")
                 }
                 (true, false) => {
-                    let advice =
-                        "stop it, use `norn topic consume`, or add --force to read the files while they \
+                    let advice = "stop it, use `norn topic consume`, or add --force to read the files while they \
                          may be changing";
                     return Err(Failed::because(format!("a running node uses {}: {advice}", root.display())));
                 }
@@ -85,5 +84,7 @@ pub fn describe_loss(range: &CorruptRange) -> String {
 
 /// Describes unflushed bytes after the end of a log.
 pub fn describe_unfinished(file: &str, position: u64, bytes: u64) -> String {
-    format!("{file}: {bytes} bytes from position {position} on were never flushed, and the next startup truncates them")
+    format!(
+        "{file}: {bytes} bytes from position {position} on were never flushed, and the next startup truncates them"
+    )
 }

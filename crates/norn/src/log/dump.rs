@@ -6,13 +6,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use norn_config::security::keys::date;
-use norn_log::dir::stored::ScanItem;
 use norn_log::LogId;
-use norn_protocol::batch::{Batch, EndMarker, RecordError, Records, CLIENT_BUFFER_MAX};
+use norn_log::dir::stored::ScanItem;
 use norn_protocol::Offset;
+use norn_protocol::batch::{Batch, CLIENT_BUFFER_MAX, EndMarker, RecordError, Records};
 use serde_json::json;
 
-use super::directory::{describe_loss, describe_unfinished, Directory};
+use super::directory::{Directory, describe_loss, describe_unfinished};
 use super::transactions::{Transactions, Uncommitted};
 use crate::failed::Failed;
 use crate::output::{note, print_error, warn};
@@ -68,7 +68,7 @@ pub(super) async fn run(args: &DumpArgs) -> Result<String, Failed> {
         let mut lines = Vec::new();
         let problem = match found {
             ScanItem::Batch { batch, .. } if batch.header.base_offset.0 >= offsets.end => {
-                return ControlFlow::Break(())
+                return ControlFlow::Break(());
             }
             ScanItem::Batch { batch, .. } if batch.header.last_offset().0 < offsets.start => None,
             ScanItem::Batch { file, position, batch } if args.records => {
@@ -104,11 +104,7 @@ pub(super) async fn run(args: &DumpArgs) -> Result<String, Failed> {
             print_error(&problem);
             is_valid = false;
         }
-        if written.is_ok() {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        }
+        if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
     scanned.await.map_err(Failed::because)?;
     if undecided_records > 0 {

@@ -5,16 +5,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use norn_env::disk::Disk;
-use norn_log::dir::stored::{ScanItem, StoredDir};
 use norn_log::dir::DirError;
+use norn_log::dir::stored::{ScanItem, StoredDir};
 use norn_node::controller::{StoredMetadata, StoredMetadataError};
 use norn_protocol::Offset;
 use serde_json::json;
 
-use super::directory::{describe_loss, describe_unfinished, Directory};
-use crate::columns::{count, Columns, Format};
+use super::directory::{Directory, describe_loss, describe_unfinished};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
-use crate::output::{size, Meter};
+use crate::output::{Meter, size};
 
 /// The maximum number of problems listed per log. A failed disk may have millions.
 const PROBLEMS_MAX: usize = 20;
@@ -72,11 +72,7 @@ pub(super) async fn run(args: &VerifyArgs) -> Result<String, Failed> {
         format!("{logs}{notes}verified {} with {}: {verdict}\n", count(verified, "log"), size(bytes))
     };
     let output = args.format.either(json, text);
-    if problems.is_empty() {
-        Ok(output)
-    } else {
-        Err(Failed { output, error: problems.join("\nerror: ") })
-    }
+    if problems.is_empty() { Ok(output) } else { Err(Failed { output, error: problems.join("\nerror: ") }) }
 }
 
 impl Report {

@@ -7,10 +7,10 @@ use norn_core::mirror::incompatibility::IncompatibilityKind;
 use norn_env::clock::{self, Duration, Instant};
 
 use super::session::Session;
-use super::{only, report, POLL_PAUSE};
+use super::{POLL_PAUSE, only, report};
 use crate::columns::Format;
 use crate::failed::Failed;
-use crate::output::{printable, warn, Meter};
+use crate::output::{Meter, printable, warn};
 
 /// How long the mirror may report errors without making progress. This is longer than a broker restart takes.
 const STALL_MAX: Duration = Duration::from_secs(120);

@@ -11,7 +11,7 @@ use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState};
 use norn_env::clock::{self, Duration};
 use serde_json::json;
 
-use crate::columns::{count, Format};
+use crate::columns::{Format, count};
 use crate::failed::Failed;
 use crate::output::{note, printable};
 use crate::target::Bootstrap;

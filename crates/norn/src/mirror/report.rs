@@ -6,7 +6,7 @@ use norn_core::health::Partitions;
 use norn_core::mirror::api::{Behind, ListedIncompatibility, MirrorStatus, TopicState, TopicStatus};
 use serde_json::json;
 
-use crate::columns::{count, Columns, Format};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::output::{printable, size};
 

@@ -100,7 +100,9 @@ pub(crate) enum NodeError {
     OtherCluster { address: String },
     #[error("{message}")]
     Refused { code: ErrorCode, message: String },
-    #[error("gave up after {seconds} s: {last}\nThe cluster continues the operation: repeat the command to wait for it.")]
+    #[error(
+        "gave up after {seconds} s: {last}\nThe cluster continues the operation: repeat the command to wait for it."
+    )]
     Unanswered { seconds: u64, last: Box<NodeError> },
     #[error(
         "{address} reaches no controller, so nodes cannot be listed or changed: a majority of the voters \

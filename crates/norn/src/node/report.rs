@@ -3,11 +3,11 @@
 use std::io::Write;
 
 use norn_core::metadata::{Balance, Departure};
-use norn_core::nodes::{listed, MoveStatus, NodeState, NodeStatus, NodesResponse};
+use norn_core::nodes::{MoveStatus, NodeState, NodeStatus, NodesResponse, listed};
 use norn_protocol::NodeId;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::columns::{count, Columns};
+use crate::columns::{Columns, count};
 use crate::output::size;
 
 /// Prints lines of progress to standard output.
@@ -153,11 +153,7 @@ fn waits(response: &NodesResponse) -> String {
 
 fn bytes_left(moves: &[MoveStatus]) -> String {
     let known = size(moves.iter().filter_map(|status| status.bytes_left).sum());
-    if moves.iter().all(|status| status.bytes_left.is_some()) {
-        known
-    } else {
-        format!("at least {known}")
-    }
+    if moves.iter().all(|status| status.bytes_left.is_some()) { known } else { format!("at least {known}") }
 }
 
 /// Replaces control characters in text from the cluster, so that the text cannot control the terminal.

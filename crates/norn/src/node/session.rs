@@ -11,7 +11,7 @@ use norn_core::nodes::{Command, NodeState, NodesResponse};
 use norn_env::clock::{self, Duration};
 use norn_protocol::ErrorCode;
 
-use super::{report::Progress, NodeError};
+use super::{NodeError, report::Progress};
 use crate::client::{self, ClientError, ClientSettings, Connection, Grant};
 use crate::target::Bootstrap;
 
@@ -94,7 +94,7 @@ impl Session {
         {
             Ok(response) => response?,
             Err(_) => {
-                return Err(ClientError::Lost { address, source: io::ErrorKind::TimedOut.into() }.into())
+                return Err(ClientError::Lost { address, source: io::ErrorKind::TimedOut.into() }.into());
             }
         };
         if response.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
@@ -133,10 +133,10 @@ impl Session {
         if connection.version_of::<UnregisterBrokerRequest>().is_err() {
             return Err(NodeError::Unknown { address: address.to_owned() });
         }
-        if let Some(expected) = &self.cluster_id {
-            if connection.call(&crate::health_issues::request()).await?.cluster_id.as_str() != expected {
-                return Err(NodeError::OtherCluster { address: address.to_owned() });
-            }
+        if let Some(expected) = &self.cluster_id
+            && connection.call(&crate::health_issues::request()).await?.cluster_id.as_str() != expected
+        {
+            return Err(NodeError::OtherCluster { address: address.to_owned() });
         }
         Ok(connection)
     }

@@ -9,7 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::{header, HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -267,7 +267,7 @@ async fn stoppablez(stage: CurrentStage, access: Extension<Access>, uri: Uri) ->
         None | Some("") => false,
         Some("ignore=permanent") => true,
         Some(_) => {
-            return (StatusCode::BAD_REQUEST, "the only parameter is ignore=permanent\n").into_response()
+            return (StatusCode::BAD_REQUEST, "the only parameter is ignore=permanent\n").into_response();
         }
     };
     let stage = stage.borrow().clone();

@@ -175,20 +175,20 @@ mod tests {
 
     impl Fake {
         fn set(&self, space_left: usize, stalled: bool) {
-            let mut state = self.0 .0.lock();
+            let mut state = self.0.0.lock();
             state.space_left = space_left;
             state.stalled = stalled;
-            self.0 .1.notify_all();
+            self.0.1.notify_all();
         }
 
         fn content(&self) -> String {
-            String::from_utf8(self.0 .0.lock().content.clone()).unwrap()
+            String::from_utf8(self.0.0.lock().content.clone()).unwrap()
         }
     }
 
     impl Write for Fake {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-            let mut state = self.0 .1.wait_while(self.0 .0.lock(), |state| state.stalled).unwrap();
+            let mut state = self.0.1.wait_while(self.0.0.lock(), |state| state.stalled).unwrap();
             let written = bytes.len().min(state.space_left);
             state.space_left -= written;
             state.content.extend_from_slice(&bytes[..written]);

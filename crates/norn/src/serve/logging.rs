@@ -4,9 +4,9 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
-use norn_broker::{expand_log_filter, Loggers};
+use norn_broker::{Loggers, expand_log_filter};
 use tracing::level_filters::LevelFilter;
-use tracing_subscriber::{filter::Targets, fmt, prelude::*, reload, EnvFilter};
+use tracing_subscriber::{EnvFilter, filter::Targets, fmt, prelude::*, reload};
 
 use super::log_queue::LogQueue;
 

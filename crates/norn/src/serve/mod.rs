@@ -25,11 +25,11 @@ use std::time::Duration;
 pub use logging::LogFormat;
 use node::NodeError;
 use norn_broker::Loggers;
-use norn_config::{review_escapes, review_overridden, review_variables, with_image_variables, Config, Layer};
+use norn_config::{Config, Layer, review_escapes, review_overridden, review_variables, with_image_variables};
 use norn_env::descriptors::{self, Raised};
 use norn_env::task;
 
-use crate::cli::{print_error, ServeArgs};
+use crate::cli::{ServeArgs, print_error};
 use crate::settings::{self, SettingsError};
 
 /// The exit status for an invalid configuration, and for a refusal that a restart cannot resolve. Any other failure of the broker has the status 1.

@@ -13,7 +13,7 @@ use norn_node::security::tls::{KeysError, ReloadingTls};
 use tokio::sync::watch;
 
 use super::host::{self, ResolveError};
-use super::http::{requirement, HttpError, HttpServer, Measurement, Monitor, Obstacles, Protection, Stage};
+use super::http::{HttpError, HttpServer, Measurement, Monitor, Obstacles, Protection, Stage, requirement};
 use super::signals::Signals;
 use super::topics::Creation;
 use crate::client::host_port;
@@ -148,10 +148,10 @@ fn print_addresses(broker: &Broker, http: Option<SocketAddr>, protection: &Prote
     for (_, address) in broker.listeners() {
         lines.push_str(&format!("kafka {address}\n"));
     }
-    if broker.listeners().is_empty() {
-        if let Some(endpoint) = broker.peer_endpoint() {
-            lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
-        }
+    if broker.listeners().is_empty()
+        && let Some(endpoint) = broker.peer_endpoint()
+    {
+        lines.push_str(&format!("controller {}\n", host_port(&endpoint.host, endpoint.port.into())));
     }
     if let Some(address) = http {
         let scheme = if protection.keys.is_some() { "https" } else { "http" };

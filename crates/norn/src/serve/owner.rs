@@ -6,8 +6,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{self, PathBuf};
 
-use nix::sys::stat::{umask, Mode};
-use nix::unistd::{geteuid, setegid, seteuid, Gid, Uid};
+use nix::sys::stat::{Mode, umask};
+use nix::unistd::{Gid, Uid, geteuid, setegid, seteuid};
 
 /// The file that every data directory has after its first startup.
 const IDENTITY_FILE: &str = "meta.properties";

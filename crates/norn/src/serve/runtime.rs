@@ -23,7 +23,7 @@ pub fn run<T>(threads: usize, grace: Duration, main: impl Future<Output = T>) ->
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{mpsc, Arc};
+    use std::sync::{Arc, mpsc};
 
     use norn_env::{clock, task};
     use tokio::sync::oneshot;

@@ -5,7 +5,7 @@ use std::io;
 
 use norn_env::clock::{self, Duration};
 use norn_env::task::ShutdownTrigger;
-use tokio::signal::unix::{signal, Signal, SignalKind};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::logging;
 
@@ -60,7 +60,9 @@ impl Source for Signals {
                 _ = self.interrupt.recv() => return SignalKind::interrupt().as_raw_value(),
                 _ = self.hangup.recv() => {}
             }
-            tracing::info!("ignored SIGHUP: key files are reloaded when they change, and the settings file is read only at startup");
+            tracing::info!(
+                "ignored SIGHUP: key files are reloaded when they change, and the settings file is read only at startup"
+            );
         }
     }
 }

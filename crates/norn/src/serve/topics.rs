@@ -102,9 +102,5 @@ impl Creation {
 /// Returns an address for connecting to the bound listener. A wildcard maps to the IPv4 loopback address, because both wildcards
 /// accept IPv4, and containers often have no IPv6 loopback.
 fn reachable(bound: SocketAddr) -> SocketAddr {
-    if bound.ip().is_unspecified() {
-        (Ipv4Addr::LOCALHOST, bound.port()).into()
-    } else {
-        bound
-    }
+    if bound.ip().is_unspecified() { (Ipv4Addr::LOCALHOST, bound.port()).into() } else { bound }
 }

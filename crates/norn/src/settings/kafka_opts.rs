@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use norn_config::{sasl::JAAS_FILE, Layer, Source};
+use norn_config::{Layer, Source, sasl::JAAS_FILE};
 
 const VARIABLE: &str = "KAFKA_OPTS";
 const OPTION: &str = "-Djava.security.auth.login.config=";

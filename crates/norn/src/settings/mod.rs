@@ -11,8 +11,8 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use norn_config::file::{self, Entry, SyntaxError};
-pub use norn_config::file::{providers, SettingsError};
-use norn_config::{property_of_env, shown_name, Layer, Source};
+pub use norn_config::file::{SettingsError, providers};
+use norn_config::{Layer, Source, property_of_env, shown_name};
 use norn_env::text;
 use providers::Surroundings;
 

@@ -27,8 +27,7 @@ fn message(path: &str, text: &str) -> String {
 
 #[test]
 fn properties_follow_javas_rules() {
-    let text =
-        "# comment\n ! another\r\n\na=1\nb:2\nc 3\n  d \t = 4 \ne\nf==5\ng\\=h\\:i\\ j=k\\\n    l\\\n# m\r\
+    let text = "# comment\n ! another\r\n\na=1\nb:2\nc 3\n  d \t = 4 \ne\nf==5\ng\\=h\\:i\\ j=k\\\n    l\\\n# m\r\
                 n=\\u00e9\\u20AC\\t\\q\\\\\no=a\\\\\np=last";
     expect(
         &pairs("x.properties", text),

@@ -2,8 +2,8 @@
 //! 5`, and `ms = 5` in `[log.retention]` are equal. An array is a list.
 
 use norn_config::is_secret;
-use toml::de::{DeTable, DeValue};
 use toml::Spanned;
+use toml::de::{DeTable, DeValue};
 
 use super::{Entry, SyntaxError};
 

@@ -1,18 +1,18 @@
 //! Lists the topics in the object store, for `norn tier list` and for commands that look up topics by name.
 
-use norn_core::tier::api::{Command, Detail, Entry, Source, PAGE};
 use norn_core::tier::StoredTopic;
-use norn_protocol::types::{parse_uuid, TopicId};
+use norn_core::tier::api::{Command, Detail, Entry, PAGE, Source};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{TopicId, parse_uuid};
 use serde_json::json;
 use time::OffsetDateTime;
 
 use super::ask::ask;
 use super::outcome;
 use crate::client::{Client, ClientError};
-use crate::columns::{count, Columns, Format};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
-use crate::output::{printable, warn, Meter};
+use crate::output::{Meter, printable, warn};
 
 /// The topics of one cluster, sorted by name.
 pub(super) struct Catalog {

@@ -87,15 +87,13 @@ async fn reclaim(client: &mut Client, format: Format) -> Result<String, Failed> 
     let is_owner: bool = ask(client, None, &Command::Reclaim {}).await?;
     let when =
         if is_owner { "" } else { " once all other leases are no longer renewed: see `norn cluster health`" };
-    let text = format!("This cluster owns its folder in the store{when}.\nTopics that were taken over stay with their new owners.\n");
+    let text = format!(
+        "This cluster owns its folder in the store{when}.\nTopics that were taken over stay with their new owners.\n"
+    );
     Ok(format.either(|| json!({ "owner": is_owner }), || text))
 }
 
 /// Returns the result of a command that continues after errors: its output, together with any errors.
 fn outcome(output: String, errors: Vec<String>) -> Result<String, Failed> {
-    if errors.is_empty() {
-        Ok(output)
-    } else {
-        Err(ClientError::Partial { output, errors }.into())
-    }
+    if errors.is_empty() { Ok(output) } else { Err(ClientError::Partial { output, errors }.into()) }
 }

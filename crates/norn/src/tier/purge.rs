@@ -13,9 +13,9 @@ use super::catalog::Catalog;
 use super::outcome;
 use super::waiting::{self, WaitingRows};
 use crate::client::{Client, ClientError};
-use crate::columns::{count, Columns, Format};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
-use crate::output::{note, printable, Meter};
+use crate::output::{Meter, note, printable};
 use crate::target::Bootstrap;
 
 const COLUMNS: [&str; 4] = ["TOPIC", "TOPIC-ID", "STATE", "BYTES"];
@@ -94,8 +94,7 @@ pub(super) async fn run(args: &PurgeArgs) -> Result<String, Failed> {
             } else if clock::now() < deadline {
                 targets.insert(id, target);
             } else {
-                let advice =
-                    "the brokers continue deleting, and `norn tier status` and `norn cluster health` show \
+                let advice = "the brokers continue deleting, and `norn tier status` and `norn cluster health` show \
                      their problems";
                 errors.push(format!("topic {name} ({id}) still has objects to delete: {advice}"));
             }

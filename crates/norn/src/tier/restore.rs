@@ -14,9 +14,9 @@ use super::ask::{ask, cluster_id};
 use super::catalog::Catalog;
 use super::{choice, outcome};
 use crate::client::{Client, ClientError};
-use crate::columns::{count, Columns, Format};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
-use crate::output::{note, printable, warn, Meter};
+use crate::output::{Meter, note, printable, warn};
 use crate::target::Bootstrap;
 
 pub(super) const HELP: &str = "\
@@ -113,7 +113,9 @@ pub(super) async fn run(args: &RestoreArgs) -> Result<String, Failed> {
                 .map(|namesake| namesake.source.topic_id.to_string())
                 .collect::<Vec<_>>()
                 .join(", ");
-            errors.push(format!("the store has several topics {name}: compare them in `norn tier list`, and name one of {ids}"));
+            errors.push(format!(
+                "the store has several topics {name}: compare them in `norn tier list`, and name one of {ids}"
+            ));
             continue;
         };
         meter.show(|| format!("restoring {name}"));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_core::tier::api::{Command, PartitionStatus, TopicState, Waiting, PAGE};
+use norn_core::tier::api::{Command, PAGE, PartitionStatus, TopicState, Waiting};
 use serde_json::json;
 
 use super::ask::ask;

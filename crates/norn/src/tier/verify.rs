@@ -2,17 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::api::{Command, Source, TopicState, Verified, VERIFIED_AT_ONCE};
+use norn_core::tier::api::{Command, Source, TopicState, VERIFIED_AT_ONCE, Verified};
 use norn_protocol::types::Offset;
 use serde_json::json;
 
 use super::ask::ask;
-use super::catalog::{is_called, Catalog};
+use super::catalog::{Catalog, is_called};
 use super::{choice, outcome, status};
-use crate::client::{through_failover, Client, ClientError};
+use crate::client::{Client, ClientError, through_failover};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
-use crate::output::{printable, size, warn, Meter};
+use crate::output::{Meter, printable, size, warn};
 
 struct Target {
     name: String,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::tier::api::{Command, TopicState, Waiting, PAGE};
+use norn_core::tier::api::{Command, PAGE, TopicState, Waiting};
 use norn_protocol::types::TopicId;
 
 use super::ask::ask;

@@ -12,9 +12,9 @@ use norn_core::acl::Operation;
 use norn_protocol::ErrorCode;
 
 use super::describe::size;
-use crate::client::{str_bytes, Client, ClientError, Grant, Leaders};
+use crate::client::{Client, ClientError, Grant, Leaders, str_bytes};
 use crate::columns::count;
-use crate::configs::{key_value, Resource};
+use crate::configs::{Resource, key_value};
 use crate::output::note;
 
 /// How long a change may take.

@@ -8,10 +8,10 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{BrokerId, DescribeLogDirsRequest, MetadataRequest, TopicName};
 use norn_core::acl::Operation;
 use norn_protocol::types::format_uuid;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use crate::client::{str_bytes, Client, ClientError, Grant};
-use crate::columns::{count, Columns, Format};
+use crate::client::{Client, ClientError, Grant, str_bytes};
+use crate::columns::{Columns, Format, count};
 use crate::configs::{Resource, Setting};
 use crate::output::printable;
 

@@ -62,9 +62,7 @@ pub(crate) enum TopicCommand {
     #[command(after_help = format!("{FORMS}\n\n{}", consume::EXAMPLES))]
     Consume(ConsumeArgs),
     /// Show or change the settings of a topic
-    #[command(
-        after_help = "Example:\n  norn topic config orders retention.ms=3600000 --unset segment.bytes"
-    )]
+    #[command(after_help = "Example:\n  norn topic config orders retention.ms=3600000 --unset segment.bytes")]
     Config {
         /// The topic
         name: String,

@@ -1,15 +1,15 @@
 //! `norn topic trim`: raises the log start offsets of partitions (KIP-107).
 
 use clap::Args;
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::DeleteRecordsRequest;
+use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use norn_core::acl::Operation;
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
 use crate::client::offsets::{self, Isolation, Offsets};
-use crate::client::{through_failover, ByTopic, Client, ClientError, Grant, Leaders};
-use crate::columns::{count, Columns, Format};
+use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, through_failover};
+use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::output::printable;
 use crate::position::Position;

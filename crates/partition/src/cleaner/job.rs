@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use norn_core::{
-    cleaner::{CompactionScan, Plan},
     Millis,
+    cleaner::{CompactionScan, Plan},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -17,7 +17,7 @@ use super::{
     node::Node,
     pass::{self, Host, PassError, Report, Resources, Target},
 };
-use crate::partition::{internal_active_bytes, CleanerRequest, Partition, PassStart, View};
+use crate::partition::{CleanerRequest, Partition, PassStart, View, internal_active_bytes};
 
 /// The timeout of a request to the partition. After it, the disk is assumed to hang, and the pass ends.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);

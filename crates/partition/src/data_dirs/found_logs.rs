@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_core::metadata::Image;
 use norn_log::{
-    dir::{FoundLogs, LogDir},
     LogId,
+    dir::{FoundLogs, LogDir},
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
 use tokio::sync::watch;
@@ -70,7 +70,9 @@ pub async fn find_logs(
             }
             let used = dirs[used].disk().root().display();
             let unused = dirs[unused].disk().root().display();
-            warn!("two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}");
+            warn!(
+                "two data directories contain a log of {log}: the broker uses {used}/{log}, not {unused}/{log}"
+            );
         }
     }
 

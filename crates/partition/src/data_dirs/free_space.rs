@@ -4,8 +4,8 @@
 //! committed offsets, and retention, which writes before it frees space. Leaders hand their partitions to replicas with more space.
 
 use std::sync::{
-    atomic::{AtomicU64, Ordering::Relaxed},
     Arc,
+    atomic::{AtomicU64, Ordering::Relaxed},
 };
 
 use norn_config::Config;

@@ -22,12 +22,12 @@ mod status;
 mod trust;
 mod unavailable;
 
-pub use found_logs::{find_logs, had_metadata, LogsOnDisk};
-pub use free_space::fit_defaults;
+pub use found_logs::{LogsOnDisk, find_logs, had_metadata};
 pub(crate) use free_space::FreeSpace;
+pub use free_space::fit_defaults;
 pub(crate) use old_copies::is_outdated;
 pub use old_copies::note_run;
-pub use open::{close_unused, ids, note_boot, open_all, OpenDirs};
+pub use open::{OpenDirs, close_unused, ids, note_boot, open_all};
 pub use replicas::{find_missing_dirs, report_moved};
 pub(crate) use stalls::DirStall;
 pub use stalls::DirStalls;

@@ -21,8 +21,8 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_log::{
-    dir::{DirError, LastRun, LogDir},
     LogId,
+    dir::{DirError, LastRun, LogDir},
 };
 use norn_protocol::types::{NodeId, PartitionIndex};
 use tracing::warn;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use norn_core::{
-    controller::{Request, ITEMS_MAX},
+    controller::{ITEMS_MAX, Request},
     metadata::Image,
 };
-use norn_log::{dir::LogDir, LogId};
+use norn_log::{LogId, dir::LogDir};
 use norn_node::controller::{Controller, RequestError};
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
 use tracing::{error, warn};

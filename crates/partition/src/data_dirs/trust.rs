@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use futures::{stream, StreamExt};
+use futures::{StreamExt, stream};
 use norn_core::{
     metadata::{Image, Partition},
-    startup::logs::{decide, Evidence, Trust, Verdict},
+    startup::logs::{Evidence, Trust, Verdict, decide},
 };
 use norn_log::{
-    dir::{LogDir, ACCEPT_LOSS_FILE},
     LogId,
+    dir::{ACCEPT_LOSS_FILE, LogDir},
 };
 use norn_node::{controller::Controller, error::BrokerError};
 use norn_protocol::types::{NodeId, PartitionIndex};

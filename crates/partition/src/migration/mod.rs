@@ -16,9 +16,9 @@ use norn_core::{
 };
 use norn_env::{clock, disk::Disk};
 use norn_log::{
-    dir::{Meta, OlderDir, OlderLogs, MIGRATED_VERSION},
-    partition::read_topic_id,
     LogId,
+    dir::{MIGRATED_VERSION, Meta, OlderDir, OlderLogs},
+    partition::read_topic_id,
 };
 use norn_node::error::{BrokerError, MigrationError};
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use norn_core::format1::{self, Flushed, Metadata};
 use norn_env::disk::{DirEntry, Disk};
 use norn_log::{
-    dir::{OlderFrame, OlderLogs, RecoveryPoint, RecoveryPoints, METADATA_DIR},
+    dir::{METADATA_DIR, OlderFrame, OlderLogs, RecoveryPoint, RecoveryPoints},
     frames::{self, Frame, Tail},
     numbered_name,
     wal::{self, WalError},
@@ -80,10 +80,10 @@ impl JournalFile {
         let mut at = 0;
         loop {
             let scan = frames::scan(&bytes, at, None);
-            if at > 0 {
-                if let Some(first) = scan.frames.first() {
-                    after_invalid = first.sequence;
-                }
+            if at > 0
+                && let Some(first) = scan.frames.first()
+            {
+                after_invalid = first.sequence;
             }
             frames.extend(scan.frames);
             let Tail::Corrupt { next } = scan.tail else { break };

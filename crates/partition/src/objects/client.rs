@@ -15,7 +15,7 @@ use norn_env::{
 use prometheus_client::metrics::counter::Counter;
 use tracing::{info, warn};
 
-use super::key_files::{names_file, KeyFiles, Options};
+use super::key_files::{KeyFiles, Options, names_file};
 
 /// The shortest time between two reads of the files.
 const READ_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@
 use std::{io, path::Path};
 
 use bytes::Bytes;
-use norn_config::file::{parse_properties, Entry};
+use norn_config::file::{Entry, parse_properties};
 use norn_env::{
     clock::{self, Instant},
     files,

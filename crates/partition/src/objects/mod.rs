@@ -10,7 +10,7 @@ mod repeater;
 use std::{future::Future, ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use futures::{stream::FuturesUnordered, TryStreamExt};
+use futures::{TryStreamExt, stream::FuturesUnordered};
 use norn_config::TierSettings;
 use norn_env::{
     clock::{self, Duration, Instant},

@@ -1,7 +1,7 @@
 //! Runs the attempts of one request, as [`Attempts`] decides.
 
 use std::{
-    future::{poll_fn, Future},
+    future::{Future, poll_fn},
     sync::Arc,
     task::{Context, Poll},
 };
@@ -37,19 +37,11 @@ pub(super) enum Transfer {
 
 impl Transfer {
     pub fn download(bytes: u64) -> Transfer {
-        if bytes <= SMALL_BYTES_MAX {
-            Transfer::Small
-        } else {
-            Transfer::Download { bytes }
-        }
+        if bytes <= SMALL_BYTES_MAX { Transfer::Small } else { Transfer::Download { bytes } }
     }
 
     pub fn upload(bytes: u64) -> Transfer {
-        if bytes <= SMALL_BYTES_MAX {
-            Transfer::Small
-        } else {
-            Transfer::Upload
-        }
+        if bytes <= SMALL_BYTES_MAX { Transfer::Small } else { Transfer::Upload }
     }
 }
 

@@ -63,7 +63,7 @@ impl PartitionContext {
     }
 
     /// The nodes of the partition's replicas, except this one.
-    pub fn other_replicas<'a>(&self, replica: &'a Replica) -> impl Iterator<Item = NodeId> + 'a {
+    pub fn other_replicas<'a>(&self, replica: &'a Replica) -> impl Iterator<Item = NodeId> + use<'a> {
         let own = self.node;
         let replicas = replica.partition().into_iter().flat_map(|partition| &partition.replicas);
         replicas.copied().filter(move |node| *node != own)

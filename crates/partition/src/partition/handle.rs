@@ -3,8 +3,8 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        atomic::{AtomicI64, Ordering::Relaxed},
         Arc,
+        atomic::{AtomicI64, Ordering::Relaxed},
     },
 };
 
@@ -21,8 +21,8 @@ use norn_env::{
 };
 use norn_log::{LogId, LogView, ReadError};
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerId, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerId, TopicId},
 };
 use tokio::sync::{mpsc::error::TrySendError, oneshot};
 use tracing::error;

@@ -62,8 +62,8 @@ pub use mailbox::message::{
 pub(crate) use manager::committed::ShortLog;
 pub(crate) use manager::identify_logs;
 pub use manager::{
-    readiness::{wait_until_all_open, wait_until_led},
     CloseReport, ManagerSetup, PartitionManager,
+    readiness::{wait_until_all_open, wait_until_led},
 };
 pub use norn_core::replica::Acks;
 pub use producers::coordinator_call::verify;

@@ -5,10 +5,10 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 use futures::future::join;
 use norn_core::{
+    Millis,
     cleaner::SegmentFacts,
     repair::{caller_can_clean, leader_sends_dirty},
     replica::EpochEnd,
-    Millis,
 };
 use norn_env::{
     clock::{self, Instant},
@@ -18,8 +18,8 @@ use norn_log::FilePosition;
 use norn_node::{
     controller::Controller,
     rpc::{
-        topic_id, AwaitLeadersRequest, CallResult, Handler, ReadProducersRequest, ReadProducersResponse,
-        ReadRecordsRequest, ReadRecordsResponse,
+        AwaitLeadersRequest, CallResult, Handler, ReadProducersRequest, ReadProducersResponse,
+        ReadRecordsRequest, ReadRecordsResponse, topic_id,
     },
 };
 use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
@@ -27,10 +27,10 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::{
-    cleanup::compaction::segment_facts, manager::readiness::wait_until_topics_led, LeaderQuestion, Partition,
-    PartitionTable, View,
+    LeaderQuestion, Partition, PartitionTable, View, cleanup::compaction::segment_facts,
+    manager::readiness::wait_until_topics_led,
 };
-use crate::replication::{read_batches, Records};
+use crate::replication::{Records, read_batches};
 
 /// Handles the calls from other nodes that need only this broker's partitions. Modules that depend on `partition`, such as
 /// `handover`, implement their handlers on this type too.

@@ -51,11 +51,7 @@ impl ReplicaLimits {
     /// Returns how long a new high watermark waits for records to carry it to the followers. Consumers that read from followers
     /// would be delayed by the same time.
     pub fn high_watermark_delay(&self) -> Duration {
-        if self.is_rack_aware {
-            Duration::ZERO
-        } else {
-            HIGH_WATERMARK_DELAY
-        }
+        if self.is_rack_aware { Duration::ZERO } else { HIGH_WATERMARK_DELAY }
     }
 }
 

@@ -19,15 +19,15 @@ use norn_node::{
     observation::{DerivedObservation, ReplicaObservation},
 };
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset},
 };
 use tracing::debug;
 
 use super::{
-    actor::log_state::{opened_log, LogOrder, LogState},
+    actor::log_state::{LogOrder, LogState, opened_log},
     cleanup::{
-        compaction::{stored_cleaned, Compaction},
+        compaction::{Compaction, stored_cleaned},
         tiering::Tiering,
     },
     context::PartitionContext,
@@ -42,11 +42,11 @@ use super::{
     },
     progress::ObservedReplica,
     read::{current_view::current_view, publisher::Publisher, view::PublishedView},
-    repair::{search::SearchEnd, Consequence, Repairs},
+    repair::{Consequence, Repairs, search::SearchEnd},
     settings::replica_settings,
     write::{
         appender::Appender,
-        pending_acks::{DeletionReply, PendingAcks, DELETION_TIMEOUT},
+        pending_acks::{DELETION_TIMEOUT, DeletionReply, PendingAcks},
     },
 };
 use crate::data_dirs::DirStalls;

@@ -5,12 +5,12 @@
 
 use std::{ops::Range, sync::Arc};
 
-use imbl::{ordmap::DiffItem, OrdMap, OrdSet};
+use imbl::{OrdMap, OrdSet, ordmap::DiffItem};
 use norn_env::task;
 use norn_log::LogId;
 use norn_protocol::{
-    types::{Offset, PartitionId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{Offset, PartitionId, PartitionIndex, TopicId},
 };
 
 use super::Partition;
@@ -75,7 +75,7 @@ impl PartitionTable {
     }
 
     /// The open partitions of the topic that has this name now, by index.
-    pub fn for_topic_named(&self, name: &str) -> impl Iterator<Item = &Arc<Partition>> {
+    pub fn for_topic_named(&self, name: &str) -> impl Iterator<Item = &Arc<Partition>> + use<'_> {
         self.ids.get(name).into_iter().flat_map(|id| self.for_topic(*id))
     }
 
@@ -178,8 +178,8 @@ fn ids_of_topic(id: TopicId) -> std::ops::RangeInclusive<PartitionId> {
 mod tests {
     use norn_env::disk::Disk;
     use norn_log::{
-        dir::{DirConfig, JournalConfig, LogDir},
         LogConfig,
+        dir::{DirConfig, JournalConfig, LogDir},
     };
     use uuid::Uuid;
 

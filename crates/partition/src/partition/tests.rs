@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use norn_config::{effective_edits, BROKER_CONFIGS};
+use norn_config::{BROKER_CONFIGS, effective_edits};
 use norn_core::{
+    Millis,
     controller::{ControllerConfig, CreatableTopic, Registration, Request},
     metadata::{ConfigLayers, ConfigMap, FeatureRange, TopicConfig},
     producer::{Predecessor, ProduceError, ProducerTable, Verdict},
-    Millis,
 };
 use norn_env::{
     clock::{self, Duration},
@@ -21,8 +21,8 @@ use norn_env::{
     task,
 };
 use norn_log::{
-    dir::{DirConfig, LogDir},
     LogId,
+    dir::{DirConfig, LogDir},
 };
 use norn_node::{
     controller::{self, Controller, ControllerSetup, MetadataMachine, PublishedMetadata},
@@ -30,16 +30,17 @@ use norn_node::{
     rpc::Calls,
 };
 use norn_protocol::{
-    batch::{build_batch, Batch, BatchHeader, BatchOptions, EndMarker, Record},
-    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId},
     ErrorCode,
+    batch::{Batch, BatchHeader, BatchOptions, EndMarker, Record, build_batch},
+    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId},
 };
 use norn_quorum::QuorumConfig;
 use tokio::sync::{mpsc, oneshot, watch};
 use uuid::Uuid;
 
 use super::{
-    actor::{events::serve_during, log_state::LogOrder, Actor, ActorSetup},
+    Acks, Partition, PartitionService, PartitionTable,
+    actor::{Actor, ActorSetup, events::serve_during, log_state::LogOrder},
     context::PartitionContext,
     mailbox::{
         control::{ControlMailbox, StopReason},
@@ -49,15 +50,14 @@ use super::{
     operations::orders::execute_orders,
     producers::replay::forget_aborted,
     read::view::{PublishedView, View},
-    settings::{log_config, ReplicaLimits},
-    shard::{stop::PartitionExit, Shards},
+    settings::{ReplicaLimits, log_config},
+    shard::{Shards, stop::PartitionExit},
     state::{PartitionState, StateSetup},
     write::{
         append::{append, assign_offsets},
         appender::Write,
         log_write::LogWrite,
     },
-    Acks, Partition, PartitionService, PartitionTable,
 };
 use crate::{
     data_dirs::{DirStalls, FreeSpace},

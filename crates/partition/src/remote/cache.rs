@@ -7,7 +7,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use futures::{future::OptionFuture, stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, future::OptionFuture, stream::FuturesUnordered};
 use norn_config::TierSettings;
 use norn_core::{metadata::Image, token_bucket::TokenBucket};
 use norn_env::{

@@ -8,9 +8,9 @@ use norn_env::task;
 use super::{
     catalog::Place,
     error::LoadError,
-    manifests::{Committed, Cost, ManifestReader, Miss, CHECKED_HERE_MAX},
+    manifests::{CHECKED_HERE_MAX, Committed, Cost, ManifestReader, Miss},
     memory::Charge,
-    piece::{Cached, Piece, Value, ENTRY_BYTES},
+    piece::{Cached, ENTRY_BYTES, Piece, Value},
     table::Key,
 };
 use crate::objects::Objects;

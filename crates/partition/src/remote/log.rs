@@ -7,7 +7,7 @@ use std::{ops::Range, sync::Arc};
 
 use norn_core::tier::{Chunk, Prefix};
 use norn_env::clock;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 
 use super::{
     cache::RemoteCache,

@@ -11,7 +11,7 @@ use std::{
 use norn_core::{
     metadata::Tier,
     tier::{
-        FormatError, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, MANIFEST_BYTES_MAX,
+        FormatError, MANIFEST_BYTES_MAX, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix,
     },
 };
 use norn_env::task;
@@ -19,7 +19,7 @@ use norn_protocol::types::Offset;
 use tracing::debug;
 
 use super::{
-    catalog::{folder_of, Catalog, Place},
+    catalog::{Catalog, Place, folder_of},
     error::LoadError,
     table::Key,
 };
@@ -242,11 +242,7 @@ impl ManifestReader<'_> {
             Ok(_) => Err(LoadError::invalid(name, FormatError::Invalid("name"), &bytes)),
             Err(cause) => Err(LoadError::invalid(name, cause, &bytes)),
         };
-        if is_long {
-            task::blocking("check an object", check).await
-        } else {
-            check()
-        }
+        if is_long { task::blocking("check an object", check).await } else { check() }
     }
 }
 

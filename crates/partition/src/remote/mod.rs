@@ -59,7 +59,7 @@ mod unread;
 mod waiters;
 
 pub use self::cache::RemoteCache;
-pub use self::log::{is_remote, OnMiss, RemoteLog, WAITING_MAX};
+pub use self::log::{OnMiss, RemoteLog, WAITING_MAX, is_remote};
 pub use self::memory::Shortage;
 pub use self::piece::Records;
 pub use self::waiters::OpenRequest;

@@ -179,7 +179,7 @@ mod tests {
         tier::{Manifest, ObjectBuilder, ObjectId, Prefix},
     };
     use norn_protocol::{
-        batch::{build_batch, BatchOptions, Record},
+        batch::{BatchOptions, Record, build_batch},
         types::{ProducerId, TopicId},
     };
     use prometheus_client::metrics::gauge::Gauge;

@@ -10,16 +10,16 @@ use norn_env::{
     clock::{self, Instant},
     task,
 };
-use norn_log::{first_record_since, largest_timestamp_since, Decoding, TimestampedOffset};
+use norn_log::{Decoding, TimestampedOffset, first_record_since, largest_timestamp_since};
 use norn_protocol::{
+    ErrorCode,
     batch::{Batch, BatchIter},
     types::{LeaderEpoch, Offset},
-    ErrorCode,
 };
 
 use super::{
     catalog::Catalog,
-    log::{is_remote, Located, OnMiss, RemoteLog, Stored},
+    log::{Located, OnMiss, RemoteLog, Stored, is_remote},
     state::State,
 };
 use crate::partition::ReadySet;

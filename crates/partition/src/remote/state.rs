@@ -16,7 +16,7 @@ use norn_env::{
     objects::StoreErrorKind,
 };
 use norn_node::metrics::Metrics;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 use tracing::warn;
 
 use super::{
@@ -163,11 +163,11 @@ impl State {
     }
 
     fn end_search(&mut self, key: Key, found: Option<Cached>, misses: Vec<Miss>, now: Instant) {
-        if let Some((Value::Manifest(catalog), charge)) = found {
-            if misses.iter().any(|miss| miss.is_replaced_in(&catalog)) {
-                let bytes = charge.bytes;
-                self.table.replace(key, (Value::Manifest(catalog), charge), bytes, now);
-            }
+        if let Some((Value::Manifest(catalog), charge)) = found
+            && misses.iter().any(|miss| miss.is_replaced_in(&catalog))
+        {
+            let bytes = charge.bytes;
+            self.table.replace(key, (Value::Manifest(catalog), charge), bytes, now);
         }
         for miss in misses {
             if !self.redirect(&miss, now) {

@@ -18,13 +18,13 @@ use std::{
 use norn_core::tier::ObjectId;
 use norn_env::clock::{Duration, Instant};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, TopicId},
 };
 
 use super::{
     unread::Unread,
-    waiters::{Waiter, Waiters, OFFERED_FOR},
+    waiters::{OFFERED_FOR, Waiter, Waiters},
 };
 
 /// How long an entry is protected from eviction for the next request of a slow reader.
@@ -235,7 +235,7 @@ impl<V: Clone> Table<V> {
             State::Loaded(value) => value.clone(),
             State::Loading { .. } => return Lookup::Loading(key),
             State::Failed { error, manifest, retry_at } if now < *retry_at => {
-                return Lookup::Failed(*error, *manifest)
+                return Lookup::Failed(*error, *manifest);
             }
             State::Failed { .. } | State::Redirected => return Lookup::Missing,
         };

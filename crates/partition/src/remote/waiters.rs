@@ -63,11 +63,7 @@ impl Waiters {
     /// Returns when a reader last wanted the entry. The entry's protection is measured from that time, because the reader may
     /// have disconnected. Otherwise that reader's queued loads would fill the cache again and again.
     pub fn wanted_at(&self, now: Instant) -> Option<Instant> {
-        if self.all.iter().any(Waiter::exists) {
-            Some(now)
-        } else {
-            self.requested_at
-        }
+        if self.all.iter().any(Waiter::exists) { Some(now) } else { self.requested_at }
     }
 
     /// Returns whether a reader would read the entry during its brief initial protection.

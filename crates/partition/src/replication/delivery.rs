@@ -14,8 +14,8 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::{
-    messages::{decode, Received},
     LONG_BYTES, SILENCE_MAX,
+    messages::{Received, decode},
 };
 use crate::partition::PartitionTable;
 
@@ -52,10 +52,10 @@ struct CurrentTable {
 
 impl CurrentTable {
     fn get(&mut self) -> Arc<PartitionTable> {
-        if let Some(table) = self.last.upgrade() {
-            if matches!(self.tables.has_changed(), Ok(false)) {
-                return table;
-            }
+        if let Some(table) = self.last.upgrade()
+            && matches!(self.tables.has_changed(), Ok(false))
+        {
+            return table;
         }
 
         let table = self.tables.borrow_and_update().clone();
@@ -104,10 +104,10 @@ pub(super) async fn pass_all(
             decoded => decoded?,
         };
         arrived(Some(&received));
-        if let Body::Diverged { .. } = received.message.body {
-            if let Some(delay) = norn_env::fail_point!("order to truncate is late") {
-                clock::idle_for(delay).await;
-            }
+        if let Body::Diverged { .. } = received.message.body
+            && let Some(delay) = norn_env::fail_point!("order to truncate is late")
+        {
+            clock::idle_for(delay).await;
         }
         let table = current.get();
         early.arrived(received, |received| pass(received, &table));

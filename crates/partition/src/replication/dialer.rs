@@ -11,11 +11,11 @@ use norn_env::{
     stall::{Awaited, Kind, Work},
     task::{self, Handle, Tasks},
 };
-use norn_node::peers::{open, FrameSink, FrameSource, Purpose};
+use norn_node::peers::{FrameSink, FrameSource, Purpose, open};
 use norn_protocol::types::{BrokerEpoch, NodeId};
 use tracing::debug;
 
-use super::{connection_id::ConnectionId, sender, Connections, CONNECT_TIMEOUT};
+use super::{CONNECT_TIMEOUT, Connections, connection_id::ConnectionId, sender};
 
 /// A connection to the broker with this epoch.
 struct Opened {

@@ -3,8 +3,8 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        atomic::{AtomicUsize, Ordering::Relaxed},
         Arc, Weak,
+        atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
 
@@ -16,7 +16,7 @@ use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 use tokio::sync::mpsc;
 
 use super::{
-    connection_id::{connection_of, ConnectionId},
+    connection_id::{ConnectionId, connection_of},
     pace::{Buckets, Pace},
     read_timer::ReadTimer,
     tail::{Chunk, TailMemory},

@@ -18,7 +18,7 @@ use norn_protocol::{
 use prost::Message as _;
 use uuid::Uuid;
 
-use super::{connection_id::ConnectionId, continues, Identity};
+use super::{Identity, connection_id::ConnectionId, continues};
 
 /// The version of these frames.
 const VERSION: u32 = 1;
@@ -361,7 +361,7 @@ fn append(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
     use proptest::prelude::*;
 
     fn read_back(body: Body, records: &[u8]) -> Received {

@@ -3,8 +3,8 @@
 use std::{
     io,
     sync::{
-        atomic::{AtomicU32, Ordering::Relaxed},
         Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
     },
 };
 
@@ -20,12 +20,12 @@ use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::{
+    CONNECT_TIMEOUT, Connections, IDLE_INTERVAL, SILENCE_MAX,
     connection_id::ConnectionId,
     delivery::pass_all,
     links::ToReplica,
-    messages::{encode, Received},
+    messages::{Received, encode},
     transit::transport_ack,
-    Connections, CONNECT_TIMEOUT, IDLE_INTERVAL, SILENCE_MAX,
 };
 use crate::partition::{PartitionTable, ReceivedAppend};
 

@@ -5,7 +5,7 @@ use norn_core::replica::EpochEnd;
 use norn_log::ReadError;
 use norn_node::peers::Piece;
 use norn_protocol::{
-    batch::{empty_batch, BatchIter},
+    batch::{BatchIter, empty_batch},
     types::{Offset, Sequence},
 };
 
@@ -86,11 +86,11 @@ fn beginning_at(offset: Offset, batches: Bytes) -> Bytes {
 mod tests {
     use norn_env::disk::Disk;
     use norn_log::{
-        dir::{DirConfig, LogDir},
         LogConfig, LogId,
+        dir::{DirConfig, LogDir},
     };
     use norn_protocol::{
-        batch::{build_batch, Batch, BatchOptions, Record},
+        batch::{Batch, BatchOptions, Record, build_batch},
         types::{LeaderEpoch, TopicId},
     };
 

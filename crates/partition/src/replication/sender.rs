@@ -23,16 +23,16 @@ use norn_protocol::types::{NodeId, Offset};
 use tokio::sync::mpsc;
 
 use super::{
+    Connections, IDLE_INTERVAL,
     backlogs::{Acknowledgements, Backlogs},
     connection_id::ConnectionId,
     delivery::pass_all,
     links::{ConnectionQueues, DirQueue, Queued, Records, ToReplica},
-    messages::{encode, Received},
+    messages::{Received, encode},
     read_timer::ReadTimer,
     records::{first_batch, from_tail, read_up_to},
-    throttle::{Throttler, REVIEW_INTERVAL},
-    transit::{as_transport_ack, Transit},
-    Connections, IDLE_INTERVAL,
+    throttle::{REVIEW_INTERVAL, Throttler},
+    transit::{Transit, as_transport_ack},
 };
 use crate::partition::PartitionTable;
 
@@ -77,10 +77,10 @@ fn pass(
 ) -> Option<Received> {
     match table.find(received.partition) {
         Some(partition) => {
-            if let Body::Ack { flushed, .. } = &received.message.body {
-                if let Some(of_dir) = acknowledgements.get(partition.dir()) {
-                    of_dir.add(received.partition, *flushed);
-                }
+            if let Body::Ack { flushed, .. } = &received.message.body
+                && let Some(of_dir) = acknowledgements.get(partition.dir())
+            {
+                of_dir.add(received.partition, *flushed);
             }
             partition.receive_from(node, received.message);
             None
@@ -392,12 +392,12 @@ mod tests {
     use norn_core::replica::{LeaderCleaned, OpenId};
     use norn_env::disk::Disk;
     use norn_log::{
-        dir::{DirConfig, LogDir},
         LogConfig, LogId,
+        dir::{DirConfig, LogDir},
     };
     use norn_node::{effective_config::EffectiveConfig, metrics::Metrics, security::tls::PeerTransport};
     use norn_protocol::{
-        batch::{build_batch, Batch, BatchOptions, Record},
+        batch::{Batch, BatchOptions, Record, build_batch},
         types::{BrokerEpoch, LeaderEpoch, PartitionIndex, TopicId},
     };
     use tokio::sync::watch;

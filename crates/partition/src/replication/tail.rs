@@ -218,11 +218,11 @@ mod tests {
 
     use norn_env::disk::Disk;
     use norn_log::{
-        dir::{DirConfig, LogDir},
         LogConfig, LogId,
+        dir::{DirConfig, LogDir},
     };
     use norn_protocol::{
-        batch::{build_batch, Batch, BatchOptions, Record, HEADER_LEN},
+        batch::{Batch, BatchOptions, HEADER_LEN, Record, build_batch},
         types::{LeaderEpoch, TopicId},
     };
 

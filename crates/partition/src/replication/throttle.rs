@@ -8,7 +8,7 @@ use norn_core::throttle::{Limit, Limits, Rates, Sources};
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::types::NodeId;
 
-use super::{backlogs::Backlogs, links::ToReplica, Connections};
+use super::{Connections, backlogs::Backlogs, links::ToReplica};
 
 /// The interval at which a sender with throttled records checks whether it may send them. It is far shorter than a bucket's
 /// burst.

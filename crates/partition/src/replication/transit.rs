@@ -25,8 +25,8 @@ use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex, TopicId};
 
 use super::{
-    messages::{encode, Received},
     IDLE_INTERVAL,
+    messages::{Received, encode},
 };
 
 /// A write that follows the previous one within this time counts as a part of it.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{build_batch, Batch, BatchHeader, BatchOptions, Record, Records};
+use super::{Batch, BatchHeader, BatchOptions, Record, Records, build_batch};
 use crate::types::{LeaderEpoch, ProducerEpoch, ProducerId};
 
 const ABORT: i16 = 0;

@@ -56,10 +56,10 @@ impl BatchHeader {
     /// every batch: magic, length, and valid offsets.
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         // Formats v0 and v1 have their magic in the same place, and may be shorter than a v2 header.
-        if let Some(&magic) = bytes.get(MAGIC_AT) {
-            if magic as i8 != MAGIC {
-                return Err(BatchError::BadMagic(magic as i8));
-            }
+        if let Some(&magic) = bytes.get(MAGIC_AT)
+            && magic as i8 != MAGIC
+        {
+            return Err(BatchError::BadMagic(magic as i8));
         }
 
         let Some(fields) = bytes.first_chunk::<HEADER_LEN>() else {
@@ -191,11 +191,7 @@ impl BatchHeader {
     /// Returns the largest timestamp of the records (Unix ms); -1 if there is none. An empty batch's header may keep a removed
     /// record's timestamp.
     pub fn records_max_timestamp(&self) -> i64 {
-        if self.is_empty() {
-            -1
-        } else {
-            self.max_timestamp
-        }
+        if self.is_empty() { -1 } else { self.max_timestamp }
     }
 
     pub(super) fn clear_transactional(&mut self) {
@@ -230,9 +226,5 @@ impl BatchHeader {
 /// Checks the CRC of `batch`, a whole batch with this header.
 pub(super) fn check_crc(header: &BatchHeader, batch: &[u8]) -> Result<(), BatchError> {
     let actual = crc32c::crc32c(&batch[CRC_FROM..]);
-    if actual == header.crc {
-        Ok(())
-    } else {
-        Err(BatchError::CrcMismatch { expected: header.crc, actual })
-    }
+    if actual == header.crc { Ok(()) } else { Err(BatchError::CrcMismatch { expected: header.crc, actual }) }
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use twox_hash::XxHash3_128;
 
 use super::plain_reader::{PlainReader, PlainReaderError};
-use super::{Batch, BatchHeader, RecordError, CLIENT_BUFFER_MAX};
+use super::{Batch, BatchHeader, CLIENT_BUFFER_MAX, RecordError};
 use crate::types::Offset;
 use crate::wire::WireError;
 

@@ -17,13 +17,13 @@ use bytes::Bytes;
 
 pub use control::EndMarker;
 pub use error::BatchError;
-pub use header::{BatchHeader, TimestampType, HEADER_LEN};
-pub use keys::{scan_keys, KeyedRecord};
+pub use header::{BatchHeader, HEADER_LEN, TimestampType};
+pub use keys::{KeyedRecord, scan_keys};
 pub use records::{
-    build_batch, decode_records, BatchOptions, Header, Record, RecordError, Records, DECOMPRESSED_MAX,
+    BatchOptions, DECOMPRESSED_MAX, Header, Record, RecordError, Records, build_batch, decode_records,
 };
 pub use rewrite::empty_batch;
-pub use scan::{scan_records, RecordInfo, CLIENT_BUFFER_MAX};
+pub use scan::{CLIENT_BUFFER_MAX, RecordInfo, scan_records};
 pub use validate::{produced_batch, validate_records};
 
 use crate::types::{LeaderEpoch, Offset};

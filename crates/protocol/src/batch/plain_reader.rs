@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{BatchHeader, RecordError, HEADER_LEN};
+use super::{BatchHeader, HEADER_LEN, RecordError};
 use crate::compression::{Compression, DecompressError, Decompressor};
 use crate::wire::WireError;
 
@@ -127,11 +127,7 @@ impl PlainReader {
             self.at += 1;
             return Ok(byte);
         }
-        if self.refill()? {
-            self.byte()
-        } else {
-            Err(WireError::Truncated.into())
-        }
+        if self.refill()? { self.byte() } else { Err(WireError::Truncated.into()) }
     }
 
     /// Reads a zigzag varint of 64 bits (ten bytes at most).

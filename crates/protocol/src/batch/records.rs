@@ -8,12 +8,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::StrBytes;
 use thiserror::Error;
 
-use super::header::{check_crc, TimestampType};
+use super::header::{TimestampType, check_crc};
 use super::plain_reader::PlainReader;
 use super::{BatchError, BatchHeader, BatchIter, HEADER_LEN};
-use crate::compression::{compress, Compression, DecompressError};
+use crate::compression::{Compression, DecompressError, compress};
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use crate::wire::{put_uvarint, put_varint, put_varlong, Reader, WireError};
+use crate::wire::{Reader, WireError, put_uvarint, put_varint, put_varlong};
 
 /// The most bytes to which [`decode_records`] decompresses a batch: far more than a sensible batch needs (the default
 /// of `max.message.bytes` is 1 MiB compressed), far less than a node's memory.

@@ -6,10 +6,10 @@ use bytes::{Bytes, BytesMut};
 
 use super::keys::{KeyReader, KeyedRecord};
 use super::plain_reader::{PlainReader, PlainReaderError};
-use super::{Batch, BatchHeader, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN};
+use super::{Batch, BatchHeader, CLIENT_BUFFER_MAX, HEADER_LEN, RecordError, TimestampType};
 use crate::compression::Encoder;
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use crate::wire::{put_varint, put_varlong, WireError};
+use crate::wire::{WireError, put_varint, put_varlong};
 
 /// The most bytes by which a rewrite may lengthen a batch. The producer may have compressed it at a higher level,
 /// and memory holds the result.
@@ -94,11 +94,7 @@ impl Batch {
             header.producer_epoch = ProducerEpoch::NONE;
             header.base_sequence = Sequence::NONE;
         }
-        if header == self.header {
-            self
-        } else {
-            assemble(header, self.bytes.to_vec())
-        }
+        if header == self.header { self } else { assemble(header, self.bytes.to_vec()) }
     }
 
     /// Appends the batch to `out` without producer and transaction. Its base sequence, which then has no meaning, becomes `note`.
@@ -217,7 +213,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::batch::{build_batch, decode_records, scan_keys, BatchOptions, Record};
+    use crate::batch::{BatchOptions, Record, build_batch, decode_records, scan_keys};
     use crate::compression::Compression;
 
     fn batch(records: &[Record], options: BatchOptions) -> Batch {

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{scan_records, Batch, BatchError, RecordError, RecordInfo, HEADER_LEN};
+use super::{Batch, BatchError, HEADER_LEN, RecordError, RecordInfo, scan_records};
 use crate::compression::{Compression, DecompressError};
 use crate::types::ProducerId;
 

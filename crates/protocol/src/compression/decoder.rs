@@ -119,10 +119,11 @@ pub(crate) fn with_lz4_header_checksum(compressed: &[u8]) -> Bytes {
 fn read_lz4(decoder: &mut Option<lz4::Decoder<Cursor<Bytes>>>, out: &mut [u8]) -> io::Result<usize> {
     let Some(reader) = decoder else { return Ok(0) };
     let len = reader.read(out)?;
-    if len == 0 && !out.is_empty() {
-        if let Some(ended) = decoder.take() {
-            ended.finish().1.map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
-        }
+    if len == 0
+        && !out.is_empty()
+        && let Some(ended) = decoder.take()
+    {
+        ended.finish().1.map_err(|_| io::Error::from(io::ErrorKind::UnexpectedEof))?;
     }
     Ok(len)
 }

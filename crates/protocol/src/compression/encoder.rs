@@ -2,8 +2,8 @@
 
 use std::io::{self, Write};
 
-use super::snappy::SnappyWriter;
 use super::Compression;
+use super::snappy::SnappyWriter;
 
 /// Compresses the bytes that are written to it, and appends the result to a buffer.
 pub(crate) enum Encoder {

@@ -12,8 +12,8 @@ use std::io;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-pub(crate) use decoder::with_lz4_header_checksum;
 pub use decoder::Decompressor;
+pub(crate) use decoder::with_lz4_header_checksum;
 pub(crate) use encoder::Encoder;
 
 /// A compression type. The discriminant is its code in a batch's attributes.

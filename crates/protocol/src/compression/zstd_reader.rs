@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::io::{self, Read};
 
 use bytes::{Buf, Bytes};
-use zstd::zstd_safe::{get_error_name, DCtx, DParameter, ErrorCode, InBuffer, OutBuffer, ResetDirective};
+use zstd::zstd_safe::{DCtx, DParameter, ErrorCode, InBuffer, OutBuffer, ResetDirective, get_error_name};
 
 /// The largest context that a thread keeps. The window of zstd's default level has 2 MiB.
 const KEPT_BYTES_MAX: usize = 3 << 20;

@@ -2,11 +2,11 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::{NodeEndpoint, Part, Writer, FLEXIBLE_FROM};
+use super::{FLEXIBLE_FROM, NodeEndpoint, Part, Writer};
+use crate::ApiKey;
 use crate::response::EncodeError;
 use crate::types::{ErrorCode, LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use crate::wire::put_uvarint;
-use crate::ApiKey;
 
 /// A ShareFetch response, without a throttle time.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -90,8 +90,8 @@ impl<F> SharedPartition<F> {
         writer.nullable_string(None)?;
         writer.error(self.acknowledge_error);
         writer.nullable_string(self.acknowledge_message.as_deref())?;
-        writer.buf.put_i32(self.leader.0 .0);
-        writer.buf.put_i32(self.leader.1 .0);
+        writer.buf.put_i32(self.leader.0.0);
+        writer.buf.put_i32(self.leader.1.0);
         writer.no_tags();
 
         let len: u64 = self.records.iter().map(Part::len).sum();

@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs that only administration tools use.
 
-use super::requests::{field, structs, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, UUID};
+use super::requests::{BOOL, BYTES, I8, I16, I32, I32S, I64, STR, UUID, field, structs};
 use super::{Field, Kind};
 use crate::ApiKey;
 

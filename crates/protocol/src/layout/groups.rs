@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of consumer groups (KIP-848) and share groups (KIP-932).
 
-use super::requests::{field, structs, BOOL, I32, I32S, I64, I8, STR, STRS, UUID};
+use super::requests::{BOOL, I8, I32, I32S, I64, STR, STRS, UUID, field, structs};
 use super::{Field, Kind};
 use crate::ApiKey;
 

@@ -24,8 +24,8 @@ use bytes::Bytes;
 
 pub use self::size::{Excess, Size};
 pub(crate) use self::utf8::with_utf8;
-use crate::wire::{Reader, WireError};
 use crate::ApiKey;
+use crate::wire::{Reader, WireError};
 
 /// The most array elements and unknown tagged fields in a request. An element may be one byte encoded but takes a few
 /// hundred bytes decoded, and again in the response. The limit bounds the memory for a frame of

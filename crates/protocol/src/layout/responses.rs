@@ -1,7 +1,7 @@
 //! Like [`super::requests`], for the responses that a mirror gets from its source.
 
-use super::requests::{structs, structure, BOOL, BYTES, I16, I32, I32S, I64, I8, STR, STRS, UUID};
 use super::Field;
+use super::requests::{BOOL, BYTES, I8, I16, I32, I32S, I64, STR, STRS, UUID, structs, structure};
 use crate::ApiKey;
 
 pub(super) static TABLE: &[(ApiKey, &[Field])] = &[

@@ -95,15 +95,15 @@ impl Size {
 mod tests {
     use bytes::BytesMut;
     use kafka_protocol::messages::{
+        ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, GroupId, OffsetCommitRequest, ProduceRequest,
         consumer_group_heartbeat_request::TopicPartitions,
         offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
-        ConsumerGroupHeartbeatRequest, DescribeGroupsRequest, GroupId, OffsetCommitRequest, ProduceRequest,
     };
     use kafka_protocol::protocol::{Request, StrBytes};
 
     use super::*;
-    use crate::{layout::measure, ApiKey};
+    use crate::{ApiKey, layout::measure};
 
     fn admit<R: Request>(version: i16, request: &R) -> Result<(), Excess> {
         let mut body = BytesMut::new();

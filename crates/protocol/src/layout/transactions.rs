@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of transaction coordinators.
 
-use super::requests::{field, structs, BOOL, I16, I32S, I64, STR};
+use super::requests::{BOOL, I16, I32S, I64, STR, field, structs};
 use super::{Field, Kind};
 use crate::ApiKey;
 

@@ -1,6 +1,6 @@
 //! Like [`super::requests`], for the APIs of Kafka's share coordinators and of Streams groups, which a broker only refuses.
 
-use super::requests::{field, structs, BOOL, I16, I32, I32S, I64, I8, STR, STRS, UUID};
+use super::requests::{BOOL, I8, I16, I32, I32S, I64, STR, STRS, UUID, field, structs};
 use super::{Field, Kind};
 use crate::ApiKey;
 

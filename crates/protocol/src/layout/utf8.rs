@@ -4,8 +4,8 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{Field, Kind};
-use crate::wire::{lossy, put_uvarint, Reader, WireError};
 use crate::ApiKey;
+use crate::wire::{Reader, WireError, lossy, put_uvarint};
 
 /// The most bytes by which replacements may extend a request: each replaces one byte by three. A client whose host
 /// name or metadata has another encoding needs far less.
@@ -87,11 +87,7 @@ impl Rewrite<'_> {
                     present = reader.take(1)? == [1];
                     Ok(())
                 })?;
-                if present {
-                    self.structure(fields)
-                } else {
-                    Ok(())
-                }
+                if present { self.structure(fields) } else { Ok(()) }
             }
             Kind::Structs(fields) => {
                 for _ in 0..self.array()? {

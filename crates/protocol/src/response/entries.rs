@@ -6,8 +6,8 @@ use std::marker::PhantomData;
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::protocol::Encodable;
 
-use super::{encode, EncodeError, SIZE_LEN};
-use crate::{wire::put_uvarint, ApiKey};
+use super::{EncodeError, SIZE_LEN, encode};
+use crate::{ApiKey, wire::put_uvarint};
 
 /// The buffers grow with the response from the minimum size to the maximum. A full buffer is never copied.
 const PART_BYTES_MIN: usize = 512;
@@ -102,7 +102,7 @@ impl<T: Encodable + Default> Entries<T> {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::{metadata_response::MetadataResponseTopic, MetadataResponse};
+    use kafka_protocol::messages::{MetadataResponse, metadata_response::MetadataResponseTopic};
 
     use super::*;
     use crate::client::topic_name;

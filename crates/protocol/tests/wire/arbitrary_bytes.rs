@@ -4,14 +4,14 @@
 use bytes::Bytes;
 use std::ops::ControlFlow;
 
+use norn_protocol::ApiKey;
 use norn_protocol::batch::{
-    build_batch, decode_records, produced_batch, scan_records, validate_records, Batch, BatchHeader,
-    BatchOptions, Record, Records, CLIENT_BUFFER_MAX,
+    Batch, BatchHeader, BatchOptions, CLIENT_BUFFER_MAX, Record, Records, build_batch, decode_records,
+    produced_batch, scan_records, validate_records,
 };
 use norn_protocol::compression::Compression;
 use norn_protocol::request::RequestHead;
 use norn_protocol::versions::TABLE;
-use norn_protocol::ApiKey;
 use proptest::prelude::*;
 
 use crate::codec;

@@ -3,9 +3,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::{Decodable, Encodable, Request};
+use norn_protocol::ApiKey;
 use norn_protocol::layout::{self, Field, Kind};
 use norn_protocol::request::{RequestError, RequestHead};
-use norn_protocol::ApiKey;
 
 /// A random number generator (splitmix64).
 pub struct Entropy(pub u64);

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiVersionsRequest;
-use norn_protocol::batch::{build_batch, decode_records, produced_batch, BatchOptions, Header, Record};
+use norn_protocol::batch::{BatchOptions, Header, Record, build_batch, decode_records, produced_batch};
 use norn_protocol::compression::Compression;
 use norn_protocol::request::RequestHead;
 use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
@@ -12,8 +12,7 @@ use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
 const JAVA: &str = include_str!("golden/batches-java-4.3.0.txt");
 const KAFKA_PYTHON: &str = include_str!("golden/batches-kafka-python-3.0.12.txt");
 /// Without its size prefix: ApiVersions version 3.
-const LIBRDKAFKA: &str =
-    "0012000300000001000272640017636f6e666c75656e742d6b61666b612d707974686f6e16322e31362e312d72\
+const LIBRDKAFKA: &str = "0012000300000001000272640017636f6e666c75656e742d6b61666b612d707974686f6e16322e31362e312d72\
     646b61666b612d322e31362e3000";
 
 pub fn bytes(hex: &str) -> Bytes {

@@ -2,10 +2,10 @@
 //! table completely, and encode it to the same bytes. This detects any missing, additional or misplaced field.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use norn_protocol::ApiKey;
 use norn_protocol::layout::{self, ELEMENTS_MAX};
 use norn_protocol::request::RequestHead;
 use norn_protocol::versions::TABLE;
-use norn_protocol::ApiKey;
 
 use crate::codec;
 

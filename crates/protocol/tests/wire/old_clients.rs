@@ -13,14 +13,14 @@ use kafka_protocol::messages::{
     FetchRequest, ListOffsetsRequest, ListOffsetsResponse, OffsetCommitRequest, OffsetCommitResponse,
     ProduceResponse,
 };
-use norn_protocol::batch::message_set::{down_convert, is_message_set, up_convert, Format, Stop};
-use norn_protocol::batch::{build_batch, decode_records, BatchOptions, Record};
+use norn_protocol::batch::message_set::{Format, Stop, down_convert, is_message_set, up_convert};
+use norn_protocol::batch::{BatchOptions, Record, build_batch, decode_records};
 use norn_protocol::client::topic_name;
 use norn_protocol::compression::Compression;
 use norn_protocol::fetch::{FetchResponse, FetchedPartition, FetchedTopic, Part};
-use norn_protocol::produce::{first_partition, TopicRef};
+use norn_protocol::produce::{TopicRef, first_partition};
 use norn_protocol::request::RequestHead;
-use norn_protocol::{response, ApiKey, ErrorCode, Offset, PartitionIndex, TopicId};
+use norn_protocol::{ApiKey, ErrorCode, Offset, PartitionIndex, TopicId, response};
 
 use crate::codec;
 use crate::counting::peak_of;

@@ -4,7 +4,7 @@ use bytes::{BufMut, BytesMut};
 use kafka_protocol::messages as m;
 use kafka_protocol::protocol::Request;
 use norn_protocol::client::decode_checked;
-use norn_protocol::{layout, versions, ApiKey};
+use norn_protocol::{ApiKey, layout, versions};
 
 use crate::codec;
 

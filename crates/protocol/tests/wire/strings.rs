@@ -3,10 +3,10 @@
 
 use bytes::{BufMut, Bytes};
 use kafka_protocol::messages::{FetchRequest, MetadataRequest, OffsetCommitRequest};
+use norn_protocol::ApiKey;
 use norn_protocol::produce::TopicRef;
 use norn_protocol::request::RequestHead;
 use norn_protocol::versions::TABLE;
-use norn_protocol::ApiKey;
 use proptest::prelude::*;
 
 use crate::codec;

@@ -83,14 +83,18 @@ pub enum HelloError {
          metadata recover` on it"
     )]
     AfterRecovery { node: u64 },
-    #[error("node {node} is configured with the voters {theirs:?}, but this node with {ours:?}: configure the same voters on all nodes")]
+    #[error(
+        "node {node} is configured with the voters {theirs:?}, but this node with {ours:?}: configure the same voters on all nodes"
+    )]
     OtherVoters { node: u64, theirs: BTreeSet<u64>, ours: BTreeSet<u64> },
     #[error(
         "node {node} uses Raft id {raft_id}, which no longer belongs to its data directory: restart that node, so that it \
          rejoins under a new Raft id"
     )]
     RaftId { node: u64, raft_id: u64 },
-    #[error("node {node} was removed from the cluster, and cannot return with its data: stop it, or empty its log.dirs")]
+    #[error(
+        "node {node} was removed from the cluster, and cannot return with its data: stop it, or empty its log.dirs"
+    )]
     Ended { node: u64 },
 }
 
@@ -106,12 +110,12 @@ impl Hello {
         if ours.node == node {
             return Err(HelloError::SameNode { node });
         }
-        if let (Some(ours), Some(theirs)) = (&ours.cluster_id, &theirs.cluster_id) {
-            if ours != theirs {
-                let theirs = theirs.clone();
-                let ours = ours.clone();
-                return Err(HelloError::OtherCluster { node, theirs, ours });
-            }
+        if let (Some(ours), Some(theirs)) = (&ours.cluster_id, &theirs.cluster_id)
+            && ours != theirs
+        {
+            let theirs = theirs.clone();
+            let ours = ours.clone();
+            return Err(HelloError::OtherCluster { node, theirs, ours });
         }
         self.check_recovery(other)?;
         match (&self.log, &other.log) {

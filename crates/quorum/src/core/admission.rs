@@ -2,8 +2,8 @@
 //! previous data directory, the learner takes over that vote.
 
 use super::Core;
-use crate::members::{Admission, Member, Members, Replacement};
 use crate::StateMachine;
+use crate::members::{Admission, Member, Members, Replacement};
 use raft::eraftpb::{ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2};
 use raft::{Progress, StateRole};
 

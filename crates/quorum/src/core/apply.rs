@@ -6,8 +6,8 @@ use crate::members::Members;
 use crate::{Observation, StateMachine};
 use bytes::Bytes;
 use protobuf::Message as _;
-use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 use raft::StateRole;
+use raft::eraftpb::{ConfChangeV2, Entry, EntryType};
 
 impl<S: StateMachine> Core<S> {
     pub(super) fn apply(
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
     use crate::config::QuorumConfig;
     use crate::error::ProposeError;
-    use crate::replay::{Replayed, BOOTSTRAP_ENTRY};
+    use crate::replay::{BOOTSTRAP_ENTRY, Replayed};
     use crate::replicated::Replicated;
     use crate::tests::Log;
     use raft::eraftpb::{ConfChangeSingle, ConfChangeType, HardState, SnapshotMetadata};
@@ -128,9 +128,9 @@ mod tests {
             token += 1;
             let command = vec![1; bytes].into();
             core.step(Event::Propose { token, command, term }, &mut actions).unwrap();
-            assert!(actions
-                .iter()
-                .all(|action| matches!(action, Action::Respond(_, Err(ProposeError::Busy)))));
+            assert!(
+                actions.iter().all(|action| matches!(action, Action::Respond(_, Err(ProposeError::Busy))))
+            );
             actions.is_empty()
         };
 

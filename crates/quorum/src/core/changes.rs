@@ -21,12 +21,12 @@
 
 use super::admission::{change as single, remove};
 use super::{Action, Core, Token};
+use crate::StateMachine;
 use crate::error::ProposeError;
 use crate::members::{Change, Refusal, Step};
-use crate::StateMachine;
 use norn_env::clock::Duration;
-use raft::eraftpb::{ConfChangeTransition, ConfChangeType};
 use raft::StateRole;
+use raft::eraftpb::{ConfChangeTransition, ConfChangeType};
 
 /// How long members may take to acknowledge the probe entry before the change is rejected.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -166,12 +166,12 @@ impl<S: StateMachine> Core<S> {
         if self.node.raft.state != StateRole::Leader || !self.machine.user.allows_member_changes() {
             return;
         }
-        if let Some(members) = self.machine.members.with_addresses(&self.addresses) {
-            if self.can_change() {
-                // raft-rs drops a change without content, so this one adds the leader again.
-                let again = single(ConfChangeType::AddNode, self.node.raft.id);
-                self.propose_change(ConfChangeTransition::Auto, vec![again], Some(&members));
-            }
+        if let Some(members) = self.machine.members.with_addresses(&self.addresses)
+            && self.can_change()
+        {
+            // raft-rs drops a change without content, so this one adds the leader again.
+            let again = single(ConfChangeType::AddNode, self.node.raft.id);
+            self.propose_change(ConfChangeTransition::Auto, vec![again], Some(&members));
         }
     }
 

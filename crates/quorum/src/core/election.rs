@@ -11,9 +11,9 @@
 use crate::config::QuorumConfig;
 use crate::storage::Storage;
 use raft::eraftpb::{Message, MessageType};
-use raft::{Raft, StateRole, INVALID_ID};
-use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
+use raft::{INVALID_ID, Raft, StateRole};
 use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// The ticks between the campaigns of two followers after their leader's process has exited. Simultaneous campaigns could split
 /// the vote, which costs a whole election timeout.

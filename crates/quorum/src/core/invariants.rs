@@ -4,8 +4,8 @@ use raft::eraftpb::{HardState, Message, MessageType};
 use raft::{Ready, StateRole};
 
 use super::Core;
-use crate::promise::Promise;
 use crate::StateMachine;
+use crate::promise::Promise;
 
 impl<S: StateMachine> Core<S> {
     pub(super) fn assert_ready(&self, ready: &Ready) {

@@ -276,8 +276,7 @@ impl<S: StateMachine> Core<S> {
     fn alone(&self) -> bool {
         let id = self.node.raft.id;
         let conf = self.node.raft.prs().conf();
-        let alone = conf.voters().contains(id) && conf.voters().ids().iter().all(|voter| voter == id);
-        alone
+        conf.voters().contains(id) && conf.voters().ids().iter().all(|voter| voter == id)
     }
 
     /// Returns whether the other voters form a majority without this node.

@@ -18,9 +18,9 @@
 //! the core handles no further `Ready`.
 
 use super::{Action, Core};
+use crate::StateMachine;
 use crate::error::QuorumError;
 use crate::record::Record;
-use crate::StateMachine;
 use norn_log::wal;
 use raft::eraftpb::{Message, MessageType};
 use raft::{Ready, StateRole};

@@ -1,11 +1,11 @@
 //! Tracks snapshots: when a local one is due and its progress, the transfers to peers, and the snapshot that is being installed.
 
 use super::{Action, Core};
+use crate::StateMachine;
 use crate::error::QuorumError;
 use crate::snapshot;
-use crate::StateMachine;
-use raft::eraftpb::SnapshotMetadata;
 use raft::SnapshotStatus;
+use raft::eraftpb::SnapshotMetadata;
 use std::collections::BTreeMap;
 
 /// Ticks until the next attempt to write a snapshot for which the disk had no space.

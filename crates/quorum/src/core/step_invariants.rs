@@ -1,7 +1,7 @@
 //! The invariants of the core after each event and after its Readies: counters are consistent, every waiter has a reason to wait,
 //! and no work is overdue. Production does not check them.
 
-use raft::{ProgressState, StateRole, INVALID_ID};
+use raft::{INVALID_ID, ProgressState, StateRole};
 
 use super::election::STAGGER_TICKS;
 use super::reads::REPEAT_TICKS;

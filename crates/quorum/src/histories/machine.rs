@@ -1,7 +1,7 @@
 //! A state machine that stores the commands that it has applied.
 
-use crate::error::Fatal;
 use crate::StateMachine;
+use crate::error::Fatal;
 use bytes::Bytes;
 
 /// The applied commands with their indexes, in order. Each command has 8 bytes.

@@ -4,11 +4,11 @@ use super::changes::Changes;
 use super::check::Check;
 use super::disk::{Disk, File};
 use super::machine::Commands;
+use crate::StateMachine;
 use crate::config::QuorumConfig;
 use crate::core::{Action, Core, Event, SeededRandom};
 use crate::members::InitialVoters;
 use crate::replicated::Replicated;
-use crate::StateMachine;
 use bytes::Bytes;
 use raft::eraftpb::Message;
 use std::collections::{BTreeMap, BTreeSet};
@@ -278,11 +278,7 @@ impl World {
         };
         let link = (envelope.message.from, envelope.message.to);
         let lost = self.partitioned.contains(&link) || self.random.below(100) < self.loss;
-        if lost {
-            self.lose(envelope)
-        } else {
-            self.arrive(envelope)
-        }
+        if lost { self.lose(envelope) } else { self.arrive(envelope) }
     }
 
     /// The node with this Raft id, unless its disk was replaced.

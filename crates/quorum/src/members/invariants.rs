@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raft::eraftpb::ConfState;
 
-use super::{Members, ENDED_MAX};
+use super::{ENDED_MAX, Members};
 
 impl Members {
     /// Checks the members that a leader proposes in place of these.

@@ -1,7 +1,7 @@
 //! The sending and receiving sides of a snapshot transfer. Both read the whole file and verify its checksums. An installed
 //! snapshot replaces the receiver's own snapshot and log, so a corrupt one would destroy the metadata on a second node.
 
-use super::{disk_error, file_name, list, received_name, Reader, RECEIVED};
+use super::{RECEIVED, Reader, disk_error, file_name, list, received_name};
 use crate::error::QuorumError;
 use crate::transport::RaftMessage;
 use bytes::Bytes;

@@ -5,21 +5,21 @@ use futures::future::try_join;
 use norn_core::{
     metadata::Image,
     tier::{
-        api::{Detail, Entry, Leases, Source, TopicState, PAGE},
+        FencingToken, Lease, LeaseState, Manifest, ObjectKind, ObjectName, Prefix,
+        api::{Detail, Entry, Leases, PAGE, Source, TopicState},
         cluster_folder, cluster_of_folder, is_fork, newest_manifest,
-        restoring::{unfinished_name, Taken, TopicScan},
-        store_folder, topic_folder, FencingToken, Lease, LeaseState, Manifest, ObjectKind, ObjectName,
-        Prefix,
+        restoring::{Taken, TopicScan, unfinished_name},
+        store_folder, topic_folder,
     },
 };
-use norn_protocol::types::{parse_uuid, PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionIndex, TopicId, parse_uuid};
 use uuid::Uuid;
 
 use super::{
-    concurrent::{self, PARTITIONS_AT_ONCE},
     SUCCESSORS_MAX,
+    concurrent::{self, PARTITIONS_AT_ONCE},
 };
-use crate::{error::TierError, owner::holder, sealed, store::Store, TierContext};
+use crate::{TierContext, error::TierError, owner::holder, sealed, store::Store};
 
 /// The maximum number of times that a folder is listed if its leader replaces the manifest during the listing.
 const LISTINGS_MAX: usize = 5;

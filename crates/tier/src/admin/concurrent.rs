@@ -2,7 +2,7 @@
 
 use std::future::Future;
 
-use futures::{stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, stream::FuturesUnordered};
 
 /// The maximum number of partitions whose manifests one command holds in memory at a time.
 pub(super) const PARTITIONS_AT_ONCE: usize = 32;

@@ -7,8 +7,9 @@ use norn_core::{
     controller::{CreatableTopic, Failure, Request, Response},
     metadata::{ConfigMap, Tier},
     tier::{
-        restoring::{offsets_markers_folder, unfinished_name, OffsetsMarker},
-        topic_folder, ObjectName, Prefix,
+        ObjectName, Prefix,
+        restoring::{OffsetsMarker, offsets_markers_folder, unfinished_name},
+        topic_folder,
     },
 };
 use norn_env::{clock, rand};
@@ -16,16 +17,17 @@ use norn_node::controller::RequestError;
 use tracing::warn;
 
 use super::{
+    CLUSTER_TIMEOUT,
     catalog::{self, CatalogEntry},
     concurrent::{self, PARTITIONS_AT_ONCE},
     fence, refusal,
     revival::{self, Uncopied},
-    stored, CLUSTER_TIMEOUT,
+    stored,
 };
 use crate::{
+    TierContext,
     probe::{put_while_mounted, while_mounted},
     producers::prepare_restore,
-    TierContext,
 };
 
 /// One attempt to create a topic. Several attempts may use the same topic id, so the nonces of their objects tell them apart.

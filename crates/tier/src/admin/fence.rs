@@ -14,9 +14,10 @@ use super::{
     refusal,
 };
 use crate::{
+    TierContext,
     error::TierError,
     probe::{put_while_mounted, while_mounted},
-    sealed, TierContext,
+    sealed,
 };
 
 /// Records that `successor` owns the topic's objects. Fails if another topic has already taken them over.

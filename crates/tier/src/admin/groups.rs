@@ -13,9 +13,9 @@ use norn_core::{
     tier::{
         api::RestoredGroups,
         groups::{
-            groups_folder, Choice, Ends, OffsetSnapshot, SnapshotName, StoredOffset, SNAPSHOT_BYTES_MAX,
+            Choice, Ends, OffsetSnapshot, SNAPSHOT_BYTES_MAX, SnapshotName, StoredOffset, groups_folder,
         },
-        restoring::{offsets_markers_folder, OffsetsMarker, OFFSETS_MARKER_LIFETIME_MS},
+        restoring::{OFFSETS_MARKER_LIFETIME_MS, OffsetsMarker, offsets_markers_folder},
     },
 };
 use norn_env::{
@@ -24,16 +24,16 @@ use norn_env::{
 };
 use norn_node::rpc::{RestoreOffsetsRequest, RestoredOffset};
 use norn_protocol::{
-    types::{parse_uuid, TopicId},
     ErrorCode,
+    types::{TopicId, parse_uuid},
 };
 
 use super::{
-    catalog,
+    CLUSTER_TIMEOUT, catalog,
     concurrent::{self, PARTITIONS_AT_ONCE},
-    refusal, CLUSTER_TIMEOUT,
+    refusal,
 };
-use crate::{error::TierError, groups::TierGroups, probe::while_mounted, sealed, TierContext};
+use crate::{TierContext, error::TierError, groups::TierGroups, probe::while_mounted, sealed};
 
 /// The maximum number of the old cluster's coordinators whose offsets are in memory at a time.
 const COORDINATORS_AT_ONCE: usize = 8;

@@ -5,7 +5,7 @@
 use norn_core::{
     controller::Failure,
     metadata::{Tier, Topic},
-    tier::{api::Source, restoring::LateTakeOver, Manifest, TierChange, TierCommit, Uploads},
+    tier::{Manifest, TierChange, TierCommit, Uploads, api::Source, restoring::LateTakeOver},
 };
 use norn_env::{clock, rand};
 use norn_protocol::types::{PartitionIndex, TopicId};
@@ -16,9 +16,9 @@ use super::{
     fence, refusal, stored,
 };
 use crate::{
+    TierContext,
     error::TierError,
     probe::{put_while_mounted, while_mounted},
-    TierContext,
 };
 
 /// The maximum number of commit attempts. An attempt fails if the leader commits a manifest first.

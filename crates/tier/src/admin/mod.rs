@@ -29,14 +29,14 @@ use norn_env::{
     clock::{self, Duration},
 };
 use norn_protocol::ErrorCode;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 pub(super) use self::catalog::has_objects;
 use self::{
-    purge::{purge, Mode},
+    purge::{Mode, purge},
     readers::Readers,
 };
-use super::{error::TierError, TierContext, TierGroups};
+use super::{TierContext, TierGroups, error::TierError};
 
 /// The timeout of a command. The slowest command is the restore of a topic with thousands of partitions.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(900);
@@ -136,7 +136,7 @@ impl TierAdmin {
             Command::VerifyPartitions { .. } => {
                 return Err(refusal(format!(
                     "a single command can verify at most {VERIFIED_AT_ONCE} partitions"
-                )))
+                )));
             }
         })
     }

@@ -7,24 +7,27 @@ use norn_core::{
     controller::{Failure, TierRequest},
     metadata::Image,
     tier::{
+        ObjectName, Prefix,
         api::{Detail, Source, TopicState},
         restoring::unfinished_name,
-        topic_folder, ObjectName, Prefix,
+        topic_folder,
     },
 };
 use norn_env::clock;
 
 use super::{
+    CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
     catalog::{self, CatalogEntry},
     fence,
     readers::Readers,
-    refusal, CLUSTER_TIMEOUT, COMMAND_TIMEOUT, SUCCESSORS_MAX,
+    refusal,
 };
 use crate::{
+    TierContext,
     error::TierError,
     probe::{check_marker, while_mounted},
     retired::RetiredFolder,
-    sealed, TierContext,
+    sealed,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use super::{
     catalog,
     concurrent::{self, PARTITIONS_AT_ONCE},
 };
-use crate::{error::TierError, TierContext};
+use crate::{TierContext, error::TierError};
 
 #[derive(Default)]
 pub(super) struct Readers {

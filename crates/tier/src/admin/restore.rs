@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use norn_core::{
     controller::{CreatableTopic, Failure, Request},
-    metadata::{Image, Topic, TIERED_SETTING},
+    metadata::{Image, TIERED_SETTING, Topic},
     tier::{
         api::{Detail, Restore, Restored, Source, TopicState},
         is_fork,
@@ -17,19 +17,19 @@ use norn_core::{
     },
 };
 use norn_env::{clock, rand};
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 use uuid::Uuid;
 
 use super::{
+    CLUSTER_TIMEOUT, SUCCESSORS_MAX,
     catalog::{self, CatalogEntry},
-    creation::{request, Creation},
+    creation::{Creation, request},
     fence, late,
     readers::Readers,
     refusal,
     stored::StoredRecords,
-    CLUSTER_TIMEOUT, SUCCESSORS_MAX,
 };
-use crate::{error::TierError, probe_store, sealed, TierContext};
+use crate::{TierContext, error::TierError, probe_store, sealed};
 
 pub(super) async fn restore(
     context: &TierContext,

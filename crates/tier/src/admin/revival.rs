@@ -6,21 +6,21 @@ use std::{collections::BTreeSet, ops::Range};
 use norn_core::{
     controller::Failure,
     producer::Aborted,
-    tier::{merge_objects, BuiltObject, Manifest, ObjectBuilder, ObjectEntry, ObjectId},
+    tier::{BuiltObject, Manifest, ObjectBuilder, ObjectEntry, ObjectId, merge_objects},
 };
 use norn_env::{objects::StoreErrorKind, task};
 use norn_protocol::{
+    ErrorCode,
     batch::empty_batch,
     types::{LeaderEpoch, Offset},
-    ErrorCode,
 };
 use tracing::warn;
 
 use super::refusal;
 use crate::{
+    TierContext,
     error::TierError,
     probe::{put_while_mounted, while_mounted},
-    TierContext,
 };
 
 /// The maximum number of offsets that one empty batch can span.
@@ -170,7 +170,7 @@ async fn rebuild(
     let len = object.object_bytes();
     let bytes = match objects.get(&name, 0..len, objects.deadline_for(len)).await {
         Err(error) if error.kind() == StoreErrorKind::Length => {
-            return Err(Failure { code: ErrorCode::CorruptMessage, message: error.to_string() })
+            return Err(Failure { code: ErrorCode::CorruptMessage, message: error.to_string() });
         }
         read => read.map_err(TierError::from)?,
     };

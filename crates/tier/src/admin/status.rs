@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::{
     metadata::Topic,
-    tier::api::{PartitionStatus, Source, TopicState, Waiting, PAGE},
+    tier::api::{PAGE, PartitionStatus, Source, TopicState, Waiting},
 };
 use norn_env::task;
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};

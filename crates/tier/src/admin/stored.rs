@@ -9,8 +9,8 @@ use norn_core::{
     controller::Failure,
     metadata::Image,
     tier::{
-        is_fork, restoring::TopicScan, DropCause, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName,
-        Prefix,
+        DropCause, Manifest, ObjectEntry, ObjectId, ObjectKind, ObjectName, Prefix, is_fork,
+        restoring::TopicScan,
     },
 };
 use norn_env::{clock, objects::Listed};
@@ -21,7 +21,7 @@ use super::{
     concurrent::{self, PARTITIONS_AT_ONCE},
     refusal,
 };
-use crate::{error::TierError, footers::epochs_of, store::Store, TierContext};
+use crate::{TierContext, error::TierError, footers::epochs_of, store::Store};
 
 /// The maximum number of times that a partition with gaps is read. A running leader may have replaced its objects between two
 /// requests.

@@ -4,8 +4,9 @@ use std::ops::Range;
 
 use futures::future::try_join_all;
 use norn_core::tier::{
+    Manifest, ObjectEntry, Prefix,
     api::{Source, Verified},
-    is_fork, verify_object, Manifest, ObjectEntry, Prefix,
+    is_fork, verify_object,
 };
 use norn_env::{
     clock::{self, Duration},
@@ -15,7 +16,7 @@ use norn_env::{
 use norn_protocol::types::{Offset, PartitionIndex};
 
 use super::{catalog, stored};
-use crate::{error::TierError, TierContext};
+use crate::{TierContext, error::TierError};
 
 /// A verify command returns after this time, or after `PROBLEMS_MAX` problems. The client can then show its progress, and other
 /// commands can take the permit.
@@ -68,10 +69,10 @@ pub(super) async fn from_offset(
             return Ok(Verified {
                 problems: vec![format!("{} has no manifest", prefix.folder())],
                 ..verified
-            })
+            });
         }
         Err(error) if error.is_lost_object() => {
-            return Ok(Verified { problems: vec![error.to_string()], ..verified })
+            return Ok(Verified { problems: vec![error.to_string()], ..verified });
         }
         Err(error) => return Err(error),
     };
@@ -201,7 +202,7 @@ async fn check(context: &TierContext, name: &str, entry: &ObjectEntry) -> Result
     let _memory = context.buffer.acquire(len.min(context.buffer.limit()) as usize).await;
     let object = match objects.get(name, 0..len, objects.deadline_for(len)).await {
         Err(error) if matches!(error.kind(), StoreErrorKind::NotFound | StoreErrorKind::Length) => {
-            return Ok(Some(problem(offsets, error.to_string())))
+            return Ok(Some(problem(offsets, error.to_string())));
         }
         read => read?,
     };

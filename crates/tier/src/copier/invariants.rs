@@ -32,7 +32,8 @@ pub(super) fn check_upload(object: &BuiltObject, last_stable: Offset, bytes: u64
     );
     assert_eq!(
         entry.copied_ms == 0,
-        entry.max_timestamp >= 0 && headers.iter().all(|header| header.is_empty() || header.max_timestamp >= 0),
+        entry.max_timestamp >= 0
+            && headers.iter().all(|header| header.is_empty() || header.max_timestamp >= 0),
         "an object must record its upload time exactly if it has no records, or a batch without a timestamp: {entry:?}"
     );
 

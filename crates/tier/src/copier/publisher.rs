@@ -10,7 +10,7 @@ use tracing::debug;
 use super::{draft::Draft, invariants};
 use crate::{
     error::TierError,
-    led::{spans_from, LedPartition, Snapshot},
+    led::{LedPartition, Snapshot, spans_from},
     producers::states_at,
     store::{is_long, put_manifest},
 };

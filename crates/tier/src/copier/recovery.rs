@@ -60,10 +60,10 @@ impl Recovery {
                 self.rebuild_at = Some(clock::now() + pause);
             }
         }
-        if snapshot.view.is_padded() {
-            if let Some(id) = tier.manifest {
-                return Err(TierError::LostBeforePadding(led.prefix.manifest(id)));
-            }
+        if snapshot.view.is_padded()
+            && let Some(id) = tier.manifest
+        {
+            return Err(TierError::LostBeforePadding(led.prefix.manifest(id)));
         }
         Err(TierError::LostManifest { cause: Box::new(cause), local_start })
     }

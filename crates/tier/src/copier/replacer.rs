@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use norn_core::{
     metadata::Tier,
-    tier::{merge_objects, BuiltObject, FormatError, Manifest, ObjectEntry, Salvage},
+    tier::{BuiltObject, FormatError, Manifest, ObjectEntry, Salvage, merge_objects},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -20,11 +20,11 @@ use tracing::{debug, error, warn};
 
 use super::draft::Draft;
 use crate::{
+    TierContext,
     error::TierError,
     probe::while_mounted,
     source::Source,
-    store::{is_long, LONG_BYTES},
-    TierContext,
+    store::{LONG_BYTES, is_long},
 };
 
 /// The longest time that a manifest is delayed while other partitions replace their objects.

@@ -22,7 +22,7 @@ use crate::{
     forks,
     led::{LedPartition, Snapshot},
     probe::while_mounted,
-    store::{names_of, LONG_OBJECTS},
+    store::{LONG_OBJECTS, names_of},
 };
 
 /// A partition with a fork is listed after this number of manifest intervals, since only a listing shows the fork's purge.

@@ -10,7 +10,7 @@ use tracing::error;
 use super::{draft::Draft, invariants};
 use crate::{
     error::TierError,
-    led::{local_batch, spans_from, Snapshot},
+    led::{Snapshot, local_batch, spans_from},
     source::Source,
 };
 

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 
 use norn_coordinators::{
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{CoordinatorHandle, await_response},
     share::start_offsets,
 };
 use norn_core::{
     group::{CommittedKey, Coordinator},
     metadata::{Image, Topic},
-    tier::groups::{Ends, OffsetSnapshot, StoredOffset, SNAPSHOT_BYTES_MAX},
+    tier::groups::{Ends, OffsetSnapshot, SNAPSHOT_BYTES_MAX, StoredOffset},
 };
 use norn_env::clock::{self, Duration};
 use norn_partition::partition::readable_offsets;
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 
 use crate::TierContext;
 

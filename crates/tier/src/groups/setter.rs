@@ -3,14 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use norn_coordinators::{
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{CoordinatorHandle, await_response},
     groups::OFFSETS_TOPIC,
 };
 use norn_core::{
     group::{
-        self,
+        self, Coordinator, CopyRequest, Event, PartitionCommit, Response, TopicCommits,
         share::{ShareEvent, ShareResponse},
-        Coordinator, CopyRequest, Event, PartitionCommit, Response, TopicCommits,
     },
     metadata::Topic,
 };
@@ -18,11 +17,11 @@ use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::stall::Awaited;
 use norn_node::rpc::{
-    topic_id, CallResult, Handler, RestoreOffsetsRequest, RestoreOffsetsResponse, RestoredOffset,
+    CallResult, Handler, RestoreOffsetsRequest, RestoreOffsetsResponse, RestoredOffset, topic_id,
 };
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
 };
 
 use super::TierGroups;

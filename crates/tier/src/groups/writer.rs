@@ -10,10 +10,10 @@ use norn_coordinators::groups::OFFSETS_TOPIC;
 use norn_core::{
     metadata::Image,
     tier::{
-        api::Source,
-        groups::{groups_folder, Ends, History, OffsetSnapshot, SnapshotName, SNAPSHOT_BYTES_MAX},
-        restoring::OFFSETS_MARKER_LIFETIME_MS,
         OwnerEpoch,
+        api::Source,
+        groups::{Ends, History, OffsetSnapshot, SNAPSHOT_BYTES_MAX, SnapshotName, groups_folder},
+        restoring::OFFSETS_MARKER_LIFETIME_MS,
     },
 };
 use norn_env::backoff::Backoff;
@@ -28,15 +28,16 @@ use tracing::debug;
 use uuid::Uuid;
 
 use super::{
-    reader::{self, OFFSETS_AT_ONCE, STEP_TIMEOUT},
     TierGroups,
+    reader::{self, OFFSETS_AT_ONCE, STEP_TIMEOUT},
 };
 use crate::{
+    TierContext,
     admin::has_objects,
     error::TierError,
     probe::{put_while_mounted, while_mounted},
     reporter::Reporter,
-    sealed, TierContext,
+    sealed,
 };
 
 /// The time between two rounds, as a number of manifest intervals.

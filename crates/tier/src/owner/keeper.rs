@@ -9,7 +9,7 @@ mod provisional;
 
 use std::{
     collections::BTreeSet,
-    sync::{atomic::Ordering::SeqCst, Arc},
+    sync::{Arc, atomic::Ordering::SeqCst},
 };
 
 use bytes::Bytes;
@@ -17,9 +17,9 @@ use norn_core::{
     controller::{Request, TierRequest},
     metadata::{Image, TierStore},
     tier::{
-        generations::{next_generation, Generations},
-        marker_name, store_folder, taken_folder, Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing,
-        OwnerStep, OwnerWatch,
+        Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing, OwnerStep, OwnerWatch,
+        generations::{Generations, next_generation},
+        marker_name, store_folder, taken_folder,
     },
 };
 use norn_env::{
@@ -27,17 +27,17 @@ use norn_env::{
     objects::{Created, StoreErrorKind},
     rand,
 };
-use norn_protocol::types::{parse_uuid, TopicId};
+use norn_protocol::types::{TopicId, parse_uuid};
 use tracing::info;
 use uuid::Uuid;
 
-use self::candidate::{record_endpoints, Candidate, Doubt};
+use self::candidate::{Candidate, Doubt, record_endpoints};
 use super::owner_status::Confirmation;
 use crate::{
+    TierContext,
     error::TierError,
     probe::{other_store, put_marker_back, put_while_mounted, while_mounted},
     reach::Reach,
-    TierContext,
 };
 
 /// The lease must be renewed even while there is no controller, so a check waits at most this long for one.
@@ -244,7 +244,9 @@ impl Keeper {
         let is_provisional = self.tenure.is_none() && self.is_provisional(facts.epoch);
         self.waiting_checks = if is_waiting { self.waiting_checks.saturating_add(1) } else { 0 };
         if self.waiting_checks == 1 && !facts.is_member {
-            info!("trims of tiered topics and uploads to the remote storage wait until the leases from before this start have fallen silent");
+            info!(
+                "trims of tiered topics and uploads to the remote storage wait until the leases from before this start have fallen silent"
+            );
         }
         if step != OwnerStep::Wait {
             self.candidate.end_wait();
@@ -419,11 +421,7 @@ impl Keeper {
             record_endpoints(&context, &self.folder, listing, self.lease.state == LeaseState::Held).await?;
         }
         maintained?;
-        if may_delete {
-            Ok(Next::Later)
-        } else {
-            Err(TierError::Unfenced(location.to_owned()))
-        }
+        if may_delete { Ok(Next::Later) } else { Err(TierError::Unfenced(location.to_owned())) }
     }
 
     /// Finds out whether the store has conditional puts, and rewrites the objects that never change.

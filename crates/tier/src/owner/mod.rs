@@ -20,7 +20,7 @@ use uuid::Uuid;
 
 use self::keeper::{Keeper, Next, REPORTED_AFTER};
 pub(super) use self::{keeper::holder, owner_status::OwnerStatus};
-use super::{error::TierError, reporter::Reporter, TierContext};
+use super::{TierContext, error::TierError, reporter::Reporter};
 
 /// The longest pause after a failed check, while tiered partitions reject records.
 const STARTUP_PAUSE_MAX: Duration = Duration::from_secs(1);

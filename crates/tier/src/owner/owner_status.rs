@@ -10,8 +10,8 @@ use norn_core::{
     controller::TierRequest,
     metadata::Image,
     tier::{
-        closed_name, cluster_folder, marker_name, reopened_name, store_folder, FencingToken, Lease,
-        LeaseState, OwnerEpoch, Prefix, CONFIRMED_INTERVALS,
+        CONFIRMED_INTERVALS, FencingToken, Lease, LeaseState, OwnerEpoch, Prefix, closed_name,
+        cluster_folder, marker_name, reopened_name, store_folder,
     },
 };
 use norn_env::{
@@ -22,14 +22,14 @@ use norn_env::{
 };
 use norn_node::status::TierWork;
 use norn_protocol::types::TopicId;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tracing::info;
 use uuid::Uuid;
 
 use crate::{
+    TierContext,
     error::TierError,
     probe::{put_marker_back, put_while_mounted},
-    TierContext,
 };
 
 /// How long a shutdown waits for the lease to be released. If it is not released, the next startup waits until the lease has
@@ -157,11 +157,7 @@ impl TierContext {
             confirmations.wait_for(|last| last.is_none_or(|last| requested_at <= last.at + valid_for));
         let decided = clock::timeout_at(self.store.deadline(), decided);
         let is_decided = task::wait(|| "the object store to name its owner".into(), decided).await.is_ok();
-        if is_decided && self.may_change() {
-            Ok(())
-        } else {
-            Err(self.not_owner())
-        }
+        if is_decided && self.may_change() { Ok(()) } else { Err(self.not_owner()) }
     }
 
     /// Waits until this broker acts for the owner, even if no topic uses the store yet.

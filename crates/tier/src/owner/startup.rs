@@ -3,7 +3,7 @@
 //! A restart looks the same as a startup from a disk snapshot, after which the store may already have records at the next
 //! offsets. A peer that has kept running knows the difference, so a rolling restart never waits for the store.
 
-use futures::{future::join, stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, future::join, stream::FuturesUnordered};
 use norn_env::backoff::Backoff;
 use norn_env::{
     clock::{self, Duration, Instant},

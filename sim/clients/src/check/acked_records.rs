@@ -60,7 +60,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 // The broker acknowledged a duplicate without its offset.
                 None if log.is_compacted(&tp.topic) || offsets.contains_key(&(tp, content)) => continue,
                 None if facts.trim != Trim::Never || read.corrupt.iter().any(|at| is_corrupt(*at)) => {
-                    continue
+                    continue;
                 }
                 None => "acked as a duplicate, but missing from the log (unseen)".to_owned(),
             };

@@ -2,7 +2,7 @@
 //! only in that anomaly. The tests run all checkers.
 
 use super::testing::*;
-use super::{violations, Content, Event};
+use super::{Content, Event, violations};
 
 /// The findings in these events, followed by a final read of the records with these counters.
 fn findings(events: &[Event], counters: &[u64]) -> Vec<String> {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{CheckContext, Content, Event, Log, FINAL_READER};
+use super::{CheckContext, Content, Event, FINAL_READER, Log};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut rejected = BTreeMap::new();

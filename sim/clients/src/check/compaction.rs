@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::keys::{Committed, Keys};
-use super::{CheckContext, Event, Log, Seen, Span, TopicPartition, FINAL_READER};
+use super::{CheckContext, Event, FINAL_READER, Log, Seen, Span, TopicPartition};
 
 /// The fraction of `delete.retention.ms` that must pass. It is below 1 because the brokers' clocks drift.
 const RETAINED_AT_LEAST: f64 = 0.9;
@@ -143,14 +143,14 @@ impl Readers<'_> {
             self.expired.get(&key).filter(|(tombstone, gone)| offset < *tombstone && *gone <= span.sent);
         // Tombstone removal does not wait for a replica that was reassigned, and its broker may not know of the reassignment yet.
         let mut lags = self.ctx.metadata_lags.iter().chain(&self.ctx.isolations).map(|(_, lag)| lag);
-        if let Some((tombstone, gone)) = expired {
-            if !lags.any(|lag| lag.contains(&span.sent)) {
-                let at = span.sent.as_secs_f64();
-                let gone = gone.as_secs_f64();
-                self.found.push(format!(
+        if let Some((tombstone, gone)) = expired
+            && !lags.any(|lag| lag.contains(&span.sent))
+        {
+            let at = span.sent.as_secs_f64();
+            let gone = gone.as_secs_f64();
+            self.found.push(format!(
                     "client {client} got key {key} at offset {offset} at {at:.3} s, but its tombstone at offset {tombstone} was already removed at {gone:.3} s"
                 ));
-            }
         }
     }
 }

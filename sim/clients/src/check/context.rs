@@ -234,11 +234,7 @@ impl CheckContext {
         isolations.fold(current_until, |until, (_, isolation)| {
             let is_disruptive =
                 *isolation.start() <= span.done && self.is_disruptive(*isolation.end(), until, METADATA_LAG);
-            if is_disruptive {
-                until.min(*isolation.start())
-            } else {
-                until
-            }
+            if is_disruptive { until.min(*isolation.start()) } else { until }
         })
     }
 

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::TopicPartition;
 use super::event::Span;
 use super::group_owners::OFFSETS_TOPIC;
-use super::TopicPartition;
 
 /// The delay value that represents an outage: the delay is unlimited, and requests may fail.
 pub const OUTAGE: Duration = Duration::MAX;

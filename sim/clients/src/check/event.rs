@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -40,11 +40,7 @@ impl TopicPartition {
 impl fmt::Display for TopicPartition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.topic, self.partition)?;
-        if self.id.is_nil() {
-            Ok(())
-        } else {
-            write!(f, "[{}]", self.id)
-        }
+        if self.id.is_nil() { Ok(()) } else { write!(f, "[{}]", self.id) }
     }
 }
 

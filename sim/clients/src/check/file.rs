@@ -68,7 +68,9 @@ pub enum ReadError {
     Io(#[from] io::Error),
     #[error("line {line} is not a valid history entry: {source}")]
     Line { line: usize, source: serde_json::Error },
-    #[error("expected one line {{\"run\":…}} after the events, found {0}: the file is truncated or has several histories")]
+    #[error(
+        "expected one line {{\"run\":…}} after the events, found {0}: the file is truncated or has several histories"
+    )]
     Runs(usize),
 }
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{group_handovers, CheckContext, Event, Log};
+use super::{CheckContext, Event, Log, group_handovers};
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let may_lose = |from, to| log.topic_may_lose(ctx, OFFSETS_TOPIC, from, to);

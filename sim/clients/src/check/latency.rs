@@ -8,12 +8,12 @@ use super::log::Log;
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let mut found = vec![];
     for event in log.events {
-        if let Event::Early { client, wait, span } = event {
-            if !ctx.may_be_late(*client, *span) {
-                let sent = span.sent.as_secs_f64();
-                let took = span.done - span.sent;
-                found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, returned empty after {took:?}, but should have waited {wait:?}"));
-            }
+        if let Event::Early { client, wait, span } = event
+            && !ctx.may_be_late(*client, *span)
+        {
+            let sent = span.sent.as_secs_f64();
+            let took = span.done - span.sent;
+            found.push(format!("client {client}: a Fetch, sent at {sent:.3} s, returned empty after {took:?}, but should have waited {wait:?}"));
         }
         let Event::Late { client, what, allowed, span, bytes, route } = event else { continue };
         let took = span.done - span.sent;
@@ -32,7 +32,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::super::testing::*;
-    use super::super::{Degradations, DelayHistory, FaultSpan, Route, Subject, OUTAGE};
+    use super::super::{Degradations, DelayHistory, FaultSpan, OUTAGE, Route, Subject};
     use super::*;
 
     /// Checks a response that took `took` seconds. The request allows 1 s. The world adds 2 s, and 1 s after all faults, from

@@ -6,7 +6,7 @@
 
 use kafka_protocol::ResponseError;
 
-use super::{CheckContext, Event, GroupEvent, Log, MemberStep, Span, TopicPartition, OFFSETS_TOPIC};
+use super::{CheckContext, Event, GroupEvent, Log, MemberStep, OFFSETS_TOPIC, Span, TopicPartition};
 
 /// Whether the event with this index is such a rejection.
 pub(super) fn tolerate(log: &Log<'_>, ctx: &CheckContext, index: usize) -> bool {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use uuid::Uuid;
 
-use super::{printed_id, CheckContext, Event, ListedTopic, Log, Span};
+use super::{CheckContext, Event, ListedTopic, Log, Span, printed_id};
 
 /// The acknowledged state of a topic.
 #[derive(Default)]

@@ -50,12 +50,12 @@ mod undisturbed;
 mod unique_offsets;
 mod well_formed;
 
-pub use access::acl::{Acl, Operation, Question, Resource, EVERYONE, WILDCARD};
+pub use access::acl::{Acl, EVERYONE, Operation, Question, Resource, WILDCARD};
 pub use access::event::{AccessEvent, LoginCredentials, Quota, Rule, Rules};
 pub use access::provider::ProviderPlan;
 pub use context::{Causes, CheckContext, DeclaredLoss, FaultSpan, Flip, NOTED_LAG_MIN};
 pub(crate) use degradations::ALL_PARTITIONS;
-pub use degradations::{Degradations, DelayHistory, Route, Subject, OUTAGE};
+pub use degradations::{Degradations, DelayHistory, OUTAGE, Route, Subject};
 pub(crate) use event::printed_id;
 pub use event::{
     Content, Event, ListedTopic, MemberStep, Reader, RequestedTime, Seen, Span, TopicFacts, TopicPartition,
@@ -66,7 +66,7 @@ pub(crate) use group_owners::OFFSETS_TOPIC;
 pub use history::{History, OpGuard};
 pub(crate) use linearizable::linearizability_violation;
 pub use linearizable::{TopicOp, TopicOutcome};
-use log::{Log, FINAL_READER};
+use log::{FINAL_READER, Log};
 pub use metadata::DELETED_FILES_LINGER;
 pub use permits::{limits as budget_limits, used as used_budgets};
 pub use share::event::{AckType, Delivery, ShareCall, ShareEvent, SharePartition};

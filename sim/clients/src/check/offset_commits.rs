@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{CheckContext, Event, Log, TopicPartition, OFFSETS_TOPIC};
+use super::{CheckContext, Event, Log, OFFSETS_TOPIC, TopicPartition};
 
 /// The offset that represents a deletion. OffsetFetch also returns it if nothing is committed.
 const DELETED: i64 = -1;

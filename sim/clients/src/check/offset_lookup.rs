@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::keys::Keys;
-use super::{CheckContext, Event, Log, RequestedTime, Seen, Span, TopicPartition, Trim, FINAL_READER};
+use super::{CheckContext, Event, FINAL_READER, Log, RequestedTime, Seen, Span, TopicPartition, Trim};
 
 /// The records and high watermarks of one partition.
 #[derive(Default)]
@@ -29,11 +29,7 @@ impl Known<'_> {
     /// Returns the offset from which the leader certainly had all records. `response` is the offset that the leader returned, if
     /// any. DeleteRecords may have removed the records below `deleted`.
     fn start(&self, deleted: i64, response: Option<i64>, span: Span) -> i64 {
-        if span.sent < self.later_start_until {
-            deleted.max(response.unwrap_or(i64::MAX))
-        } else {
-            deleted
-        }
+        if span.sent < self.later_start_until { deleted.max(response.unwrap_or(i64::MAX)) } else { deleted }
     }
 
     /// The records from offset `start` on and below the high watermark known at `requested`.
@@ -190,7 +186,7 @@ fn time_problem(
     }
     let better = match requested {
         RequestedTime::Since(time) if timestamp < time => {
-            return Some(format!("the returned timestamp {timestamp} is older than the requested one"))
+            return Some(format!("the returned timestamp {timestamp} is older than the requested one"));
         }
         RequestedTime::Since(time) => known.between(start, offset).iter().find(|seen| seen.timestamp >= time),
         RequestedTime::Largest => here.iter().find(|seen| seen.timestamp > timestamp),

@@ -117,8 +117,8 @@ fn append_time_problem(
 
 #[cfg(test)]
 mod tests {
-    use super::super::testing::*;
     use super::super::TopicFacts;
+    use super::super::testing::*;
     use super::*;
 
     fn topic_with(sync: bool, append_time: bool) -> Event {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{latency, timeouts, CheckContext, Event, Log, Route, Span, Subject};
+use super::{CheckContext, Event, Log, Route, Span, Subject, latency, timeouts};
 
 /// How long a Fetch waits for the store beyond its `max_wait_ms`, and how long a search does.
 const FETCH_WAITS: Duration = Duration::from_millis(500);
@@ -44,11 +44,7 @@ impl StoreFacts {
     /// The delay that the store may have added to a request.
     pub(super) fn delay(&self, route: &Route, span: Span) -> Duration {
         let waits = self.waits_max(route, span).unwrap_or_default();
-        if self.has_fault(route.broker, span) {
-            waits
-        } else {
-            waits.min(self.latency_max * ROUND_TRIPS)
-        }
+        if self.has_fault(route.broker, span) { waits } else { waits.min(self.latency_max * ROUND_TRIPS) }
     }
 
     /// Whether the request needed the store while the store was failing.

@@ -50,7 +50,7 @@
 use std::time::Duration;
 
 use super::context::{CheckContext, FaultSpan};
-use super::degradations::{Route, Subject, OUTAGE};
+use super::degradations::{OUTAGE, Route, Subject};
 use super::event::{Span, TopicPartition};
 
 /// How long delays are tolerated after a fault has ended, while processes restart and peers retransmit.

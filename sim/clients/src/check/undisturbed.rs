@@ -13,7 +13,7 @@ use std::time::Duration;
 use kafka_protocol::ResponseError;
 
 use super::context::CheckContext;
-use super::degradations::{Route, Subject, OUTAGE};
+use super::degradations::{OUTAGE, Route, Subject};
 use super::event::{Event, MemberStep, Span};
 use super::log::Log;
 use super::lost_assignments;
@@ -92,7 +92,7 @@ fn name(error: i16) -> String {
 
 /// Returns the errors that `error` may represent in the response to the request `what`. Versions without KAFKA_STORAGE_ERROR
 /// return NOT_LEADER_OR_FOLLOWER instead.
-fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> {
+fn meanings(what: &str, error: i16) -> impl Iterator<Item = i16> + use<> {
     let lacks_storage_error = matches!(
         what.split_once(" v"),
         Some(
@@ -111,13 +111,13 @@ fn is_error_unexplained(ctx: &CheckContext, client: u32, route: &Route, error: i
     let may_be_late = match ResponseError::try_from_code(error) {
         // These errors are normal protocol steps, or the checkers `order` and `latency` cover them.
         Some(E::MemberIdRequired | E::DuplicateSequenceNumber | E::OffsetOutOfRange | E::RequestTimedOut) => {
-            return false
+            return false;
         }
         // These errors follow the rejection of an earlier batch. `Event::SequenceRejected` records the other cases.
         Some(E::OutOfOrderSequenceNumber | E::InvalidProducerEpoch | E::UnknownProducerId) => return false,
         // These errors are checked through `Event::Member`.
         Some(E::RebalanceInProgress | E::IllegalGeneration | E::UnknownMemberId | E::FencedInstanceId) => {
-            return false
+            return false;
         }
         Some(E::FencedMemberEpoch | E::StaleMemberEpoch | E::GroupIdNotFound) => return false,
         // A static member may stop without leaving its group.

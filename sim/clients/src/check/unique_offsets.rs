@@ -40,8 +40,11 @@ fn see(
     who: Observer,
 ) -> Option<String> {
     let (other, who_other) = known.entry((offset, epoch)).or_insert((content, who));
-    (*other != content)
-        .then(|| format!("{tp}: offset {offset} is {other} for {who_other}, and {content} for {who} (inconsistent-offsets)"))
+    (*other != content).then(|| {
+        format!(
+            "{tp}: offset {offset} is {other} for {who_other}, and {content} for {who} (inconsistent-offsets)"
+        )
+    })
 }
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {

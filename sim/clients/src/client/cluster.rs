@@ -382,10 +382,10 @@ impl Cluster {
                 }
                 // Another broker may lead by now.
                 let _ = self.refresh(topic, AUTO_CREATE).await;
-            } else if let Ok(0) = self.refresh(topic, AUTO_CREATE).await {
-                if self.known_leader(topic, partition).is_some() {
-                    continue;
-                }
+            } else if let Ok(0) = self.refresh(topic, AUTO_CREATE).await
+                && self.known_leader(topic, partition).is_some()
+            {
+                continue;
             }
             self.pause().await;
         }
@@ -401,11 +401,11 @@ impl Cluster {
     /// The connection to a group's coordinator. Retries until it is known.
     pub async fn coordinator(&mut self, group: &str) -> Arc<Connection> {
         loop {
-            if let Ok(Some(addr)) = self.find_coordinator(0, group, 0).await {
-                if let Ok(connection) = self.connect(addr).await {
-                    self.worked();
-                    return connection;
-                }
+            if let Ok(Some(addr)) = self.find_coordinator(0, group, 0).await
+                && let Ok(connection) = self.connect(addr).await
+            {
+                self.worked();
+                return connection;
             }
             self.pause().await;
         }

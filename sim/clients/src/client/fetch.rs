@@ -8,7 +8,7 @@ use kafka_protocol::messages::fetch_response::AbortedTransaction;
 use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use uuid::Uuid;
 
-use super::{topic_name, Aborted};
+use super::{Aborted, topic_name};
 
 /// The first versions with fetch sessions and with topic ids.
 const SESSIONS: i16 = 7;

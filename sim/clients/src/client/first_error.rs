@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::*;
 use kafka_protocol::ResponseError;
+use kafka_protocol::messages::*;
 
 use super::wire::decode_response;
 

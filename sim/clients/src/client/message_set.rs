@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::batch::{compress, Batch, Compression, Record};
+use super::batch::{Batch, Compression, Record, compress};
 use super::legacy::take;
 
 /// The length of a message's offset and size.

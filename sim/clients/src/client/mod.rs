@@ -28,8 +28,8 @@ mod wire;
 pub use access::{Access, AccessSource};
 pub use bare::BareConnection;
 pub use batch::{Compression, Defect, Sequenced};
-pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub(crate) use cluster::{ANY_VERSION, AUTO_CREATE, NO_AUTO_CREATE};
+pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};
 pub use error::CallError;
 pub use fetch::{FetchFrom, FetchLimits, Fetched, Fetcher};
@@ -38,12 +38,12 @@ pub use legacy::Release;
 pub(crate) use misbehaving::Habits;
 pub use private::call_private;
 pub(crate) use produce::ACKS_ALL;
-pub use produce::{produce_request, ProduceResult};
+pub use produce::{ProduceResult, produce_request};
 pub use records::{
-    decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages, BatchSpec, Decoded,
+    BatchSpec, Decoded, decode_batches, decode_messages, encode_batch, encode_keyed, encode_messages,
 };
 pub use response::{ObservedResponse, ResponseObserver};
-pub use share::{ack_batches, decode_shared, SharedBatches, GROUP_PREFIX};
+pub use share::{GROUP_PREFIX, SharedBatches, ack_batches, decode_shared};
 pub(crate) use transactional::in_transaction;
-pub use transactional::{filter_committed, Aborted, Filtered, TxnBatch};
+pub use transactional::{Aborted, Filtered, TxnBatch, filter_committed};
 pub use wire::topic_name;

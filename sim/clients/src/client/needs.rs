@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use kafka_protocol::messages::*;
 use uuid::Uuid;
 
-use crate::check::{printed_id, Route, Subject, ALL_PARTITIONS, OFFSETS_TOPIC};
+use crate::check::{ALL_PARTITIONS, OFFSETS_TOPIC, Route, Subject, printed_id};
 use crate::workload::txn_plan;
 
 /// The special ListOffsets timestamp for the largest timestamp. Like an ordinary timestamp, it needs a search of the log.
@@ -28,11 +28,7 @@ const SHARE_STATE_TOPIC: &str = "__share_group_state";
 
 /// The topic's name, or its id in the versions that have no names.
 fn name_or_id(name: &TopicName, id: Uuid) -> String {
-    if name.is_empty() {
-        printed_id(id)
-    } else {
-        name.to_string()
-    }
+    if name.is_empty() { printed_id(id) } else { name.to_string() }
 }
 
 fn partition(name: &TopicName, id: Uuid, index: i32) -> Subject {

@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut, Bytes};
 use norn_env::clock;
 
 use super::batch::{self, Batch, Compression, Header, Record, Sequenced};
-use super::{message_set, Release};
+use super::{Release, message_set};
 use crate::check::{Content, Seen};
 
 const MARK: u32 = 0x4e4f_524e;

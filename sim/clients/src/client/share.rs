@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 
 use super::batch::{self, ATTRIBUTES_AT, CONTROL};
-use super::transactional::{identify, TRANSACTIONAL};
+use super::transactional::{TRANSACTIONAL, identify};
 use crate::check::{AckType, TxnRecord};
 
 /// The names of all share groups begin with this.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use norn_env::clock;
 
-use super::batch::{self, Compression, Record, Sequenced, ATTRIBUTES_AT, CONTROL};
+use super::batch::{self, ATTRIBUTES_AT, CONTROL, Compression, Record, Sequenced};
 use crate::check::TxnRecord;
 
 /// The position of the producer id in a batch header.

@@ -172,10 +172,6 @@ impl Actor {
 
     /// The lowest version of Fetch that supports the codecs of this world. Old clients get uncompressed messages.
     pub fn fetch_floor(&self) -> i16 {
-        if self.plan.zstd && self.cluster.release().is_none() {
-            10
-        } else {
-            0
-        }
+        if self.plan.zstd && self.cluster.release().is_none() { 10 } else { 0 }
     }
 }

@@ -8,11 +8,11 @@ use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
 
 use super::errors::*;
-use super::reading::{list_offset, EARLIEST, LATEST};
+use super::reading::{EARLIEST, LATEST, list_offset};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
-use super::{inspection, limits, short_lived, Actor, Role, TrimPlan};
+use super::{Actor, Role, TrimPlan, inspection, limits, short_lived};
 use crate::check::{Event, ListedTopic, TopicPartition};
-use crate::client::{CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection};
 
 /// The DescribeConfigs source of a topic-level override.
 const SET_FOR_THE_TOPIC: i8 = 1;

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::actor::Actor;
 use crate::check::{Event, Span, TopicPartition};
-use crate::client::{topic_name, CallError, Connection, Pending};
+use crate::client::{CallError, Connection, Pending, topic_name};
 
 /// The first version of OffsetFetch with several groups.
 const GROUPS: i16 = 8;
@@ -29,11 +29,7 @@ pub const REWINDING: &str = "offsets-";
 /// increase, which gives the checker their order. A real consumer may rewind, so for some groups and partitions the broker gets
 /// decreasing offsets.
 fn mirrored(group: &str, partition: i32, offset: i64) -> i64 {
-    if group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 {
-        i64::MAX - offset
-    } else {
-        offset
-    }
+    if group.starts_with(REWINDING) && partition % 2 == 0 && offset >= 0 { i64::MAX - offset } else { offset }
 }
 
 /// Returns the topic ids for a request of this version. Returns `None` if the request must use names, for example because an id

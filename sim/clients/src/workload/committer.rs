@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::commits::{fetch_committed, send_commit, Committer, REWINDING};
+use super::commits::{Committer, REWINDING, fetch_committed, send_commit};
 use super::{Actor, Role};
 use crate::check::TopicPartition;
 

@@ -7,7 +7,7 @@ use norn_env::clock;
 
 use super::racks::ReadReplicas;
 use super::reading::{
-    epoch_end, latest, list_offset, read_to, Reading, EARLIEST, LATEST, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
+    EARLIEST, LATEST, MAX_TIMESTAMP, Reading, TRANSFERRED_IN_TIME, epoch_end, latest, list_offset, read_to,
 };
 use super::{Actor, Role};
 use crate::check::TopicPartition;

@@ -10,7 +10,7 @@ use super::actor::Actor;
 use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, UNKNOWN_TOPIC_OR_PARTITION};
 use super::requests::{self, APPEND, SUBTRACT, TOPIC};
 use crate::check::{Event, Span, TopicOp, TopicOutcome};
-use crate::client::{topic_name, Cluster, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, Cluster, Connection, topic_name};
 
 /// How long all clients use one name.
 const NAME_LASTS_S: u64 = 10;

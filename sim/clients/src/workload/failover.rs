@@ -16,8 +16,8 @@ use super::requests;
 use super::scenarios::common;
 use crate::check::{Content, History};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, ClientOptions, Cluster, ProduceResult,
-    VersionChoice, ACKS_ALL, NO_AUTO_CREATE,
+    ACKS_ALL, BatchSpec, CallError, ClientOptions, Cluster, NO_AUTO_CREATE, ProduceResult, VersionChoice,
+    encode_batch, produce_request,
 };
 
 pub const TOPIC: &str = "failover";

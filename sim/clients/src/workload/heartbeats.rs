@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::consumer_group_heartbeat_request::TopicPartitions;
 use kafka_protocol::messages::{ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse};
-use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
-use super::membership::{text, REBALANCE_MS};
+use super::membership::{REBALANCE_MS, text};
 use super::subscription::{Subscription, TopicIds};
 use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
-use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
 
 /// The special member epochs: for joining, for leaving, and for a static member that leaves temporarily.
 pub const JOINS: i32 = 0;
@@ -203,10 +203,10 @@ impl ConsumerMember {
         let epoch = response.member_epoch;
         let interval_ms = response.heartbeat_interval_ms;
         self.interval = Duration::from_millis(interval_ms.max(0) as u64);
-        if self.id.is_empty() {
-            if let Some(id) = response.member_id {
-                self.id = id.to_string();
-            }
+        if self.id.is_empty()
+            && let Some(id) = response.member_id
+        {
+            self.id = id.to_string();
         }
 
         let is_valid = epoch >= self.now.epoch.max(1) && interval_ms > 0 && self.interval < self.session;

@@ -9,12 +9,12 @@ use bytes::Bytes;
 use kafka_protocol::messages::{InitProducerIdRequest, ProduceRequest};
 use norn_env::clock;
 
-use super::errors::{is_about_sequence, passes, DUPLICATE_SEQUENCE};
+use super::errors::{DUPLICATE_SEQUENCE, is_about_sequence, passes};
 use super::{Actor, Role};
 use crate::check::{Content, Event, OpGuard, Span, TopicPartition};
 use crate::client::{
-    encode_batch, encode_keyed, produce_request, BatchSpec, CallError, Compression, Connection, Pending,
-    ProduceResult, Sequenced, ANY_VERSION,
+    ANY_VERSION, BatchSpec, CallError, Compression, Connection, Pending, ProduceResult, Sequenced,
+    encode_batch, encode_keyed, produce_request,
 };
 
 /// Kafka's limit on in-flight requests that preserves the order.
@@ -330,19 +330,11 @@ impl Producer<'_> {
 
 /// A random range for the timestamps within a batch.
 pub fn scatter_ms(rng: &norn_env::seeded::Stream) -> u64 {
-    if rng.chance(0.3) {
-        rng.range(1..5_000)
-    } else {
-        0
-    }
+    if rng.chance(0.3) { rng.range(1..5_000) } else { 0 }
 }
 
 /// A random codec.
 pub fn compression(rng: &norn_env::seeded::Stream, zstd: bool) -> Compression {
     let codecs = if zstd { 5 } else { 4 };
-    if rng.chance(0.5) {
-        Compression::None
-    } else {
-        Compression::ALL[rng.below(codecs) as usize]
-    }
+    if rng.chance(0.5) { Compression::None } else { Compression::ALL[rng.below(codecs) as usize] }
 }

@@ -5,7 +5,7 @@ use kafka_protocol::messages::*;
 
 use super::requests::{self, BROKER};
 use super::{Actor, TopicPlan};
-use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
 
 /// Sends one random monitoring request to a broker, and checks the response.
 pub async fn inspect(actor: &mut Actor, connection: &Connection) -> Result<(), CallError> {

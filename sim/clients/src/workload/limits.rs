@@ -10,8 +10,8 @@ use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common::{assigned, config};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, CallError, Connection, Defect, ProduceResult,
-    ACKS_ALL,
+    ACKS_ALL, BatchSpec, CallError, Connection, Defect, ProduceResult, encode_batch, produce_request,
+    topic_name,
 };
 
 /// The value of `max.message.bytes` of the topics that get these batches. Kafka's default would take too long on slow networks.

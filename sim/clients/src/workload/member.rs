@@ -13,11 +13,11 @@ use super::commits::{fetch_committed, send_commit};
 use super::errors::{
     FENCED_INSTANCE_ID, GROUP_ID_NOT_FOUND, ILLEGAL_GENERATION, REBALANCE_IN_PROGRESS, UNKNOWN_MEMBER_ID,
 };
-use super::membership::{partitions_of, JoinError, Membership};
-use super::reading::{latest, Polled, Reading};
+use super::membership::{JoinError, Membership, partitions_of};
+use super::reading::{Polled, Reading, latest};
 use super::{Actor, Role};
 use crate::check::{Event, TopicPartition};
-use crate::client::{CallError, Connection, FetchLimits, ANY_VERSION, AUTO_CREATE, NO_AUTO_CREATE};
+use crate::client::{ANY_VERSION, AUTO_CREATE, CallError, Connection, FetchLimits, NO_AUTO_CREATE};
 
 /// A member in one generation, with its assignment and the committed offsets.
 struct Generation<'a> {
@@ -164,12 +164,11 @@ impl<'a> Generation<'a> {
                 }
             }
             self.has_committed |= has_read_all;
-            if has_read_all {
-                if let Some(goal) = goal.as_ref() {
-                    if let Some(end) = self.leave_at_goal(actor, goal).await? {
-                        return Ok(end);
-                    }
-                }
+            if has_read_all
+                && let Some(goal) = goal.as_ref()
+                && let Some(end) = self.leave_at_goal(actor, goal).await?
+            {
+                return Ok(end);
             }
             if leaves && actor.works() && actor.cluster.rng().chance(0.005) {
                 return self.stop_early(actor).await;

@@ -148,11 +148,7 @@ impl Membership {
                     .with_group_instance_id(self.instance.as_deref().map(text))
                     .with_protocol_type(text("consumer"))
                     .with_protocols(self.protocols.iter().map(protocol).collect());
-                if version >= 1 {
-                    request.with_rebalance_timeout_ms(REBALANCE_MS)
-                } else {
-                    request
-                }
+                if version >= 1 { request.with_rebalance_timeout_ms(REBALANCE_MS) } else { request }
             };
             let version = actor.cluster.version::<JoinGroupRequest>(connection, floor)?;
             let pending = connection.send_at(version, &request(version)).await?;
@@ -285,9 +281,11 @@ impl Membership {
             let request = LeaveGroupRequest::default().with_group_id(text(&self.group).into());
             match version {
                 ..=2 => request.with_member_id(text(&self.member)),
-                _ => request.with_members(vec![MemberIdentity::default()
-                    .with_member_id(text(&self.member))
-                    .with_group_instance_id(self.instance.as_deref().map(text))]),
+                _ => request.with_members(vec![
+                    MemberIdentity::default()
+                        .with_member_id(text(&self.member))
+                        .with_group_instance_id(self.instance.as_deref().map(text)),
+                ]),
             }
         };
         self.note(actor, MemberStep::ChangeBegan, None);

@@ -26,7 +26,7 @@ use norn_env::seeded::Stream;
 use uuid::Uuid;
 
 use super::access::{acl_creation, acl_deletion};
-use super::commits::{errors_in, fetch_request, WITH_NAMES};
+use super::commits::{WITH_NAMES, errors_in, fetch_request};
 use super::membership::text;
 use super::reading::{EARLIEST, LATEST};
 use super::requests;
@@ -34,8 +34,8 @@ use super::scenarios::common;
 use super::txn::Identity;
 use crate::check::{Acl, Content, TopicPartition};
 use crate::client::{
-    encode_batch, encode_keyed, in_transaction, topic_name, BatchSpec, Cluster, Compression, Connection,
-    FetchFrom, FetchLimits, Fetched, Fetcher, ProduceResult, Sequenced, NO_AUTO_CREATE,
+    BatchSpec, Cluster, Compression, Connection, FetchFrom, FetchLimits, Fetched, Fetcher, NO_AUTO_CREATE,
+    ProduceResult, Sequenced, encode_batch, encode_keyed, in_transaction, topic_name,
 };
 
 /// The name prefix of mirrored topics, their groups and their ACLs. No other client uses such a name.

@@ -28,7 +28,7 @@ use super::heartbeats::{JOINS, LEAVES, WILL_RETURN};
 use super::membership::text;
 use super::scenarios::common;
 use super::{ClientPlan, Plan, Role, Workload};
-use crate::client::{topic_name, Cluster, Connection};
+use crate::client::{Cluster, Connection, topic_name};
 
 const GROUP: &str = "fickle";
 const MEMBERS: usize = 3;

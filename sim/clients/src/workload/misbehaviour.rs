@@ -53,11 +53,7 @@ impl ClientMisbehaviour {
         }
 
         let kept_until = |is_durable: bool| {
-            if is_durable {
-                self.forgetful_from.unwrap_or(Duration::MAX)
-            } else {
-                Duration::ZERO
-            }
+            if is_durable { self.forgetful_from.unwrap_or(Duration::MAX) } else { Duration::ZERO }
         };
         // A partition forgets a producer when that producer's last batch is removed.
         let mut topics = role.topics().into_iter().filter_map(|index| plan.topics.get(index));

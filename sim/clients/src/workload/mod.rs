@@ -60,12 +60,12 @@ use names::{FINAL_READER, SETUP};
 use norn_env::seeded::Stream;
 use norn_env::task;
 pub use phase::Phase;
-pub use plan::{ClientPlan, Plan, Role, TopicPlan, TrimPlan, IDLE_TOPIC};
+pub use plan::{ClientPlan, IDLE_TOPIC, Plan, Role, TopicPlan, TrimPlan};
 pub use setup::create_topics;
 pub use shape::WorldShape;
 use tokio::sync::watch;
 
-use crate::check::{Event, History, TopicFacts, Trim, OFFSETS_TOPIC};
+use crate::check::{Event, History, OFFSETS_TOPIC, TopicFacts, Trim};
 use crate::client::{ClientOptions, Cluster, VersionChoice};
 
 /// What all clients of a run share. The caller runs each part on a simulated host, or as a task of a real process.

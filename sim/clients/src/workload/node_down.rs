@@ -11,12 +11,12 @@ use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_env::seeded::Stream;
 
-use super::errors::{passes, INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS};
+use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, passes};
 use super::racks::RACKS;
 use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common;
 use crate::check::Content;
-use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher, ANY_VERSION};
+use crate::client::{ANY_VERSION, BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
 
 const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
@@ -131,10 +131,10 @@ async fn call<R: Request + Clone + 'static>(
     request: R,
 ) -> R::Response {
     loop {
-        if let Ok(connection) = cluster.connect(broker).await {
-            if let Ok((response, _)) = cluster.call(&connection, ANY_VERSION, |_| request.clone()).await {
-                return response;
-            }
+        if let Ok(connection) = cluster.connect(broker).await
+            && let Ok((response, _)) = cluster.call(&connection, ANY_VERSION, |_| request.clone()).await
+        {
+            return response;
         }
         cluster.hang_up();
         cluster.pause().await;

@@ -9,9 +9,9 @@ use kafka_protocol::messages::offset_delete_request::{
 use kafka_protocol::messages::{DeleteGroupsRequest, GroupId, OffsetDeleteRequest};
 
 use super::actor::Actor;
-use super::commits::{fetch_committed, send_commit, Committer};
+use super::commits::{Committer, fetch_committed, send_commit};
 use crate::check::{Event, TopicPartition};
-use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
 
 /// Commits an offset, sometimes deletes it again, and fetches it before and after. The history records a deletion as a
 /// commit of -1.

@@ -8,13 +8,13 @@ use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock;
 use uuid::Uuid;
 
-use super::errors::{passes, NOT_ENOUGH_REPLICAS};
+use super::errors::{NOT_ENOUGH_REPLICAS, passes};
 use super::idempotent::{compression, scatter_ms};
 use super::{Actor, Role};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    encode_batch, encode_keyed, encode_messages, produce_request, BatchSpec, Connection, Pending,
-    ProduceResult,
+    BatchSpec, Connection, Pending, ProduceResult, encode_batch, encode_keyed, encode_messages,
+    produce_request,
 };
 
 const TIMEOUT_MS: i32 = 3_000;

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::check::{TopicFacts, Trim};
 use crate::client::{ClientOptions, Release, VersionChoice};
+use crate::workload::WorldShape;
 use crate::workload::access_plan::AccessRole;
 use crate::workload::group_plan::{GroupPlan, GroupRole};
 use crate::workload::scenarios::Scenario;
 use crate::workload::share_plan::SharePlan;
 use crate::workload::txn_plan::{self, TxnPlan, TxnRole};
-use crate::workload::WorldShape;
 
 /// The topics and clients of a world.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -398,11 +398,7 @@ fn roles(rng: &Stream, topics: &[TopicPlan]) -> Vec<Role> {
 
 fn some(rng: &Stream, topics: &[TopicPlan]) -> Vec<usize> {
     let chosen: Vec<usize> = (0..topics.len()).filter(|_| rng.chance(0.6)).collect();
-    if chosen.is_empty() {
-        vec![0]
-    } else {
-        chosen
-    }
+    if chosen.is_empty() { vec![0] } else { chosen }
 }
 
 fn idempotent(rng: &Stream, topics: &[TopicPlan]) -> Role {

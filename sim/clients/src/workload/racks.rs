@@ -29,11 +29,7 @@ impl ReadReplicas {
 
     /// Returns the lowest Fetch version to use. Fetching from a follower needs version 11.
     pub fn version_floor(&self) -> i16 {
-        if self.preferred.is_empty() {
-            0
-        } else {
-            WITH_RACK
-        }
+        if self.preferred.is_empty() { 0 } else { WITH_RACK }
     }
 
     /// The request with the consumer's rack.

@@ -9,9 +9,9 @@ use super::admin::{describe_configs, list_topics, setting};
 use super::committer::check_committed;
 use super::plan::IDLE_TOPIC;
 use super::reading::{
-    earliest, epoch_end, latest, list_offset, read_to, Reading, MAX_TIMESTAMP, TRANSFERRED_IN_TIME,
+    MAX_TIMESTAMP, Reading, TRANSFERRED_IN_TIME, earliest, epoch_end, latest, list_offset, read_to,
 };
-use super::{group_plan, mirrored, txn_plan, Actor, OFFSETS_TOPIC};
+use super::{Actor, OFFSETS_TOPIC, group_plan, mirrored, txn_plan};
 use crate::check::{Event, Seen, TopicPartition};
 use crate::client::FetchLimits;
 

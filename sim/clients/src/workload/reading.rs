@@ -10,14 +10,14 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse, OffsetForLeaderEpochRequest};
 use norn_env::clock::{self, Duration};
 
-use super::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
+use super::errors::{CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE, passes};
 use super::position::PartitionPosition;
 use super::racks::ReadReplicas;
-use super::{requests, Actor};
+use super::{Actor, requests};
 use crate::check::{Event, Reader, RequestedTime, Span, TopicPartition};
 use crate::client::{
-    decode_batches, decode_messages, topic_name, CallError, Connection, Decoded, FetchFrom, FetchLimits,
-    Fetched, Fetcher, NO_AUTO_CREATE,
+    CallError, Connection, Decoded, FetchFrom, FetchLimits, Fetched, Fetcher, NO_AUTO_CREATE, decode_batches,
+    decode_messages, topic_name,
 };
 
 /// Special timestamps of ListOffsets for the ends of a partition.

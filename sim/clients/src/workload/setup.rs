@@ -1,7 +1,7 @@
 //! Creates the plan's topics before the clients use them.
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use uuid::Uuid;
 
 use super::errors::{INVALID_REPLICATION_FACTOR, TOPIC_ALREADY_EXISTS};

@@ -3,7 +3,7 @@
 use norn_env::seeded::Stream;
 use serde::{Deserialize, Serialize};
 
-use super::{txn_plan, Plan, Role, TopicPlan, TrimPlan};
+use super::{Plan, Role, TopicPlan, TrimPlan, txn_plan};
 use crate::check::TopicPartition;
 use crate::client::GROUP_PREFIX;
 

@@ -11,14 +11,14 @@ use uuid::Uuid;
 
 use super::admin::set_config;
 use super::errors::*;
-use super::reading::{latest, read_to, wait_until_new, Reading, TRANSFERRED_IN_TIME};
+use super::reading::{Reading, TRANSFERRED_IN_TIME, latest, read_to, wait_until_new};
 use super::requests::{self, TIMEOUT_MS};
 use super::scenarios::common;
-use super::{limits, own_group, Actor};
+use super::{Actor, limits, own_group};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, CallError, Connection, Pending, ProduceResult, ACKS_ALL,
-    ANY_VERSION,
+    ACKS_ALL, ANY_VERSION, BatchSpec, CallError, Connection, Pending, ProduceResult, encode_batch,
+    produce_request,
 };
 
 /// How long a reader trusts the latest offset of a topic that may lose records in a power loss.

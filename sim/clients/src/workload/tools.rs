@@ -15,17 +15,17 @@ use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use uuid::Uuid;
 
+use super::TopicPlan;
 use super::errors::{NOT_CONTROLLER, REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::scenarios::common;
-use super::TopicPlan;
 use crate::check::{Content, TopicPartition};
 use crate::client::{
-    call_private, encode_batch, produce_request, topic_name, BatchSpec, Cluster, FetchFrom, FetchLimits,
-    Fetcher, ANY_VERSION,
+    ANY_VERSION, BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher, call_private, encode_batch,
+    produce_request, topic_name,
 };
 
 /// The topic settings that apply Kafka's replication throttle to all out-of-sync replicas.

@@ -10,12 +10,12 @@ use norn_core::metadata::Topic;
 use norn_core::recovery::Report;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::clock;
-use norn_env::sim::{probes, DiskCtl};
+use norn_env::sim::{DiskCtl, probes};
 use norn_protocol::types::PartitionIndex;
 
-use super::{pause, Operator};
+use super::{Operator, pause};
 use crate::faults::{Fault, Unclean};
-use crate::world::{members, BrokerHost, Presence};
+use crate::world::{BrokerHost, Presence, members};
 
 /// Tells the invariants that the quorum is bootstrapped again, with this node as its only voter.
 pub struct Rebootstrapped(pub u64);

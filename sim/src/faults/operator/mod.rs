@@ -27,8 +27,8 @@ mod topics;
 use std::time::Duration;
 
 use norn_clients::check::History;
-use norn_clients::workload::tools::Tools;
 use norn_clients::workload::Plan;
+use norn_clients::workload::tools::Tools;
 use norn_core::metadata::FeatureLevel;
 use norn_env::clock::{self, Instant};
 use norn_env::sim::world;
@@ -38,11 +38,11 @@ pub use self::losses::Rebootstrapped;
 pub use self::operator_errors::OperatorError;
 pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;
-use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use super::Fault;
+use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::report::Finding;
 use crate::tape::{Tape, Timed};
-use crate::world::{addresses, BrokerHost, Newest, Scope};
+use crate::world::{BrokerHost, Newest, Scope, addresses};
 
 /// The kinds of operator actions. Actions in the same row run one after another.
 pub const KINDS: [&[&str]; 7] = [

@@ -7,11 +7,11 @@ use norn_core::metadata::{Departure, FeatureLevel, Partition};
 use norn_env::clock;
 use norn_protocol::types::NodeId;
 
-use super::{level_max, pause, Operator, LEVEL_MAX};
+use super::{LEVEL_MAX, Operator, level_max, pause};
 use crate::faults::Fault;
 use crate::report::Finding;
 use crate::tape::BOOTSTRAP_SERVERS;
-use crate::world::{metadata_logs, BrokerHost, Presence};
+use crate::world::{BrokerHost, Presence, metadata_logs};
 
 /// The smallest number of voters that tolerates the loss of one.
 const TOLERANT_QUORUM: usize = 3;

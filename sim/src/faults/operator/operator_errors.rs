@@ -94,10 +94,6 @@ impl Operator {
             .iter()
             .any(|other| other.key != host.key && voters.contains(&other.node()) && is_down(other));
         self.set_vote(&Fault::Promote { broker: host.index }, host, true).await;
-        if lacks_majority {
-            response
-        } else {
-            None
-        }
+        if lacks_majority { response } else { None }
     }
 }

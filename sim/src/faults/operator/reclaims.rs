@@ -19,8 +19,8 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::Operator;
-use crate::faults::injector::FaultInjector;
 use crate::faults::Fault;
+use crate::faults::injector::FaultInjector;
 use crate::tape::{Tape, Timed};
 use crate::world::{host_numbers, on_host, tier};
 

@@ -1,10 +1,10 @@
 //! Operator actions on replicas: reassignments, throttles and balancing.
 
-use norn_clients::workload::tools::{Move, KAFKA_RATES, MOVE_RATE};
+use norn_clients::workload::tools::{KAFKA_RATES, MOVE_RATE, Move};
 use norn_core::metadata::{Image, Partition};
 use norn_env::sim::Stream;
 
-use super::{pause, Operator};
+use super::{Operator, pause};
 use crate::faults::Fault;
 use crate::tape::Tape;
 use crate::world::{BrokerHost, Presence};

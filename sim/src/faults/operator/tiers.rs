@@ -1,9 +1,9 @@
 //! Switches a topic's tiering while clients use it (KIP-950). The checks follow the metadata, so a topic may end in any mode.
 
-use norn_core::metadata::{Topic, TIERED_SETTING};
+use norn_core::metadata::{TIERED_SETTING, Topic};
 use serde::{Deserialize, Serialize};
 
-use super::{pause, Operator};
+use super::{Operator, pause};
 use crate::faults::Fault;
 
 /// How often a switch is tried. It is refused below its feature level, and while the store fails.
@@ -47,11 +47,7 @@ impl Operator {
 
         // Without uploads, the local retention limits must equal the total limits.
         let limit = |name: &str| {
-            if mode == TierMode::Paused {
-                Some("-2")
-            } else {
-                planned.get(name).map(String::as_str)
-            }
+            if mode == TierMode::Paused { Some("-2") } else { planned.get(name).map(String::as_str) }
         };
         settings.extend(LOCAL_LIMITS.map(|name| (name, limit(name))));
 

@@ -10,7 +10,7 @@ use norn_env::sim::world;
 use norn_protocol::types::PartitionIndex;
 use uuid::Uuid;
 
-use super::{pause, Operator};
+use super::{Operator, pause};
 use crate::faults::Fault;
 use crate::world::Scope;
 

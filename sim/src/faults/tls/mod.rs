@@ -8,8 +8,8 @@ use norn_env::clock;
 use norn_env::sim::{ClockCtl, NetCtl};
 use norn_env::task::Tasks;
 
-use super::injector::FaultInjector;
 use super::Fault;
+use super::injector::FaultInjector;
 use crate::world::security::{BrokerClock, Keys, Visitor};
 pub use crate::world::security::{KeyHarm, UnknownPeer};
 
@@ -76,11 +76,7 @@ impl FaultInjector {
         }
 
         self.note(fault);
-        if is_new_authority {
-            keys.replace_authority().await
-        } else {
-            keys.renew_all()
-        }
+        if is_new_authority { keys.replace_authority().await } else { keys.renew_all() }
     }
 
     /// The certificate expires by the broker's own clock. Other clocks find it expired minutes earlier, or later.

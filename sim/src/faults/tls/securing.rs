@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use norn_env::clock;
 
-use crate::faults::injector::FaultInjector;
 use crate::faults::Fault;
-use crate::world::security::{auth, Stage};
+use crate::faults::injector::FaultInjector;
+use crate::world::security::{Stage, auth};
 
 const POLL_MS: u64 = 100;
 /// How often the operator polls a restarted node before restarting the next one regardless. Other faults may keep the node down.

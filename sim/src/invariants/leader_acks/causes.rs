@@ -10,7 +10,7 @@ use norn_protocol::types::NodeId;
 
 use super::{Ack, Moment, SILENCE_NOTICED_WITHIN};
 use crate::faults::injector::FaultPeriod;
-use crate::faults::{operator, Fault, Unclean};
+use crate::faults::{Fault, Unclean, operator};
 
 /// How long a shutdown waits for followers that make no progress.
 const DRAINS_FOR: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ use norn_core::controller::Controller;
 use norn_core::metadata::State;
 use norn_env::clock;
 use norn_env::sim::disk::{DiskStep, DiskView};
-use norn_env::sim::{world, DiskCtl};
+use norn_env::sim::{DiskCtl, world};
 use norn_env::sync::Mutex;
 use norn_log::{FileChange, Located, LogObservation, Observation, PartitionLog, UnusedJournalFiles};
 use norn_protocol::types::PartitionIndex;

@@ -23,7 +23,7 @@ use norn_env::sim::disk::ChangeKind::{Append, Creation, Overwrite, Removal, Rena
 use norn_env::sim::disk::{DiskStep, DiskView, Interruptions, Unsynced};
 use norn_log::LogId;
 
-use super::files::{self, split, JOURNAL_DIR};
+use super::files::{self, JOURNAL_DIR, split};
 use super::{Breach, SYNCED_WITHIN};
 
 const MARKER: &str = ".norn-clean-shutdown";

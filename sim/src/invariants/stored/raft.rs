@@ -6,12 +6,12 @@
 //!
 //! - The replay compares neither the content of snapshot files nor the payloads of entries.
 
-use norn_env::sim::disk::{ChangeKind, DiskStep, DiskView};
 use norn_env::sim::DiskCtl;
+use norn_env::sim::disk::{ChangeKind, DiskStep, DiskView};
 use norn_log::dir::METADATA_DIR;
 use norn_quorum::promise::{DurableLog, Promise};
 
-use super::{files, Breach};
+use super::{Breach, files};
 use crate::world::BrokerHost;
 
 const CHECKER: &str = "raft-safety";
@@ -48,16 +48,13 @@ impl RaftCheck {
                     format!("the node promised {promise:?}, but a power loss would leave only {log:?}");
                 return Some(Breach { checker: CHECKER, kind, detail });
             }
-            if matches!(promise, Promise::Idle { .. }) && disk.interruptions.failed.is_none() {
-                if let Some(breach) = check_replaced(snapshots, disk.names(METADATA_DIR)) {
-                    return Some(breach);
-                }
+            if matches!(promise, Promise::Idle { .. })
+                && disk.interruptions.failed.is_none()
+                && let Some(breach) = check_replaced(snapshots, disk.names(METADATA_DIR))
+            {
+                return Some(breach);
             }
-            if is_first {
-                check_start(log, disk, "Raft startup")
-            } else {
-                None
-            }
+            if is_first { check_start(log, disk, "Raft startup") } else { None }
         })?
     }
 

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use norn_env::disk::{Disk, Open};
 use norn_env::sim::disk::{DiskOp, Failure};
-use norn_env::sim::{node, probes, simulate, Options};
+use norn_env::sim::{Options, node, probes, simulate};
 use norn_env::task::Handle;
 use norn_log::dir::{DirConfig, DirExit, JournalConfig, LogDir};
 use norn_log::{LogConfig, LogId, RenameReason};
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
+use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
 use norn_protocol::types::{LeaderEpoch, Offset, TopicId};
 
 use super::*;

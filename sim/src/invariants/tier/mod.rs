@@ -30,16 +30,16 @@ use norn_log::LogId;
 use norn_node::observation::{DerivedObservation, Observation, ReplicaObservation};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 
-use self::objects::{end_of, Expected, Verified};
+use self::objects::{Expected, Verified, end_of};
 use self::requests::RequestCheck;
 use self::written::Written;
-use super::{ensure, in_partition, Checked};
-use crate::faults::injector::FaultLog;
+use super::{Checked, ensure, in_partition};
 use crate::faults::Unclean;
+use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::world::BrokerHost;
 use crate::world::tier::times::slowest_clock_ms;
 use crate::world::tier::{manifest, newest_manifest, prefix, store};
-use crate::world::BrokerHost;
 
 const COMPLETE: &str = "tier-complete";
 const RESTORE: &str = "tier-restore";
@@ -336,13 +336,9 @@ impl PartitionTier {
             }
             // A log that has just been reset has yet to ask its leader.
             DerivedObservation::State { start, producers, .. } if producers.end() >= *start => {
-                return self.check_producers(*start, producers).or_else(|finding| {
-                    if may_forget() {
-                        Ok(())
-                    } else {
-                        Err(finding)
-                    }
-                });
+                return self
+                    .check_producers(*start, producers)
+                    .or_else(|finding| if may_forget() { Ok(()) } else { Err(finding) });
             }
             _ => {}
         }

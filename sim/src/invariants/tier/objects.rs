@@ -1,16 +1,16 @@
 //! Reads the manifests and objects of one partition from the store, and compares each once with what the leaders have written.
 
-use std::collections::btree_map::Entry;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use norn_core::replica::EpochEnd;
-use norn_core::tier::{verify_object, Footer, Manifest, ObjectEntry, ObjectId};
+use norn_core::tier::{Footer, Manifest, ObjectEntry, ObjectId, verify_object};
 use norn_protocol::batch::{BatchHeader, BatchIter};
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 use super::summaries::check_times;
 use super::written::Written;
-use crate::world::tier::{manifest, store, TierLog};
+use crate::world::tier::{TierLog, manifest, store};
 
 /// The expected values for the objects of a partition.
 pub(super) struct Expected<'a> {

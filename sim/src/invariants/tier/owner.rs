@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use norn_core::tier::{taken_name, ObjectKind, ObjectName, OwnerEpoch};
+use norn_core::tier::{ObjectKind, ObjectName, OwnerEpoch, taken_name};
 
 /// The sender of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,18 +1,18 @@
 //! Checks each put and deletion at the moment at which a node sends it: its sender, its time and its content.
 
 use bytes::Bytes;
-use norn_core::tier::{is_fork, Manifest, ObjectKind, ObjectName};
+use norn_core::tier::{Manifest, ObjectKind, ObjectName, is_fork};
 use norn_env::sim::objects::RequestedChange;
 use norn_env::sim::{node, world};
 
 use super::delay::Delays;
 use super::owner::{Owners, Party};
-use super::{may_have_lost_records, COMPLETE};
+use super::{COMPLETE, may_have_lost_records};
 use crate::faults::injector::FaultLog;
-use crate::invariants::{ensure, Checked};
+use crate::invariants::{Checked, ensure};
 use crate::report::Finding;
-use crate::world::tier::times::{self, Times};
 use crate::world::BrokerHost;
+use crate::world::tier::times::{self, Times};
 
 #[derive(Default)]
 pub(super) struct RequestCheck {

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use serde::Deserialize;
 
-use super::bug::{hash, Bug};
+use super::bug::{Bug, hash};
 
 /// Some lines of a file, under the names that rustc's messages use.
 #[derive(Debug, PartialEq, Eq, Deserialize)]
@@ -106,7 +106,7 @@ impl Diagnostic {
 #[cfg(test)]
 mod tests {
     use super::super::places::find;
-    use super::super::places::tests::{bugs, FILE};
+    use super::super::places::tests::{FILE, bugs};
     use super::*;
 
     const TEXT: &str = "fn f() {\na();\nb();\n}\nfn g() {\nc();\nd();\n}";

@@ -33,7 +33,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail, ensure, Result};
+use anyhow::{Result, anyhow, bail, ensure};
 use clap::Args;
 
 use self::bug::Bug;
@@ -41,10 +41,10 @@ use self::draw::Diagnostic;
 use self::results::{Harmless, Results};
 use self::runner::Processes;
 use self::search::{Run, Search};
-use super::tree::{self, Tree};
 use super::MutantsArgs;
+use super::tree::{self, Tree};
 use crate::cli::in_file;
-use crate::report::{Verdict, COMMIT};
+use crate::report::{COMMIT, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::jobs;
 

@@ -11,7 +11,7 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Block, Expr, Signature, Stmt};
 
-use super::bug::{hash, Bug, Change, Operator};
+use super::bug::{Bug, Change, Operator, hash};
 
 /// The name suffixes of instrumentation modules.
 const WATCHING_MODULES: [&str; 6] =

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use anyhow::{ensure, Result};
+use anyhow::{Result, ensure};
 use norn_env::sync::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -112,9 +112,5 @@ impl Runner for Processes {
 pub fn job_of(base: &Job, run: &Run) -> Job {
     let mutant = (!run.bugs.is_empty()).then(|| run.bugs.join(","));
     let job = Job { seed: run.seed, mutant, ..base.clone() };
-    if run.has_faults {
-        job
-    } else {
-        job.arg("--no-faults")
-    }
+    if run.has_faults { job } else { job.arg("--no-faults") }
 }

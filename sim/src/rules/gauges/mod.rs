@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_env::sim::pending::{self, Usage};
-use norn_env::sim::{world, DiskCtl, NetCtl};
+use norn_env::sim::{DiskCtl, NetCtl, world};
 use norn_env::sync::Mutex;
 use norn_env::{clock, wait_report};
 

@@ -12,7 +12,7 @@ use norn_node::observation::{LoginOutcome, Observation, ShareObservation};
 use self::Source::{Deliveries, Logins, Metric, Probe};
 use super::metrics;
 use crate::run::logs::Audited;
-use crate::world::{observe, BrokerHost};
+use crate::world::{BrokerHost, observe};
 
 /// The value that a sum of counters is compared with.
 #[derive(Clone, Copy, Debug)]

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use norn_clients::check::OUTAGE;
 
-use super::history::{Work, SLACK};
+use super::history::{SLACK, Work};
+use crate::faults::Fault;
 use crate::faults::fail_points::{LATE_COMMIT, LATE_SWAP, OF_MIRRORS};
 use crate::faults::injector::FaultLog;
-use crate::faults::Fault;
 use crate::tape::Tape;
 use crate::world::tier::times::Times;
 use crate::world::{BrokerHost, Scope};

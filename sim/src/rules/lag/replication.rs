@@ -7,8 +7,8 @@ use norn_env::sim::world;
 use super::history::Lag;
 use super::scan::{ClusterScan, Replica};
 use super::tiers::Tiers;
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::Fault;
+use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::world::BrokerHost;
 
 /// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use norn_core::metadata::{Image, Partition, Topic};
 use norn_env::clock::{self, Instant};
-use norn_env::sim::{node, pending, probes, ClockCtl};
+use norn_env::sim::{ClockCtl, node, pending, probes};
 use norn_env::sync::Mutex;
 use norn_env::watched_task::ObservedTask;
 use norn_node::observation::Observation;

@@ -79,12 +79,11 @@ impl Storage {
         }
         // A full disk postpones the roll until the cleaner's next round.
         let may_roll = topic.is_internal() && !replica.host.met_full_disk();
-        if may_roll {
-            if let Some(base) =
+        if may_roll
+            && let Some(base) =
                 progress.internal_active_bytes.and_then(|limit| overgrown_base(&progress.log, limit))
-            {
-                lags.push(replica.own_work("rolling of internal topics").must_leave(base.0));
-            }
+        {
+            lags.push(replica.own_work("rolling of internal topics").must_leave(base.0));
         }
         lags.extend(due_cleaning(replica));
     }

@@ -10,10 +10,10 @@ use norn_protocol::types::PartitionId;
 
 use super::history::{Lag, SLACK};
 use super::scan::{ClusterScan, Replica};
-use super::storage::{due_deletion, Limits};
+use super::storage::{Limits, due_deletion};
+use crate::world::BrokerHost;
 use crate::world::tier::times::Times;
 use crate::world::tier::{manifest, prefix, store};
-use crate::world::BrokerHost;
 
 /// Follows the tiers of one cluster.
 pub struct Tiers {

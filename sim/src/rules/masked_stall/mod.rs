@@ -54,7 +54,7 @@ use self::policy::{Needs, Terms};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{observe, BrokerHost, Scope};
+use crate::world::{BrokerHost, Scope, observe};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
 use norn_clients::client::ObservedResponse;
-use norn_core::metadata::{mentions_secret, TOPIC_CONFIGS};
+use norn_core::metadata::{TOPIC_CONFIGS, mentions_secret};
 use norn_node::observation::AuditedChange;
 
 /// The log truncates long names, so only this number of bytes is compared.

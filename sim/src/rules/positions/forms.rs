@@ -7,8 +7,8 @@ use kafka_protocol::messages::{
     OffsetForLeaderEpochResponse, ProduceResponse,
 };
 use norn_clients::client::ObservedResponse;
-use norn_protocol::batch::{verify_crc, BatchIter};
 use norn_protocol::ErrorCode;
+use norn_protocol::batch::{BatchIter, verify_crc};
 
 /// Errors with the first version whose clients know them. Older clients would give up instead of asking again.
 type LateErrors = &'static [(ErrorCode, i16)];

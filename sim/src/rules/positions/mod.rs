@@ -47,7 +47,7 @@ use self::responses::{Leadership, Statement, TopicKey};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{host_numbers, observe, on_host, BrokerHost};
+use crate::world::{BrokerHost, host_numbers, observe, on_host};
 
 /// The states that the nodes have published recently.
 #[derive(Default)]

@@ -11,8 +11,8 @@ use kafka_protocol::messages::{
 };
 use norn_clients::client::ObservedResponse;
 use norn_core::metadata::{Image, Topic};
-use norn_protocol::types::TopicId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::TopicId;
 use uuid::Uuid;
 
 use super::replica::{Admission, Position};
@@ -69,11 +69,7 @@ impl<'a> TopicKey<'a> {
     }
 
     pub fn new(name: &'a str, id: Uuid) -> Self {
-        if id.is_nil() {
-            Self::Name(name)
-        } else {
-            Self::Id(TopicId(id))
-        }
+        if id.is_nil() { Self::Name(name) } else { Self::Id(TopicId(id)) }
     }
 }
 

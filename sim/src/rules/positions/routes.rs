@@ -6,8 +6,8 @@ use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{FetchResponse, MetadataResponse, ProduceResponse};
 use norn_clients::client::ObservedResponse;
 use norn_core::metadata::{Broker, Image};
-use norn_protocol::types::PartitionIndex;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::PartitionIndex;
 
 use super::responses::TopicKey;
 
@@ -130,11 +130,7 @@ impl Route<'_> {
         match self {
             // A broker that has just died stays listed for a moment.
             Route::Brokers(addresses) => has_addresses(&brokers(), addresses, |broker, is_listed| {
-                if broker.fenced {
-                    !(is_listed && broker.shutting_down)
-                } else {
-                    is_listed
-                }
+                if broker.fenced { !(is_listed && broker.shutting_down) } else { is_listed }
             }),
             Route::NewLeaders { leaders, addresses } => {
                 has_addresses(&brokers(), addresses, |broker, is_listed| {

@@ -14,13 +14,13 @@ use kafka_protocol::messages::{
     BrokerId, DescribeProducersRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest,
 };
 use norn_clients::check::History;
-use norn_clients::client::{topic_name, CallError, ClientOptions, Cluster, VersionChoice};
+use norn_clients::client::{CallError, ClientOptions, Cluster, VersionChoice, topic_name};
 use norn_core::metadata::Image;
 use norn_env::clock;
-use norn_env::sim::{world, Stream};
+use norn_env::sim::{Stream, world};
 
 use super::replica::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, LATEST, LATEST_TIERED};
-use crate::world::{addresses, BrokerHost, Newest};
+use crate::world::{BrokerHost, Newest, addresses};
 
 pub const NAME: &str = "surveyor";
 const PAUSE: Duration = Duration::from_millis(1_300);

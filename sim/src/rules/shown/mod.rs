@@ -28,11 +28,11 @@ use norn_node::observation::Observation;
 use norn_protocol::types::NodeId;
 
 use self::signs::HealthIssue;
-use crate::faults::injector::FaultLog;
 use crate::faults::Fault;
+use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{observe, BrokerHost, Scope};
+use crate::world::{BrokerHost, Scope, observe};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Rendering the metrics is expensive, so a run confirms each gauge only this many times.

@@ -32,7 +32,7 @@ use self::traffic::{Quiet, Traffic};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::tier::times::Times;
-use crate::world::{observe, BrokerHost, DisruptionLog, Scope};
+use crate::world::{BrokerHost, DisruptionLog, Scope, observe};
 
 const WINDOW: Duration = Duration::from_secs(3);
 

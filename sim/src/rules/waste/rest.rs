@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_env::clock;
 use norn_env::sim::activity::Activity;
-use norn_env::sim::{world, DiskCtl, NetCtl};
+use norn_env::sim::{DiskCtl, NetCtl, world};
 
-use super::{lease_intervals, Figure, WINDOW};
+use super::{Figure, WINDOW, lease_intervals};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::BrokerHost;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use norn_env::sim::activity::Activity;
-use norn_env::sim::{node, NetCtl};
+use norn_env::sim::{NetCtl, node};
 
 use super::{Figure, WINDOW};
 

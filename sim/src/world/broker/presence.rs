@@ -9,7 +9,7 @@ use norn_protocol::types::NodeId;
 
 use super::BrokerHost;
 use crate::tape::mirror::{at_source, source_ip};
-use crate::tape::{broker_ip, BrokerNode};
+use crate::tape::{BrokerNode, broker_ip};
 
 /// A host's membership state, as the operator sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use norn_clients::check::OUTAGE;
 use norn_core::metadata::{Image, Topic};
-use norn_env::sim::{probes, NetCtl};
+use norn_env::sim::{NetCtl, probes};
 
+use super::State;
 use super::delay_histories::Sample;
 use super::window::Window;
-use super::State;
-use crate::faults::effect::{self, Effect, Part, Severity, DELAYED_STEPS};
+use crate::faults::effect::{self, DELAYED_STEPS, Effect, Part, Severity};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::{stability, BrokerHost, Presence};
+use crate::world::{BrokerHost, Presence, stability};
 
 /// The `buggify!` point that clients notice by more than a delay.
 const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";
@@ -143,10 +143,10 @@ impl Causes {
 
         let holds_up_brokers = |part: &Part| matches!(part, Part::Node(_) | Part::Peers(..) | Part::Logs);
         let delays = sample.0.iter().filter(|(part, delay)| holds_up_brokers(part) && **delay != OUTAGE);
-        if let Some(longest) = delays.map(|(_, delay)| *delay).max() {
-            if self.may_time_out(self.tape.world.latency_max() + longest / DELAYED_STEPS) {
-                self.note(state, "a delay as long as a timeout", Effect::rough(Severity::Unnoticed));
-            }
+        if let Some(longest) = delays.map(|(_, delay)| *delay).max()
+            && self.may_time_out(self.tape.world.latency_max() + longest / DELAYED_STEPS)
+        {
+            self.note(state, "a delay as long as a timeout", Effect::rough(Severity::Unnoticed));
         }
         sample
     }
@@ -300,10 +300,10 @@ impl Causes {
             if injects_until.saturating_add(effect.outlasts) < before {
                 continue;
             }
-            if let Some((point, lasts)) = &effect.fail_point {
-                if !open.hits.is_disruptive(probes::hits(point), *lasts, before, now) {
-                    continue;
-                }
+            if let Some((point, lasts)) = &effect.fail_point
+                && !open.hits.is_disruptive(probes::hits(point), *lasts, before, now)
+            {
+                continue;
             }
 
             if let Some(topic) = effect.topic.as_ref().and_then(|name| image.topic_by_name(name)) {

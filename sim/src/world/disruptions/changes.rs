@@ -13,9 +13,9 @@ use norn_env::sync::Mutex;
 use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex};
 
-use super::{State, INTERVAL};
+use super::{INTERVAL, State};
 use crate::faults::effect::Part;
-use crate::world::{observe, tier, BrokerHost};
+use crate::world::{BrokerHost, observe, tier};
 
 pub(super) fn host_index(node: NodeId) -> usize {
     node.0 as usize - 1

@@ -10,7 +10,7 @@ use super::{DisruptionLog, State};
 use crate::faults::effect::{self, Part, Severity};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::{stability, BrokerHost};
+use crate::world::{BrokerHost, stability};
 
 impl DisruptionLog {
     /// Returns a check context that contains only the tolerated effects, for a history that `began` at this virtual time.

@@ -16,18 +16,18 @@ use norn_env::clock;
 use norn_env::sim::NetCtl;
 use norn_protocol::types::{NodeId, PartitionId};
 
+use super::State;
 use super::causes::{Causes, Permits};
-use super::changes::{host_index, Change, Changes};
+use super::changes::{Change, Changes, host_index};
 use super::delay_histories::Sample;
 use super::flips::Flips;
-use super::State;
-use crate::faults::effect::{Effect, Part, Severity, DELAYED_STEPS, REDIALS_WITHIN};
+use crate::faults::effect::{DELAYED_STEPS, Effect, Part, REDIALS_WITHIN, Severity};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
 use crate::world::recovery::{self, Watcher};
 use crate::world::tier::waits::Waits;
-use crate::world::{stability, BrokerHost};
+use crate::world::{BrokerHost, stability};
 
 /// A moment counts as strictly checked (`checked`) if no error is tolerated, and the response time limit is below this value.
 const STRICT_LIMIT_MAX: Duration = Duration::from_secs(2);
@@ -118,15 +118,13 @@ impl Sampler {
 
         let former = self.changes.image.clone();
         for change in self.changes.take(state) {
-            if let Change::Forced { part, kind, detail } = &change {
-                if let Some(down) =
+            if let Change::Forced { part, kind, detail } = &change
+                && let Some(down) =
                     self.only_cause(state).filter(|down| self.is_independent(*part, *down, &former))
-                {
-                    let detail = format!(
-                        "{detail}, although only broker-{down} is down, and its failover is complete"
-                    );
-                    self.findings.entry(*kind).or_insert(Some(detail));
-                }
+            {
+                let detail =
+                    format!("{detail}, although only broker-{down} is down, and its failover is complete");
+                self.findings.entry(*kind).or_insert(Some(detail));
             }
             if matches!(change, Change::TakenOver(_)) {
                 // The leaders may have read the store before the next sample.

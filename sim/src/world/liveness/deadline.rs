@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use norn_clients::workload::liveness::{
-    Client, Work, BROKER_TIMEOUT, PAUSE_MAX, REBALANCE_TIMEOUT, RETRY_PAUSE,
+    BROKER_TIMEOUT, Client, PAUSE_MAX, REBALANCE_TIMEOUT, RETRY_PAUSE, Work,
 };
 
 use super::victims::Victims;
@@ -82,11 +82,7 @@ impl Timeouts {
         let fenced_as_silent = self.election + self.silence;
         let fenced_as_lagging = self.election + self.session;
         let of_metadata_log = |noticed: Duration| {
-            if has_metadata_log {
-                noticed + fenced_as_lagging
-            } else {
-                Duration::ZERO
-            }
+            if has_metadata_log { noticed + fenced_as_lagging } else { Duration::ZERO }
         };
         let timeouts = match fault {
             LastingFault::Kill | LastingFault::PowerLoss | LastingFault::Pause => fenced_as_silent,
@@ -116,11 +112,7 @@ impl Timeouts {
         // The client may be in a request, ask each faulty node, and be sent to one. A new coordinator may first refuse it.
         let attempts = 3 + 2 * victims.faulty.len() as u32;
         let of_client = 3 * PAUSE_MAX + (client.request_timeout + RETRY_PAUSE) * attempts;
-        if may_inject_late(fault, &client.work) {
-            of_client + deadline
-        } else {
-            of_client
-        }
+        if may_inject_late(fault, &client.work) { of_client + deadline } else { of_client }
     }
 }
 

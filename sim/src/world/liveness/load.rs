@@ -8,8 +8,8 @@ use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
 use norn_protocol::types::PartitionIndex;
 
-use super::victims::Victims;
 use super::Phase;
+use super::victims::Victims;
 use crate::faults::injector::FaultLog;
 use crate::tape::LastingFault;
 use crate::world::BrokerHost;

@@ -18,9 +18,9 @@ mod victims;
 
 use std::time::Duration;
 
-use norn_clients::workload::liveness::{self, stale_leader, stale_responses, Client, Work};
+use norn_clients::workload::liveness::{self, Client, Work, stale_leader, stale_responses};
 use norn_env::clock::{self, Instant};
-use norn_env::sim::{world, Stream};
+use norn_env::sim::{Stream, world};
 use norn_env::task::{self, Tasks};
 use tokio::sync::oneshot;
 
@@ -28,9 +28,9 @@ use self::deadline::Timeouts;
 use self::load::Load;
 use self::victims::Victims;
 use super::failover::LASTS_MAX;
-use super::{addresses, brokers, host_numbers, members, on_host, recovery, BrokerHost, Presence};
-use crate::faults::injector::{FaultInjector, FaultLog};
+use super::{BrokerHost, Presence, addresses, brokers, host_numbers, members, on_host, recovery};
 use crate::faults::Direction;
+use crate::faults::injector::{FaultInjector, FaultLog};
 use crate::report::Finding;
 use crate::run::logs::PHASES;
 use crate::run::waits;

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use norn_env::clock;
-use norn_env::sim::{self, probes, world, DiskCtl, Stream};
+use norn_env::sim::{self, DiskCtl, Stream, probes, world};
 use norn_env::task::Tasks;
 use norn_log::LogId;
 

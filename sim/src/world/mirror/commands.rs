@@ -11,7 +11,7 @@ use norn_env::sim::Stream;
 use norn_protocol::ErrorCode;
 
 use super::scenarios::EXCLUDED_TOPIC;
-use super::{incompatibilities, status, Checked, Shared, ENDS_WITHIN, NAME, POLL_INTERVAL};
+use super::{Checked, ENDS_WITHIN, NAME, POLL_INTERVAL, Shared, incompatibilities, status};
 use crate::report::Finding;
 
 pub(super) struct Commands {

@@ -54,7 +54,7 @@ fn marker_index(batches: &[Batch], transaction: &AbortedTransaction) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{empty_batch, EndMarker};
+    use norn_protocol::batch::{EndMarker, empty_batch};
     use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
     use super::*;

@@ -18,11 +18,11 @@ use norn_core::metadata::{MirrorStage, Topic};
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_protocol::types::PartitionIndex;
 
-use super::reader::{Contents, Reader, COMMITTED_HERE};
+use super::reader::{COMMITTED_HERE, Contents, Reader};
 use super::writer::CHANGING;
 use super::{
-    incompatibilities, Cluster, Pair, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE,
-    SHARE_GROUP, STAYING_GROUP,
+    Cluster, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, Pair, SHARE_GROUP, STAYING_GROUP,
+    incompatibilities,
 };
 
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
@@ -269,10 +269,8 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, requested_at: &[i64]
     if !is_left_behind && !may_have_lost_starts(mirror) {
         compare_starts(pair, reader, &ends).await?;
     }
-    if has_offsets {
-        if let Err(detail) = compare_commits(pair, &staying, &ends) {
-            pair.fail(PROMOTE, format!("after a planned promotion {detail}"));
-        }
+    if has_offsets && let Err(detail) = compare_commits(pair, &staying, &ends) {
+        pair.fail(PROMOTE, format!("after a planned promotion {detail}"));
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
         let history = pair.shared.history.lock();

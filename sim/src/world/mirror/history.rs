@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use norn_clients::check::Seen;
-use norn_clients::client::{decode_batches, Decoded};
+use norn_clients::client::{Decoded, decode_batches};
 use norn_core::group::partition_for;
 use norn_core::metadata::{Image, Topic};
 use norn_log::LogId;

@@ -11,7 +11,7 @@ use norn_core::mirror::incompatibility::Incompatibility;
 use norn_node::observation::{Observation, ReplicaObservation};
 
 use super::scenarios::TAKEN_TOPIC;
-use super::{Checked, Cluster, Shared, INCOMPATIBILITIES, MOVED_GROUP, NAME};
+use super::{Checked, Cluster, INCOMPATIBILITIES, MOVED_GROUP, NAME, Shared};
 use crate::report::Finding;
 use crate::tape::mirror::{MirroredTopic, PREFIX};
 use crate::world::Secured;
@@ -44,10 +44,10 @@ pub(super) struct Causes {
 impl Causes {
     pub fn observe_source(&mut self, observation: &Observation) {
         count_replicas(&mut self.at_source, observation);
-        if let Observation::Replica(log, ReplicaObservation::LogStart(start)) = observation {
-            if start.0 > 0 {
-                self.trimmed.insert(log.topic.to_string());
-            }
+        if let Observation::Replica(log, ReplicaObservation::LogStart(start)) = observation
+            && start.0 > 0
+        {
+            self.trimmed.insert(log.topic.to_string());
         }
     }
 

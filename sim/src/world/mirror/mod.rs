@@ -46,13 +46,13 @@ mod writer;
 
 use std::future::Future;
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use norn_clients::workload::Phase;
 use norn_core::metadata::Topic;
-use norn_env::sim::{node, world, Stream};
+use norn_env::sim::{Stream, node, world};
 use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 use tokio::sync::watch;
@@ -64,12 +64,12 @@ use self::results::Results;
 use self::source::Source;
 pub use self::source::SourceHosts;
 use self::writer::Written;
-use super::{addresses, host_numbers, on_host, BrokerHost, ConfigRejected};
-use crate::faults::injector::FaultLog;
+use super::{BrokerHost, ConfigRejected, addresses, host_numbers, on_host};
 use crate::faults::Fault;
+use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::tape::mirror::{Mirror, MirroredTopic};
 use crate::tape::Tape;
+use crate::tape::mirror::{Mirror, MirroredTopic};
 
 const EQUAL: &str = "mirror-equal";
 const PROGRESS: &str = "mirror-progress";

@@ -16,12 +16,12 @@ use super::commands::{Attempts, Commands};
 use super::reader::Reader;
 use super::relay::PORT_SHIFT;
 use super::{
-    goals, has_come, scenarios, Checked, Pair, Shared, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL,
-    PROGRESS, PROMOTE, TRIED_FOR,
+    Checked, ENDS_WITHIN, NAME, OFFSETS_TOPIC, POLL_INTERVAL, PROGRESS, PROMOTE, Pair, Shared, TRIED_FOR,
+    goals, has_come, scenarios,
 };
 use crate::report::Finding;
 use crate::run::secrets;
-use crate::tape::mirror::{source_ip, Dialect, CONFIG_DIR, LOGIN_PORT, PASSWORD, PREFIX};
+use crate::tape::mirror::{CONFIG_DIR, Dialect, LOGIN_PORT, PASSWORD, PREFIX, source_ip};
 
 pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     shared.wait_until(shared.spec.create_ms).await;

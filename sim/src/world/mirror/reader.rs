@@ -15,7 +15,7 @@ use norn_env::clock;
 use norn_env::sim::Stream;
 use norn_protocol::types::{PartitionIndex, TopicId};
 
-use super::{results, Pair, EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, STAYING_GROUP};
+use super::{EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, Pair, STAYING_GROUP, results};
 use crate::world::addresses;
 
 /// The metadata of a commit at the mirror.

@@ -12,13 +12,13 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
 use norn_env::net::{self, Listener, ReadHalf, WriteHalf};
-use norn_env::sim::{node, Stream};
+use norn_env::sim::{Stream, node};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_env::{clock, testing};
 
 use super::dialect::{lower_versions, rewrite_records};
-use crate::tape::mirror::{source_ip, Dialect, LOGIN_PORT};
+use crate::tape::mirror::{Dialect, LOGIN_PORT, source_ip};
 
 /// The distance from each port of a broker to that of its relay.
 pub(super) const PORT_SHIFT: u16 = 100;

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{incompatibilities, Pair, Shared};
+use super::{Pair, Shared, incompatibilities};
 
 /// The first offset of the highest acknowledged batch, by topic and partition.
 type Acked = BTreeMap<(String, i32), i64>;

@@ -5,8 +5,8 @@
 //! operator accepts it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use norn_clients::workload::mirrored::{Producer, TopicClient};
 use norn_clients::workload::tools::Tools;
@@ -17,10 +17,10 @@ use norn_env::sim::Stream;
 
 use super::commands::{Attempts, Commands};
 use super::{
-    incompatibilities, Checked, Shared, INCOMPATIBILITIES, NAME, POLL_INTERVAL, PROGRESS, PROMOTE,
-    SOURCE_CLIENT, TRIED_FOR,
+    Checked, INCOMPATIBILITIES, NAME, POLL_INTERVAL, PROGRESS, PROMOTE, SOURCE_CLIENT, Shared, TRIED_FOR,
+    incompatibilities,
 };
-use crate::world::{addresses, BrokerHost};
+use crate::world::{BrokerHost, addresses};
 
 pub(super) const TAKEN_TOPIC: &str = "mir-taken";
 pub(super) const EXCLUDED_TOPIC: &str = "mir-excluded";

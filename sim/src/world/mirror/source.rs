@@ -1,14 +1,14 @@
 //! The cluster that a world mirrors. It has its own faults, operator and invariants.
 
-use std::sync::atomic::Ordering;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use norn_clients::check::History;
 use norn_clients::workload::Phase;
 use norn_env::clock;
 use norn_env::sim::provided::provide;
-use norn_env::sim::{probes, NetCtl, Stream};
+use norn_env::sim::{NetCtl, Stream, probes};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
@@ -19,9 +19,9 @@ use crate::faults::operator;
 use crate::invariants::Invariants;
 use crate::report::Finding;
 use crate::run::errors::check_exit;
-use crate::tape::mirror::{at_source, Dialect};
 use crate::tape::Tape;
-use crate::world::{self, disruptions, host_numbers, on_host, BrokerHost, Clients, ConfigRejected};
+use crate::tape::mirror::{Dialect, at_source};
+use crate::world::{self, BrokerHost, Clients, ConfigRejected, disruptions, host_numbers, on_host};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);

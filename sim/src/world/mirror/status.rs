@@ -5,7 +5,7 @@
 use norn_core::metadata::{Image, MirrorStage, Topic};
 use norn_core::mirror::api::{Command, MirrorResponse, MirrorStatus, TopicState, TopicStatus};
 
-use super::{Checked, Shared, NAME, STATUS};
+use super::{Checked, NAME, STATUS, Shared};
 use crate::report::Finding;
 
 /// Checks the response to a command that was sent when `before` was the newest image.

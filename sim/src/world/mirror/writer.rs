@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use norn_clients::check::{Acl, Operation, Resource, WILDCARD};
+use norn_clients::workload::TopicPlan;
 use norn_clients::workload::mirrored::{Commit, Producer, TopicClient};
 use norn_clients::workload::tools::Tools;
-use norn_clients::workload::TopicPlan;
 use norn_env::clock;
 use norn_env::sim::Stream;
 use norn_protocol::types::LeaderEpoch;
 
-use super::{has_come, results, Pair, MOVED_GROUP, POLL_INTERVAL, SHARE_GROUP, SOURCE_CLIENT, STAYING_GROUP};
+use super::{MOVED_GROUP, POLL_INTERVAL, Pair, SHARE_GROUP, SOURCE_CLIENT, STAYING_GROUP, has_come, results};
 use crate::world::addresses;
 
 const PARTITIONS_MAX: i32 = 3;
@@ -82,11 +82,12 @@ pub(super) async fn run(pair: Pair) {
     clock::sleep(POLL_INTERVAL).await;
     writer.administer().await;
     // Only a log that stays empty shows whether the copy's start can reach its end.
-    if rng.chance(0.25) && may_trim(&pair) {
-        if let Some(partition) = writer.some_partition() {
-            let kept = 0;
-            writer.client.trim(partition, kept).await;
-        }
+    if rng.chance(0.25)
+        && may_trim(&pair)
+        && let Some(partition) = writer.some_partition()
+    {
+        let kept = 0;
+        writer.client.trim(partition, kept).await;
     }
     writer.commit().await;
     pair.written.lock().has_ended = true;

@@ -13,8 +13,8 @@ use norn_env::clock;
 use norn_env::sim::{NetCtl, Stream};
 use norn_env::task::Tasks;
 
-use super::visitor::{BrokerClock, UnknownPeer, Visitor};
 use super::Secured;
+use super::visitor::{BrokerClock, UnknownPeer, Visitor};
 use crate::report::Finding;
 use crate::world::idle::Busy;
 use crate::world::{BrokerHost, DisruptionLog, Scope};
@@ -55,11 +55,7 @@ pub async fn after_faults(
         let stall = visitor.clone().stall(rng.u64(), until);
         stalls.spawn("stalled handshake", async move {
             let has_ended = stall.await;
-            if has_ended {
-                None
-            } else {
-                Some(name)
-            }
+            if has_ended { None } else { Some(name) }
         });
     }
     keys.replace_authority().await;

@@ -10,12 +10,12 @@ use norn_env::clock;
 use norn_env::sim::node;
 use norn_env::sync::Mutex;
 use norn_env::testing::{remove_file, write_file};
-use norn_env::tls::{certificates_of_pem, ClientTls, HostCheck, TlsOptions};
+use norn_env::tls::{ClientTls, HostCheck, TlsOptions, certificates_of_pem};
 use serde::{Deserialize, Serialize};
 
-use super::authority::{lasting, Authority, Credentials};
+use super::authority::{Authority, Credentials, lasting};
 use crate::run::secrets;
-use crate::tape::{broker_ip, ClientAuth, Tls};
+use crate::tape::{ClientAuth, Tls, broker_ip};
 
 /// An inconsistent state that a certificate renewal tool may temporarily leave in a broker's key files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +48,7 @@ pub(super) fn trust_store(index: usize) -> String {
 
 /// The common name in the certificate of a node.
 pub(super) fn subject(tls: &Tls, index: usize) -> String {
-    if tls.names_peers {
-        broker_name(index)
-    } else {
-        "node".to_owned()
-    }
+    if tls.names_peers { broker_name(index) } else { "node".to_owned() }
 }
 
 /// Clones refer to the same keys.

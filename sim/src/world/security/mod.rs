@@ -138,7 +138,7 @@ impl Secured {
     }
 
     /// Returns the findings of `no-secret` in the logs and on the network.
-    pub fn leaks(&self) -> impl Iterator<Item = Finding> {
+    pub fn leaks(&self) -> impl Iterator<Item = Finding> + use<> {
         secrets::finding().into_iter().chain(self.wire.finding())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use super::keys;
-use crate::tape::{ClientAuth, Security, Tls, BOOTSTRAP_SERVERS};
+use crate::tape::{BOOTSTRAP_SERVERS, ClientAuth, Security, Tls};
 
 /// The ports for clients, usual and after an `address-change`: that of the secured listener, and that of the old one beside it.
 const PORTS: [(u16, u16); 2] = [(9092, 9090), (9093, 9091)];

@@ -12,16 +12,16 @@ use norn_clients::client::Access;
 use norn_env::clock::{self, Instant};
 use norn_env::net::Stream;
 use norn_env::sim::provided::provide;
-use norn_env::sim::{node, ClockCtl};
+use norn_env::sim::{ClockCtl, node};
 use norn_env::task;
 use norn_env::tls::ClientTls;
 use serde::{Deserialize, Serialize};
 
-use super::authority::{lasting, Authority, DAY_MS};
+use super::authority::{Authority, DAY_MS, lasting};
 use super::keys::{self, Keys};
 use crate::report::Finding;
 use crate::tape::ClientAuth;
-use crate::world::{host_numbers, BrokerHost};
+use crate::world::{BrokerHost, host_numbers};
 
 const NAME: &str = "visitor";
 pub(super) const IP: IpAddr = host_numbers::address(host_numbers::VISITOR);

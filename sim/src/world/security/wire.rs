@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use norn_env::sim::net::Segment;
-use norn_env::sim::{world, NetCtl};
+use norn_env::sim::{NetCtl, world};
 use norn_env::sync::Mutex;
 
 use super::visitor;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use norn_core::metadata::Image;
-use norn_core::tier::{store_folder, Lease, LeaseState};
+use norn_core::tier::{Lease, LeaseState, store_folder};
 
 use super::store;
 

@@ -15,14 +15,14 @@ use norn_core::tier::{Manifest, ObjectName};
 use norn_env::clock;
 use norn_protocol::batch::BatchIter;
 use norn_protocol::types::TopicId;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::{manifest, newest_manifest, prefix, store};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::mirror::source_ip;
-use crate::tape::{BrokerNode, Tape, DELETE_DELAY};
-use crate::world::{host_numbers, on_host, BrokerHost};
+use crate::tape::{BrokerNode, DELETE_DELAY, Tape};
+use crate::world::{BrokerHost, host_numbers, on_host};
 
 /// The index of the new broker. It is in the network of a mirror's source, which has none of the world's security.
 const HOST: usize = 9;

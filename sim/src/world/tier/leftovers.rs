@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
 use norn_core::tier::candidacy::is_endpoints_name;
-use norn_core::tier::{is_fork, DropCause, Lease, Manifest, ObjectKind, ObjectName, OwnerEpoch, Prefix};
+use norn_core::tier::{DropCause, Lease, Manifest, ObjectKind, ObjectName, OwnerEpoch, Prefix, is_fork};
 use norn_protocol::types::TopicId;
 
 use super::{manifest, newest_manifest};

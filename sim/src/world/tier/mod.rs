@@ -51,7 +51,7 @@ use norn_core::metadata::{Image, Topic};
 use norn_core::tier::{Manifest, ObjectId, Prefix};
 use norn_env::clock;
 use norn_env::sim::objects::{Change, ObjectFaults, RequestedChange};
-use norn_env::sim::{node, ObjectsCtl};
+use norn_env::sim::{ObjectsCtl, node};
 use norn_env::sync::Mutex;
 use norn_node::observation::{
     CoordinatorQueried, DerivedObservation, Observation, ProducersAwaited, ReplicaObservation,
@@ -62,13 +62,13 @@ use uuid::Uuid;
 use self::clones::Clones;
 use self::corruption::StoreCorruptions;
 use self::offsets::GroupOffsets;
-use super::replicas::{lasting, AGREED_WITHIN};
 use super::BrokerHost;
+use super::replicas::{AGREED_WITHIN, lasting};
 use crate::faults::injector::FaultLog;
 use crate::faults::store::ObjectHarm;
-use crate::faults::{store as store_faults, Fault};
+use crate::faults::{Fault, store as store_faults};
 use crate::report::Finding;
-use crate::tape::{Tape, STORE_URL};
+use crate::tape::{STORE_URL, Tape};
 
 /// How long a broker repeats the error of a failed load before it asks the store again.
 const RETRIES_WITHIN: Duration = Duration::from_millis(1_250);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::group::Coordinator;
 use norn_core::metadata::Image;
-use norn_core::tier::groups::{groups_folder, OffsetSnapshot, SnapshotName, StoredOffset};
+use norn_core::tier::groups::{OffsetSnapshot, SnapshotName, StoredOffset, groups_folder};
 use norn_protocol::types::TopicId;
 
 use super::store;

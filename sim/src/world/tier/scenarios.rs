@@ -14,17 +14,17 @@
 
 use std::time::Duration;
 
-use norn_core::tier::{cluster_folder, OwnerEpoch};
+use norn_core::tier::{OwnerEpoch, cluster_folder};
 use norn_env::clock;
 use norn_env::sim::disk::DiskCopy;
 use norn_env::sim::{DiskCtl, ObjectsCtl, Stream};
 
 use super::drill::lone_broker;
-use super::site::{until, Deletion, Site};
+use super::site::{Deletion, Site, until};
 use super::times::Times;
 use crate::report::Finding;
-use crate::tape::{StoreScenario, Tape, DELETE_DELAY, STORE_URL};
-use crate::world::{host_numbers, on_host, BrokerHost};
+use crate::tape::{DELETE_DELAY, STORE_URL, StoreScenario, Tape};
+use crate::world::{BrokerHost, host_numbers, on_host};
 
 /// The index of the first broker, above the index of the restore test's broker.
 const FIRST_HOST: usize = 10;

@@ -2,26 +2,26 @@
 
 use std::collections::BTreeMap;
 use std::future::Future;
-use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
 use norn_clients::check::TopicPartition;
 use norn_clients::workload::tools::Tools;
-use norn_core::metadata::{Tier, TIERED_SETTING};
+use norn_core::metadata::{TIERED_SETTING, Tier};
 use norn_core::tier::api::{Command, Restore, Source};
 use norn_core::tier::restoring::unfinished_name;
-use norn_core::tier::{newest_manifest, verify_object, Manifest, Prefix};
+use norn_core::tier::{Manifest, Prefix, newest_manifest, verify_object};
 use norn_env::clock;
 use norn_env::sim::ObjectsCtl;
 use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::PartitionIndex;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 use super::drill::add_batches;
 use super::prefix;
-use crate::world::{observe, BrokerHost, Newest};
+use crate::world::{BrokerHost, Newest, observe};
 
 const TOPIC: &str = "kept";
 const PARTITION: PartitionIndex = PartitionIndex(0);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use norn_core::tier::{CONFIRMED_INTERVALS, SILENT_CHECKS};
 use norn_env::clock;
-use norn_env::sim::{node, ClockCtl};
+use norn_env::sim::{ClockCtl, node};
 
 use crate::tape::DELETE_DELAY;
 use crate::world::BrokerHost;

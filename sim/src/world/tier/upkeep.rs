@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use norn_core::metadata::{Image, Tier};
-use norn_core::tier::{cluster_folder, Manifest, MergeLimits, ObjectName, Retention};
+use norn_core::tier::{Manifest, MergeLimits, ObjectName, Retention, cluster_folder};
 use norn_env::clock;
 
 use super::times::Times;
-use super::{manifest, prefix, store, UNKNOWN_TOPIC};
+use super::{UNKNOWN_TOPIC, manifest, prefix, store};
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::replicas::AGREED_WITHIN;
 use crate::world::BrokerHost;
+use crate::world::replicas::AGREED_WITHIN;
 
 const TIDY: &str = "tier-tidy";
 const OFFSETS_TOPIC: &str = "__consumer_offsets";

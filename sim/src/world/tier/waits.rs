@@ -11,7 +11,7 @@ use norn_core::metadata::Image;
 use norn_protocol::types::PartitionId;
 
 use super::times::Times;
-use super::{read_faults, ATTEMPT_PAUSE_MAX, RETRIES_WITHIN};
+use super::{ATTEMPT_PAUSE_MAX, RETRIES_WITHIN, read_faults};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::BrokerHost;

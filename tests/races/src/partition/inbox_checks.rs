@@ -14,10 +14,9 @@ use super::{
     message::Message,
 };
 use crate::{
-    checks, poll_once,
+    Check, checks, poll_once,
     ready::{ReadyQueue, SlotWaker},
     ready_checks::next_slot,
-    Check,
 };
 
 pub const ALL: &[Check] = checks![

@@ -17,24 +17,23 @@ use norn_env::{
 };
 use norn_partition::{partition::Partition, remote::is_remote};
 use norn_protocol::{
+    ErrorCode,
     fetch::{FetchedPartition, Part},
     types::{Offset, PartitionIndex},
-    ErrorCode,
 };
 
 use super::{
-    access,
+    ActiveSession, Limits, READS_TIMEOUT, access,
     gaps::READ_BYTES_MIN,
     invariants,
     racks::send_back,
-    read::{copied_bytes, read, record_bytes, Space},
+    read::{Space, copied_bytes, read, record_bytes},
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     tiered::Loads,
-    ActiveSession, Limits, READS_TIMEOUT,
 };
 use crate::api::{
-    common::partitions::{lookup::missing_here, new_leader::new_leader},
     Replicas, Yielder,
+    common::partitions::{lookup::missing_here, new_leader::new_leader},
 };
 
 /// The minimum timeout for each partition's read, even if earlier reads have used up the request's time.
@@ -218,7 +217,7 @@ impl Collector {
             Ok(true) => active.session.lock().subscriptions.set_granted(slot, active.access.rules()),
             Ok(false) => {}
             Err(error) => {
-                return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false)
+                return (FetchedPartition::failed(PartitionIndex(subscription.key.index), error), 0, false);
             }
         }
 
@@ -277,11 +276,7 @@ impl Collector {
 
 /// The offset up to which the client may read, according to its response.
 fn readable_end(read: &FetchedPartition<File>, request: PartitionRequest) -> Offset {
-    if request.reads_committed {
-        read.last_stable_offset
-    } else {
-        read.high_watermark
-    }
+    if request.reads_committed { read.last_stable_offset } else { read.high_watermark }
 }
 
 /// The part of a response that the session compares with the next one.

@@ -15,9 +15,9 @@ use norn_env::{
     disk::File,
 };
 use norn_log::{FilePosition, FileRange, LogView, ReadError};
-use norn_node::budgets::{charged, Budgets};
+use norn_node::budgets::{Budgets, charged};
 use norn_protocol::{
-    batch::{empty_batch, verify_crc, Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN},
+    batch::{Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN, empty_batch, verify_crc},
     fetch::Part,
     types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId},
 };
@@ -288,7 +288,7 @@ fn without_empty(batches: &[u8], offset: Offset, space: Space) -> FilteredBatche
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::{build_batch, BatchOptions, Record};
+    use norn_protocol::batch::{BatchOptions, Record, build_batch};
 
     use super::*;
 

@@ -8,11 +8,11 @@ use norn_core::{
 use norn_protocol::{fetch::Part, types::NodeId};
 
 use super::{
-    collect::{reported_state, Collector},
+    ActiveSession, FINAL_EPOCH, Limits,
+    collect::{Collector, reported_state},
     read::{copied_bytes, record_bytes},
     sessions::FetchSessions,
     subscription::{PartitionKey, Subscription, Subscriptions},
-    ActiveSession, Limits, FINAL_EPOCH,
 };
 use crate::api::{Access, Client, READ_COMMITTED};
 

@@ -5,10 +5,10 @@ use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
 use norn_partition::partition::{Partition, View};
 use norn_protocol::{
+    ErrorCode,
     batch::BatchIter,
     fetch::Part,
     types::{Offset, ProducerId},
-    ErrorCode,
 };
 
 use super::subscription::PartitionRequest;

@@ -17,23 +17,23 @@ use norn_env::{
     rand,
 };
 use norn_log::ReadError;
-use norn_node::budgets::{charged, Budgets};
+use norn_node::budgets::{Budgets, charged};
 use norn_partition::partition::Partition;
 use norn_protocol::{
+    ErrorCode,
     batch::{
-        message_set::{down_convert, down_convert_memory, DownConverted, Format, Stop},
         BatchHeader, DECOMPRESSED_MAX, HEADER_LEN,
+        message_set::{DownConverted, Format, Stop, down_convert, down_convert_memory},
     },
     fetch::{FetchedPartition, Part},
     types::Offset,
-    ErrorCode,
 };
 
 use super::{
+    ActiveSession, Limits, READS_TIMEOUT,
     collect::{Collector, Partitions, READ_TIMEOUT_MIN},
     long_poll,
     subscription::PartitionRequest,
-    ActiveSession, Limits, READS_TIMEOUT,
 };
 use crate::api::{Replicas, Yielder};
 

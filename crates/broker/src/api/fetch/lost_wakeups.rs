@@ -7,10 +7,10 @@ use norn_env::{
     clock::Duration,
     stall::{Kind, Work},
 };
-use norn_partition::partition::{awaits_partition, View};
+use norn_partition::partition::{View, awaits_partition};
 
 use super::{
-    collect::{reported_state, Collector},
+    collect::{Collector, reported_state},
     subscription::{ReportedState, Subscriptions},
 };
 

@@ -20,8 +20,8 @@ use std::sync::Arc;
 
 use futures::future::OptionFuture;
 use kafka_protocol::messages::{
-    fetch_request::{FetchPartition, FetchTopic},
     FetchRequest,
+    fetch_request::{FetchPartition, FetchTopic},
 };
 use norn_config::Config;
 use norn_core::metadata::Endpoint;
@@ -35,24 +35,24 @@ use norn_env::{
 use norn_node::budgets::Budgets;
 use norn_partition::partition::{PartitionTable, ReadySet};
 use norn_protocol::{
+    ErrorCode,
     batch::message_set::Format,
     fetch::{FetchResponse, FetchedTopic, NodeEndpoint},
     types::{LeaderEpoch, NodeId, Offset, TopicId},
-    ErrorCode,
 };
 use tokio::sync::watch;
 
 use self::{
-    collect::{reported_state, Collector},
+    collect::{Collector, reported_state},
     legacy::Converter,
-    racks::{reads_followers, Rack},
+    racks::{Rack, reads_followers},
     read::record_bytes,
     sessions::{FetchSession, FetchSessions, Shared},
     subscription::{PartitionKey, PartitionRequest, Subscriptions},
 };
 use super::{
+    Access, Call, Client, READ_COMMITTED, Replicas, Responder, Yielder,
     common::partitions::{new_leader::client_endpoint, sessions::Lease},
-    Access, Call, Client, Replicas, Responder, Yielder, READ_COMMITTED,
 };
 use crate::server::{Reply, Response};
 

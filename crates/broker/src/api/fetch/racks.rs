@@ -13,10 +13,10 @@ use kafka_protocol::{messages::FetchRequest, protocol::StrBytes};
 use norn_config::Config;
 use norn_core::{
     metadata::Image,
-    replica::{check_epoch, Bounds},
+    replica::{Bounds, check_epoch},
 };
 use norn_env::disk::File;
-use norn_protocol::{fetch::FetchedPartition, types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, fetch::FetchedPartition, types::NodeId};
 
 use super::{read::without_records, subscription::Subscription};
 use crate::api::Replicas;

@@ -1,26 +1,26 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file range
 //! to send. The read does not go through the partition's task.
 
-use norn_core::replica::{check_epoch, Bounds, FetchAt};
+use norn_core::replica::{Bounds, FetchAt, check_epoch};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
 use norn_partition::{
     partition::{Partition, View},
-    remote::{is_remote, RemoteLog},
+    remote::{RemoteLog, is_remote},
 };
 use norn_protocol::{
+    ErrorCode,
     fetch::{FetchedPartition, Part},
     types::{Offset, PartitionIndex},
-    ErrorCode,
 };
 
 use super::{
-    gaps::{in_file, Batches, GapReader},
+    gaps::{Batches, GapReader, in_file},
     isolation,
     subscription::{PartitionKey, PartitionRequest},
     tiered::{Loads, TierReader, Tiered},
 };
-use crate::api::{common::partitions::new_leader::new_leader, Replicas};
+use crate::api::{Replicas, common::partitions::new_leader::new_leader};
 
 /// The space that is left in a response for one partition.
 #[derive(Clone, Copy)]

@@ -8,8 +8,8 @@ use norn_protocol::ErrorCode;
 
 use super::subscription::Subscriptions;
 use crate::api::{
-    common::partitions::sessions::{Kind, Lease, Sessions},
     Client,
+    common::partitions::sessions::{Kind, Lease, Sessions},
 };
 
 /// The maximum number of sessions per connection. A client uses one session, so any others have been abandoned.

@@ -13,8 +13,8 @@ use std::{
 
 use norn_partition::partition::{Partition, PartitionTable, ReadySet};
 use norn_protocol::{
-    types::{LeaderEpoch, Offset, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, Offset, TopicId},
 };
 
 use crate::api::common::authorization::access::Rules;

@@ -9,13 +9,13 @@ use norn_env::disk::File;
 use norn_log::Decoding;
 use norn_partition::{
     partition::ReadySet,
-    remote::{is_remote, OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX},
+    remote::{OnMiss, OpenRequest, Records, RemoteLog, WAITING_MAX, is_remote},
 };
 use norn_protocol::{
-    batch::{empty_batch, Batch, BatchHeader, BatchIter},
+    ErrorCode,
+    batch::{Batch, BatchHeader, BatchIter, empty_batch},
     fetch::Part,
     types::{Offset, ProducerId},
-    ErrorCode,
 };
 
 use super::{gaps::end_marker, read::Space, subscription::PartitionRequest};

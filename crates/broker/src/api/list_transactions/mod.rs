@@ -6,17 +6,17 @@ mod pattern;
 use std::{collections::BTreeSet, sync::Arc};
 
 use kafka_protocol::messages::{
-    list_transactions_response::TransactionState, ListTransactionsRequest, ListTransactionsResponse,
-    ProducerId, TransactionalId,
+    ListTransactionsRequest, ListTransactionsResponse, ProducerId, TransactionalId,
+    list_transactions_response::TransactionState,
 };
 use norn_coordinators::{
-    coordinator::{await_response, CoordinatorHandle},
+    coordinator::{CoordinatorHandle, await_response},
     transactions::{TxnCoordinators, TxnMachine},
 };
 use norn_core::{
+    Millis,
     acl::{Operation, Resource},
     txn::{State, Transaction},
-    Millis,
 };
 use norn_env::{
     budget::Budget,
@@ -27,11 +27,11 @@ use norn_protocol::ErrorCode;
 
 use self::pattern::Pattern;
 use super::{
+    Access, Call, Yielder,
     common::{
         coordinators::group::COORDINATOR_TIMEOUT,
         request::strings::{borrowed_str_bytes, str_bytes},
     },
-    Access, Call, Yielder,
 };
 use crate::server::Reply;
 

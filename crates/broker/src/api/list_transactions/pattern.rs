@@ -61,7 +61,9 @@ impl Pattern {
         let mut allowed = TIME_MAX;
         while !rest.as_slice().is_empty() {
             if !self.is_cheap && spent > allowed {
-                info!("refused the pattern of a ListTransactions request after {spent:?} of matching: use a simpler one");
+                info!(
+                    "refused the pattern of a ListTransactions request after {spent:?} of matching: use a simpler one"
+                );
                 return Err(ErrorCode::InvalidRegularExpression);
             }
 

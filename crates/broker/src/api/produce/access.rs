@@ -2,7 +2,7 @@
 
 use norn_core::acl::{Operation, Resource};
 use norn_node::controller::Controller;
-use norn_protocol::{produce::TopicRef, ErrorCode};
+use norn_protocol::{ErrorCode, produce::TopicRef};
 
 use crate::api::Access;
 

@@ -1,16 +1,16 @@
 //! Converts the message set of a producer before Kafka 0.11 into a batch, which is then validated like any other.
 
 use bytes::Bytes;
-use norn_core::{producer::ProduceError, Millis};
+use norn_core::{Millis, producer::ProduceError};
 use norn_env::clock;
-use norn_node::budgets::{charged, Budgets};
+use norn_node::budgets::{Budgets, charged};
 use norn_partition::partition::Partition;
 use norn_protocol::{
-    batch::{
-        message_set::{up_convert, up_convert_memory, UpConvertError},
-        Batch,
-    },
     ErrorCode,
+    batch::{
+        Batch,
+        message_set::{UpConvertError, up_convert, up_convert_memory},
+    },
 };
 
 use super::rejection::Rejection;

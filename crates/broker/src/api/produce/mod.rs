@@ -15,14 +15,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kafka_protocol::messages::{
-    produce_response::{PartitionProduceResponse, TopicProduceResponse},
     ProduceResponse, TopicName,
+    produce_response::{PartitionProduceResponse, TopicProduceResponse},
 };
 use norn_config::Config;
 use norn_core::{
+    Millis,
     producer::{Predecessor, ProduceError},
     record_rules::Invalid,
-    Millis,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -31,20 +31,20 @@ use norn_env::{
 use norn_node::{budgets::Budgets, metrics::Metrics};
 use norn_partition::partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced};
 use norn_protocol::{
+    ErrorCode,
     batch::{
-        message_set::is_message_set, produced_batch, Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX,
-        HEADER_LEN,
+        Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX, HEADER_LEN, message_set::is_message_set,
+        produced_batch,
     },
     compression::{Compression, Decompressor},
     produce::{ProduceRequest, TopicRef},
     types::{ProducerId, TopicId},
-    ErrorCode,
 };
 use rejection::Rejection;
 use tokio::sync::oneshot;
 
 use super::{
-    common::partitions::lookup::missing_here, Call, FrameMemory, Replicas, Yielder, REQUEST_TIMEOUT,
+    Call, FrameMemory, REQUEST_TIMEOUT, Replicas, Yielder, common::partitions::lookup::missing_here,
 };
 use crate::server::Reply;
 
@@ -225,16 +225,16 @@ async fn resolve(
     deadline: Instant,
 ) -> Result<Arc<Partition>, Unresolved> {
     let mut found = table.resolve(name, id, index);
-    if found.is_err() {
-        if let Some(led) = replicas.wait_for_led_partition(name, id, index, deadline).await {
-            *table = replicas.table();
-            found = table.resolve(name, id, index);
-            if found.is_err() && table.is_stalled(led) {
-                return Err(Unresolved::Error(ErrorCode::KafkaStorageError));
-            }
-            if found.is_err() && clock::now() >= deadline {
-                return Err(Unresolved::StillOpening);
-            }
+    if found.is_err()
+        && let Some(led) = replicas.wait_for_led_partition(name, id, index, deadline).await
+    {
+        *table = replicas.table();
+        found = table.resolve(name, id, index);
+        if found.is_err() && table.is_stalled(led) {
+            return Err(Unresolved::Error(ErrorCode::KafkaStorageError));
+        }
+        if found.is_err() && clock::now() >= deadline {
+            return Err(Unresolved::StillOpening);
         }
     }
     found.map_err(|error| {

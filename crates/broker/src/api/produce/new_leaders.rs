@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use kafka_protocol::messages::{
-    produce_response::{LeaderIdAndEpoch, NodeEndpoint},
     BrokerId, ProduceResponse,
+    produce_response::{LeaderIdAndEpoch, NodeEndpoint},
 };
 use norn_protocol::{
-    types::{PartitionIndex, TopicId},
     ErrorCode,
+    types::{PartitionIndex, TopicId},
 };
 
 use crate::api::{
+    Replicas,
     common::{
         partitions::new_leader::{client_endpoint, new_leader},
         request::strings::str_bytes,
     },
-    Replicas,
 };
 
 /// The first version of Produce with new leaders.

@@ -6,7 +6,7 @@ use norn_core::{
     record_rules::{Invalid, RecordFault},
 };
 use norn_partition::partition::Partition;
-use norn_protocol::{batch::BatchError, ErrorCode};
+use norn_protocol::{ErrorCode, batch::BatchError};
 
 use crate::api::common::request::strings::str_bytes;
 

@@ -3,7 +3,7 @@
 use kafka_protocol::messages::ProduceResponse;
 use norn_core::txn::Verification;
 use norn_partition::partition::{Origin, Partition, TxnMembership};
-use norn_protocol::{batch::BatchHeader, types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, batch::BatchHeader, types::PartitionIndex};
 
 use super::rejection::Rejection;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
 use futures::future::join;
 use norn_coordinators::{
-    coordinator::{await_response, CoordinatorHandle, Coordinators},
+    coordinator::{CoordinatorHandle, Coordinators, await_response},
     share::start_offsets,
 };
 use norn_core::{
@@ -21,15 +21,15 @@ use norn_env::{
 use norn_node::controller::Controller;
 use norn_partition::partition::readable_offsets;
 use norn_protocol::{
-    types::{Offset, PartitionId},
     ErrorCode,
+    types::{Offset, PartitionId},
 };
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::{MetricType, gauge::ConstGauge},
 };
 
-use super::series::{largest, Family, TopSeries};
+use super::series::{Family, TopSeries, largest};
 
 /// The timeout for each of the two steps: querying the coordinators, and then the leaders. Prometheus's default scrape timeout is
 /// 10 s.

@@ -2,14 +2,14 @@
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
-use norn_coordinators::coordinator::{await_response, CoordinatorHandle, Coordinators};
+use norn_coordinators::coordinator::{CoordinatorHandle, Coordinators, await_response};
 use norn_core::group::{Coordinator, StateFilter};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_protocol::ErrorCode;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::{MetricType, gauge::ConstGauge},
 };
 
 /// How long all coordinators may take.

@@ -7,7 +7,7 @@ use norn_log::dir::LogDir;
 use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
 pub(super) struct OpenFileMetrics(Vec<(String, Disk)>);

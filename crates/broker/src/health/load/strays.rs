@@ -14,7 +14,7 @@ use norn_log::dir::LogDir;
 use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{gauge::ConstGauge, MetricType},
+    metrics::{MetricType, gauge::ConstGauge},
 };
 
 /// How long a request for the metrics waits for the disks. A disk that takes longer keeps its previous value.

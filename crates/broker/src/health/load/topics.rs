@@ -13,7 +13,7 @@ use norn_partition::partition::{PartitionTable, Traffic};
 use prometheus_client::{encoding::DescriptorEncoder, metrics::MetricType};
 use tokio::sync::watch;
 
-use super::series::{largest, Family, TopSeries};
+use super::series::{Family, TopSeries, largest};
 
 /// The number of partitions that are read in about a millisecond.
 const PARTITIONS_AT_ONCE: usize = 500;

@@ -18,9 +18,9 @@ use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey,
     *,
 };
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
+use super::{MISSING, Run, TOPIC, str_bytes, versions_of};
 
 const UNKNOWN_TOPIC: i16 = 3;
 const REPLICA_NOT_AVAILABLE: i16 = 9;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kafka_protocol::messages::*;
 use norn_env::clock;
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
+use super::{MISSING, Run, TOPIC, str_bytes, versions_of};
 
 pub async fn all(run: &mut Run) {
     for version in versions_of(ApiKey::ConsumerGroupHeartbeat) {

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 };
 use norn_env::clock;
 
-use super::{str_bytes, versions_of, Run, MISSING};
+use super::{MISSING, Run, str_bytes, versions_of};
 
 const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
 const MEMBER_ID_REQUIRED: i16 = 79;

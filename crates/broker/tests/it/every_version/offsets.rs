@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 use norn_protocol::client::topic_name;
 use uuid::Uuid;
 
-use super::{versions_of, Run, MISSING, TOPIC};
+use super::{MISSING, Run, TOPIC, versions_of};
 use crate::support::str_bytes;
 
 const GROUP_ID_NOT_FOUND: i16 = 69;
@@ -30,11 +30,7 @@ fn group() -> GroupId {
 }
 
 fn id_of(run: &Run, topic: &str) -> Uuid {
-    if topic == TOPIC {
-        run.topic_id
-    } else {
-        Uuid::nil()
-    }
+    if topic == TOPIC { run.topic_id } else { Uuid::nil() }
 }
 
 async fn commit(run: &mut Run) {
@@ -46,11 +42,7 @@ async fn commit(run: &mut Run) {
                     .with_partition_index(index)
                     .with_committed_offset(2)
                     .with_committed_metadata(Some(str_bytes("note")));
-                if version >= 6 {
-                    partition.with_committed_leader_epoch(0)
-                } else {
-                    partition
-                }
+                if version >= 6 { partition.with_committed_leader_epoch(0) } else { partition }
             };
             OffsetCommitRequestTopic::default()
                 .with_topic_id(id_of(run, name))

@@ -1,14 +1,14 @@
 //! The versions that `kafka-protocol` lacks.
 
 use kafka_protocol::messages::{
-    offset_fetch_request::OffsetFetchRequestTopic, ApiKey, GroupId, OffsetFetchRequest,
+    ApiKey, GroupId, OffsetFetchRequest, offset_fetch_request::OffsetFetchRequestTopic,
 };
 use norn_protocol::{batch::message_set::Format, client::topic_name};
 
-use super::{Run, MISSING};
+use super::{MISSING, Run};
 use crate::support::{
     batch,
-    old_client::{messages, OldFetch},
+    old_client::{OldFetch, messages},
     str_bytes,
 };
 

@@ -5,7 +5,7 @@ use norn_protocol::ErrorCode::{
     self, DelegationTokenRequestNotAllowed, IllegalSaslState, UnsupportedVersion,
 };
 
-use super::{versions_of, Run};
+use super::{Run, versions_of};
 
 pub async fn all(run: &mut Run) {
     refused::<SaslHandshakeRequest>(run, IllegalSaslState, |response| response.error_code).await;

@@ -11,9 +11,9 @@ use kafka_protocol::messages::{
     *,
 };
 use norn_env::clock;
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
+use super::{MISSING, Run, TOPIC, str_bytes, versions_of};
 
 fn group_id() -> GroupId {
     GroupId(str_bytes("sharers"))

@@ -1,13 +1,13 @@
 //! The APIs of share sessions, for a group without members.
 
 use kafka_protocol::messages::{
+    ApiKey, GroupId, ShareAcknowledgeRequest, ShareFetchRequest,
     share_acknowledge_request::{AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch},
     share_fetch_request::{FetchPartition, FetchTopic},
-    ApiKey, GroupId, ShareAcknowledgeRequest, ShareFetchRequest,
 };
 use norn_protocol::ErrorCode;
 
-use super::{str_bytes, versions_of, Run};
+use super::{Run, str_bytes, versions_of};
 
 pub async fn all(run: &mut Run) {
     let group = Some(GroupId(str_bytes("no members")));

@@ -4,10 +4,10 @@ use kafka_protocol::messages::{
     add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction},
     *,
 };
-use norn_protocol::{client::topic_name, ErrorCode};
+use norn_protocol::{ErrorCode, client::topic_name};
 
-use super::{str_bytes, versions_of, Run, MISSING, TOPIC};
-use crate::txn_coordinator::{id, Session};
+use super::{MISSING, Run, TOPIC, str_bytes, versions_of};
+use crate::txn_coordinator::{Session, id};
 
 pub async fn all(run: &mut Run) {
     let mut session = Session::start(&run.node, "every version").await;

@@ -13,10 +13,10 @@ use std::{
 use bytes::{Buf, Bytes, BytesMut};
 use kafka_protocol::{
     messages::{
+        CreateTopicsRequest, FetchRequest, MetadataRequest, ProduceRequest, ProduceResponse,
         create_topics_request::{CreatableTopic, CreatableTopicConfig},
         fetch_request::{FetchPartition, FetchTopic},
         produce_request::{PartitionProduceData, TopicProduceData},
-        CreateTopicsRequest, FetchRequest, MetadataRequest, ProduceRequest, ProduceResponse,
     },
     protocol::{Request, StrBytes},
 };
@@ -29,9 +29,9 @@ use norn_env::{
 };
 use norn_node::error::BrokerError;
 use norn_protocol::{
-    batch::{build_batch, BatchOptions, Record},
-    client::{decode_response, encode_request, topic_name},
     ErrorCode,
+    batch::{BatchOptions, Record, build_batch},
+    client::{decode_response, encode_request, topic_name},
 };
 use tokio::sync::watch;
 use uuid::Uuid;
@@ -146,11 +146,11 @@ impl Client {
     /// The next frame. `None` if the broker has closed the connection.
     pub async fn receive_frame(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(size) = self.buf.first_chunk::<4>().map(|size| i32::from_be_bytes(*size) as usize) {
-                if self.buf.len() >= 4 + size {
-                    self.buf.advance(4);
-                    return Some(self.buf.split_to(size).freeze());
-                }
+            if let Some(size) = self.buf.first_chunk::<4>().map(|size| i32::from_be_bytes(*size) as usize)
+                && self.buf.len() >= 4 + size
+            {
+                self.buf.advance(4);
+                return Some(self.buf.split_to(size).freeze());
             }
             self.buf.reserve(64 * 1024);
             let read = clock::timeout_at(clock::now() + TIMEOUT, self.rd.read_buf(&mut self.buf)).await;

@@ -3,7 +3,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use kafka_protocol::messages::ApiKey;
 use norn_protocol::{
-    batch::message_set::{down_convert, Format},
+    batch::message_set::{Format, down_convert},
     types::Offset,
 };
 

@@ -3,10 +3,10 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use x509_cert::der::{DateTime, Decode};
-use x509_cert::ext::pkix::{name::GeneralName, SubjectAltName};
-use x509_cert::time::Time;
 use x509_cert::SubjectPublicKeyInfo;
+use x509_cert::der::{DateTime, Decode};
+use x509_cert::ext::pkix::{SubjectAltName, name::GeneralName};
+use x509_cert::time::Time;
 
 use super::subject::java_name;
 

@@ -34,9 +34,7 @@ pub enum Cause {
     WrongKeyPassword,
     #[error("it has no private key; a key store needs a key and its certificate")]
     NoKey,
-    #[error(
-        "it has {0} private keys; keep one, and give each listener that needs another key its own store"
-    )]
+    #[error("it has {0} private keys; keep one, and give each listener that needs another key its own store")]
     SeveralKeys(usize),
     #[error("it has no certificate")]
     NoCertificate,

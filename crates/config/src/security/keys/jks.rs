@@ -5,7 +5,7 @@
 
 use norn_env::crypto::{self, Hash};
 use norn_env::tls::{CertificateDer, PrivateKeyDer};
-use x509_cert::der::{asn1::AnyRef, Decode};
+use x509_cert::der::{Decode, asn1::AnyRef};
 
 use super::entries::Entries;
 use super::error::Cause;
@@ -53,10 +53,10 @@ pub(super) fn read<'a>(content: &'a [u8], password: Option<&str>) -> Result<(Ent
 
     let covered = &content[..content.len() - reader.rest.len()];
     let digest = reader.take(DIGEST_BYTES)?;
-    if let Some(password) = password {
-        if !crypto::equal(digest, &sha1(&[&utf16(password), DIGEST_PHRASE, covered])) {
-            return Err(Cause::WrongPassword);
-        }
+    if let Some(password) = password
+        && !crypto::equal(digest, &sha1(&[&utf16(password), DIGEST_PHRASE, covered]))
+    {
+        return Err(Cause::WrongPassword);
     }
     entries.certificates.extend_from_slice(&others);
     entries.trusted.extend(others);

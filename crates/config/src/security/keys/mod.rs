@@ -15,13 +15,13 @@ mod rules;
 mod store;
 mod subject;
 
-pub use certificate::{date, Certificate, CertificateError};
+pub use certificate::{Certificate, CertificateError, date};
 pub use entries::Entries;
 pub use error::{Cause, SettingError, StoreError};
 pub use norn_env::tls::Identity;
 pub use platform::{Decoders, Platform};
 pub use rules::PrincipalRules;
-pub use store::{revocation_lists, Content, KeyStore, TrustStore};
+pub use store::{Content, KeyStore, TrustStore, revocation_lists};
 
 #[cfg(test)]
 mod tests;

@@ -1,7 +1,7 @@
 //! Reads PEM (RFC 7468). Unlike rustls's reader, this one needs no line breaks: a value that is continued over several lines of a
 //! properties file has none.
 
-use base64::{engine::general_purpose::STANDARD, Engine};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use norn_env::tls::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 use super::error::Cause;

@@ -181,11 +181,7 @@ impl TrustStore {
     ) -> Result<Vec<CertificateDer<'static>>, StoreError> {
         format::entries(&content.0, self.password.as_ref().map(Secret::expose), Purpose::Trust, platform)
             .and_then(|entries| {
-                if entries.trusted.is_empty() {
-                    Err(Cause::NoCertificate)
-                } else {
-                    Ok(entries.trusted)
-                }
+                if entries.trusted.is_empty() { Err(Cause::NoCertificate) } else { Ok(entries.trusted) }
             })
             .map_err(|cause| self.location.error(cause))
     }

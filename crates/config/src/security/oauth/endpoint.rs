@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use http::{header, Method, Request, StatusCode, Uri};
+use http::{Method, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper_util::rt::TokioIo;
 use norn_env::clock::{self, Duration};
@@ -14,7 +14,7 @@ use norn_env::net::Stream;
 use norn_env::tls::{ClientTls, HostCheck, TlsOptions};
 use norn_env::{files, task, text};
 
-use crate::security::keys::{revocation_lists, Cause, Platform, StoreError, TrustStore};
+use crate::security::keys::{Cause, Platform, StoreError, TrustStore, revocation_lists};
 
 /// The timeout for connecting, the request and the response together.
 const TIMEOUT: Duration = Duration::from_secs(10);

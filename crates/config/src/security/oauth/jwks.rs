@@ -1,6 +1,6 @@
 //! A provider's public keys (RFC 7517), and the signatures that each of them can verify.
 
-use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use norn_env::crypto::{self, RsaScheme};
 use norn_env::text;
 use serde_json::Value;

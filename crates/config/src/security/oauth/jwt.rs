@@ -5,7 +5,7 @@
 
 use serde_json::Value;
 
-use super::jwks::{decode, Algorithm, KeySet, Signature, ALGORITHMS};
+use super::jwks::{ALGORITHMS, Algorithm, KeySet, Signature, decode};
 use crate::security::keys::date;
 
 /// The size limit of a token. Providers that list a user's groups issue tokens of tens of kilobytes.

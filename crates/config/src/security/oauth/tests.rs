@@ -1,18 +1,18 @@
 //! HTTPS and the algorithms other than ES256 are tested with `openssl`, in `tests/blackbox/security/test_oauth.py`.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::{Bytes, BytesMut};
 use norn_env::clock::{self, Duration};
 use norn_env::net::Listener;
 use norn_env::{task, testing};
 use rcgen::{KeyPair, SigningKey};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use tokio::sync::watch;
-use x509_cert::der::{asn1::UintRef, Decode};
+use x509_cert::der::{Decode, asn1::UintRef};
 
 use super::JwksMetrics;
 use super::*;

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::task;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 
-use super::endpoint::Endpoint;
-use super::jwks::{KeySet, ALGORITHMS};
-use super::jwt::{Expected, Token, TokenError, AUDIENCE_CLAIM};
 use super::JwksMetrics;
+use super::endpoint::Endpoint;
+use super::jwks::{ALGORITHMS, KeySet};
+use super::jwt::{AUDIENCE_CLAIM, Expected, Token, TokenError};
 use crate::security::keys::{Platform, TrustStore};
 
 /// The minimum time between a fetch and the next one that a token triggers, because anybody can send a token with an unknown key

@@ -10,7 +10,7 @@ use futures::future::join_all;
 use norn_core::{
     group::partition_for,
     metadata::Image,
-    share_state::{Outcome, Progress, Request, ShareKey, Snapshot, StateError, Version, SHARE_STATE_TOPIC},
+    share_state::{Outcome, Progress, Request, SHARE_STATE_TOPIC, ShareKey, Snapshot, StateError, Version},
 };
 use norn_env::backoff::Backoff;
 use norn_env::{

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use norn_core::{
+    Millis,
     group::AppendToken,
     metadata::Image,
     share_state::{Action, Coordinator, Event, Loader, Record, Response, SHARE_STATE_TOPIC},
     state_limit::Growth,
-    Millis,
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::{
@@ -16,13 +16,13 @@ use norn_node::{
     metrics::{GaugeShare, Metrics},
 };
 use norn_protocol::{
+    ErrorCode,
     batch::{self, BatchHeader, BatchOptions},
     types::{Offset, PartitionIndex, TopicId},
-    ErrorCode,
 };
 use tracing::error;
 
-use crate::coordinator::{batch_of, Effect, Machine, Milestone, Seat};
+use crate::coordinator::{Effect, Machine, Milestone, Seat, batch_of};
 
 /// How long a coordinator waits for the newest metadata. It asks again if it still needs it.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(5);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use norn_core::{
     group::partition_for,
-    share_state::{Event, StateError, SHARE_STATE_TOPIC},
+    share_state::{Event, SHARE_STATE_TOPIC, StateError},
 };
 use norn_env::clock::Instant;
 use norn_node::{
@@ -15,7 +15,7 @@ use norn_protocol::types::PartitionIndex;
 use tonic::Status;
 
 use super::machine::ShareMachine;
-use crate::coordinator::{await_response, Coordinators};
+use crate::coordinator::{Coordinators, await_response};
 
 pub struct ShareCoordinators {
     pub coordinators: Coordinators<ShareMachine>,

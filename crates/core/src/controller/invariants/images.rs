@@ -2,7 +2,7 @@
 
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
 
-use super::{partition_of, ITEMS_CHECKED_MAX};
+use super::{ITEMS_CHECKED_MAX, partition_of};
 use crate::metadata::{Broker, Image, ImageDelta, Partition, PartitionTotals, ReplicaCount};
 
 /// The maximum number of partitions of an image that a check reads.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 
-use super::requests::outcomes;
 use super::Images;
+use super::requests::outcomes;
 use crate::controller::eligible::awaits_member;
 use crate::controller::sessions::Sessions;
 use crate::controller::{Election, Request, Response};
-use crate::metadata::{Image, Partition, KNOWN_MEMBER};
+use crate::metadata::{Image, KNOWN_MEMBER, Partition};
 
 pub(super) fn check_refused(images: Images<'_>, request: &Request) {
     check_isr(images, request, false);

@@ -2,13 +2,13 @@
 
 use norn_protocol::types::{Offset, TopicId};
 
-use super::requests::outcomes;
 use super::Images;
+use super::requests::outcomes;
+use crate::Millis;
 use crate::controller::{MirrorRequest, MirrorStep, Promotion, Request, Response};
 use crate::metadata::{Image, Mirror, MirrorStage, NoteKind, Topic};
 use crate::mirror::plan::TopicUpdate;
 use crate::mirror::topics::TopicChange;
-use crate::Millis;
 
 pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response) {
     let Images { before, after } = images;

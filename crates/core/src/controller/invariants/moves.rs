@@ -2,8 +2,8 @@
 
 use norn_protocol::types::{NodeId, PartitionId};
 
-use super::requests::outcomes;
 use super::Images;
+use super::requests::outcomes;
 use crate::controller::{NodeRequest, Request, Response};
 use crate::metadata::{Balance, Departure, Image, Partition};
 use crate::nodes::PlannedMove;

@@ -3,8 +3,8 @@
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
-use super::{leaders, mirrors, moves, tiers, Images, ITEMS_CHECKED_MAX};
-use crate::controller::replication::{flush_mode, FLUSH_MODE};
+use super::{ITEMS_CHECKED_MAX, Images, leaders, mirrors, moves, tiers};
+use crate::controller::replication::{FLUSH_MODE, flush_mode};
 use crate::controller::sessions::Sessions;
 use crate::controller::{
     CreatableTopic, CreatedTopic, Failure, PartitionsToCreate, Registration, Request, Response,

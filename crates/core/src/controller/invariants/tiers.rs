@@ -1,7 +1,7 @@
 //! Invariants of the responses to tiered storage requests.
 
 use super::requests::outcomes;
-use super::{Images, ITEMS_CHECKED_MAX};
+use super::{ITEMS_CHECKED_MAX, Images};
 use crate::controller::{Request, Response, TierRequest};
 use crate::metadata::{Image, TierStore, Topic};
 use crate::tier::{TierChange, TierCommit};

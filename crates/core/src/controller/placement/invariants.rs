@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::NodeId;
 
-use super::{Placement, LEVELLED_MAX};
+use super::{LEVELLED_MAX, Placement};
 use crate::metadata::{ReplicaCount, Topic};
 
 impl Placement {

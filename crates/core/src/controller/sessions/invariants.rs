@@ -3,7 +3,7 @@
 
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
-use super::{ticks, Session, Sessions};
+use super::{Session, Sessions, ticks};
 use crate::controller::{Action, ControllerConfig, Event, Leadership, SessionEvent};
 
 /// The facts about a session that the checks compare.

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::acl::{
-    Acl, Authorization, Mode, Operation, PatternType, Permission, Policy, Principal, ResourceType, ACLS_MAX,
-    MODE_SETTING,
+    ACLS_MAX, Acl, Authorization, MODE_SETTING, Mode, Operation, PatternType, Permission, Policy, Principal,
+    ResourceType,
 };
 use crate::metadata::{FeatureLevel, RetentionDefaults};
 

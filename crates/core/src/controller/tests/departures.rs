@@ -9,8 +9,8 @@ use super::reassignment::{form, reassign};
 use super::*;
 use crate::metadata::MoveWait;
 use crate::nodes::{
-    blocked_removals, check_removal, next_steps, plan, unmet_defaults, DefaultFactor, Layout, Mover,
-    Objective, Roster, Step, Usage, MOVES_PER_BROKER,
+    DefaultFactor, Layout, MOVES_PER_BROKER, Mover, Objective, Roster, Step, Usage, blocked_removals,
+    check_removal, next_steps, plan, unmet_defaults,
 };
 
 fn change(request: NodeRequest) -> Request {
@@ -161,16 +161,20 @@ fn an_unsafe_removal_is_refused() {
     world.roster.voters = BTreeSet::from([NodeId(1)]);
     assert!(matches!(world.refusal(1), NodeError::LastVoter { .. }));
     world.cluster.ask(remove(4));
-    assert!(world
-        .cluster
-        .fail(remove(3))
-        .message
-        .contains("topic orders has 3 replicas and 2 broker(s) would remain"));
-    assert!(world
-        .cluster
-        .fail(change(NodeRequest::RemoveEmpty { node: NodeId(3) }))
-        .message
-        .contains("3 replica(s)"));
+    assert!(
+        world
+            .cluster
+            .fail(remove(3))
+            .message
+            .contains("topic orders has 3 replicas and 2 broker(s) would remain")
+    );
+    assert!(
+        world
+            .cluster
+            .fail(change(NodeRequest::RemoveEmpty { node: NodeId(3) }))
+            .message
+            .contains("3 replica(s)")
+    );
 }
 
 #[test]

@@ -125,10 +125,10 @@ impl World {
                     header(node, epoch, self.next_counter, 0)
                 });
                 // A process that registers again reads the metadata anew: that is another request.
-                if !matches!(request, Request::RegisterBroker(_)) {
-                    if let Some(header) = header {
-                        self.sent.push((header, request.clone()));
-                    }
+                if !matches!(request, Request::RegisterBroker(_))
+                    && let Some(header) = header
+                {
+                    self.sent.push((header, request.clone()));
                 }
                 self.ask(header, request);
             }

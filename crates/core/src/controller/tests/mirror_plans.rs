@@ -7,6 +7,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
+use crate::Millis;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::metadata::{FeatureLevel, Mirror, MirrorOptions, Topic, TopicConfig};
 use crate::mirror::acls;
@@ -14,10 +15,9 @@ use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::Selection;
 use crate::mirror::incompatibility::Incompatibility;
 use crate::mirror::plan::Plan;
-use crate::mirror::status::{describe, Copies, Report};
-use crate::mirror::topics::{compare, Listed, Listing, SourceTopic, TopicChange};
+use crate::mirror::status::{Copies, Report, describe};
+use crate::mirror::topics::{Listed, Listing, SourceTopic, TopicChange, compare};
 use crate::mirror::translation::SourceSettings;
-use crate::Millis;
 
 const WEEK: &str = "604800000";
 
@@ -193,9 +193,11 @@ fn a_repeated_growth_is_no_incompatibility_and_a_rejected_one_names_the_way_out(
     moving.at_source("t", 20_000, described(1, &[("message.format.version", "0.10.2-IV0", true)]));
     let incompatibilities = moving.round().incompatibilities;
     assert_eq!(names(&incompatibilities), ["format:t", "rejected:t:partitions"]);
-    assert!(incompatibilities
-        .iter()
-        .all(|incompatibility| incompatibility.text.contains("this topic alone with --force")));
+    assert!(
+        incompatibilities
+            .iter()
+            .all(|incompatibility| incompatibility.text.contains("this topic alone with --force"))
+    );
 }
 
 #[test]

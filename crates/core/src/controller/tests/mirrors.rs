@@ -7,16 +7,16 @@ use norn_protocol::types::Offset;
 use proptest::prelude::*;
 
 use super::*;
+use crate::Millis;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::metadata::{Exclusions, FeatureLevel, ImageDelta, Mirror, MirrorOptions};
 use crate::mirror::acls;
-use crate::mirror::definition::{Selection, PRODUCER_ID_STEP};
+use crate::mirror::definition::{PRODUCER_ID_STEP, Selection};
 use crate::mirror::epochs::raises;
 use crate::mirror::progress::{Copied, Reading, Tracker};
 use crate::mirror::topics::{
-    changes, compare, found, halt_reason, merge, Listed, Listing, SourceTopic, TopicChange,
+    Listed, Listing, SourceTopic, TopicChange, changes, compare, found, halt_reason, merge,
 };
-use crate::Millis;
 
 fn mirror() -> Mirror {
     let options = MirrorOptions { topics: "t.*".into(), ..MirrorOptions::default() };

@@ -37,8 +37,8 @@ mod users;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::*;

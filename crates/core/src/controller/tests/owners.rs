@@ -1,7 +1,7 @@
 //! Owner epochs, and the deletions that only the owner of the store may decide.
 
 use super::*;
-use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
+use crate::metadata::{FeatureLevel, TIERED_SETTING, Tier};
 use crate::tier::{FencingToken, OwnerEpoch};
 
 /// One broker, and the tiered topics `t1` to `t3` with the ids 1 to 3.

@@ -3,7 +3,7 @@
 use super::reassignment::reassign;
 use super::*;
 use crate::metadata::{FeatureLevel, StoreReach, TIERED_SETTING};
-use crate::nodes::{blocked_removals, check_removal, next_steps, Roster, Usage};
+use crate::nodes::{Roster, Usage, blocked_removals, check_removal, next_steps};
 
 const STORE: Uuid = Uuid::from_u128(5);
 const ADVICE: &str = "remote.log.storage.url";

@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use super::invariants::{check_image, check_step};
 use super::*;
-use crate::metadata::{FeatureLevel, MoveWait, KNOWN_MEMBER};
+use crate::metadata::{FeatureLevel, KNOWN_MEMBER, MoveWait};
 
 const BROKERS: i32 = 5;
 

@@ -3,7 +3,7 @@
 use norn_protocol::types::Offset;
 
 use super::*;
-use crate::metadata::{FeatureLevel, Tier, TIERED_SETTING};
+use crate::metadata::{FeatureLevel, TIERED_SETTING, Tier};
 use crate::tier::{FencingToken, ObjectId, TierChange, TierCommit};
 
 fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> {

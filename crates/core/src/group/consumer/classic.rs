@@ -17,7 +17,7 @@ use crate::group::action::{LeftMember, Response, SyncResponse};
 use crate::group::context::StepContext;
 use crate::group::event::{Event, HeartbeatRequest, JoinRequest, LeavingMember, Slot, SyncRequest};
 use crate::group::join::member_id_for;
-use crate::group::records::{partitions_of, ClassicMetadata, MemberMetadata, MemberState};
+use crate::group::records::{ClassicMetadata, MemberMetadata, MemberState, partitions_of};
 use crate::group::subscription::CONSUMER_PROTOCOL;
 use crate::metadata::MigrationPolicy;
 

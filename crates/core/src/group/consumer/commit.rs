@@ -5,9 +5,9 @@ use std::sync::Arc;
 use norn_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
+use crate::Millis;
 use crate::group::event::CommitRequest;
 use crate::group::records::OffsetValue;
-use crate::Millis;
 
 impl ConsumerGroup {
     /// Checks that the sender may commit offsets (Kafka's `ConsumerGroup.validateOffsetCommit`). A member may commit a partition

@@ -10,7 +10,7 @@ use super::held::{Api, AssignmentRequest, HeldRequests, Respond};
 use super::migration;
 use super::planner::Planner;
 use super::reconcile;
-use super::request::{Computed, HeartbeatReply, RemovalCause, JOIN_EPOCH};
+use super::request::{Computed, HeartbeatReply, JOIN_EPOCH, RemovalCause};
 use super::state::{Member, State};
 use crate::group::action::{Action, JoinResponse, Note, Refusal, Response};
 use crate::group::context::StepContext;
@@ -19,7 +19,7 @@ use crate::group::groups::Group;
 use crate::group::member::millis;
 use crate::group::pacing::waiting_interval;
 use crate::group::records::{
-    partitions_of, ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState, Record,
+    ConsumerRecord, CurrentAssignment, MemberMetadata, MemberState, Record, partitions_of,
 };
 use crate::group::size::check_fits;
 use crate::group::staged::Staged;

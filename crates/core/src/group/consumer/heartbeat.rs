@@ -8,7 +8,7 @@ use norn_protocol::ErrorCode;
 use super::group::ConsumerGroup;
 use super::held::{Api, AssignmentRequest, Respond};
 use super::reconcile::partitions;
-use super::request::{ConsumerHeartbeat, HeartbeatReply, RemovalCause, AWAY_EPOCH, JOIN_EPOCH};
+use super::request::{AWAY_EPOCH, ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH, RemovalCause};
 use crate::group::action::{Refusal, Response};
 use crate::group::config::{METADATA_BYTES_MAX, NAME_LEN_MAX};
 use crate::group::context::StepContext;

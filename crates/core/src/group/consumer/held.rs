@@ -107,10 +107,6 @@ impl HeldRequests {
 
 impl HeldRequest {
     fn due_at(&self, target_epoch: i32, now: Instant) -> Instant {
-        if self.epoch <= target_epoch {
-            now
-        } else {
-            self.until
-        }
+        if self.epoch <= target_epoch { now } else { self.until }
     }
 }

@@ -56,16 +56,16 @@ fn ensure_group(
         // The member may come from a mirror's source. This error makes it join again, while GROUP_ID_NOT_FOUND would be fatal for
         // it.
         Some(Group::Classic(_)) | None if ctx.topics.has_had_mirror() || ctx.offsets.has_copies(id) => {
-            return Err(ErrorCode::UnknownMemberId.into())
+            return Err(ErrorCode::UnknownMemberId.into());
         }
         Some(_) => {
             return Err(Refusal::new(
                 ErrorCode::GroupIdNotFound,
                 format!("Group {id} is not a consumer group."),
-            ))
+            ));
         }
         None => {
-            return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Consumer group {id} not found.")))
+            return Err(Refusal::new(ErrorCode::GroupIdNotFound, format!("Consumer group {id} not found.")));
         }
     };
     let mut records: Vec<_> =

@@ -7,13 +7,13 @@ use norn_protocol::ErrorCode;
 
 use super::classic_format;
 use super::reconcile::partitions;
-use super::state::{Member, State, FIRST_EPOCH};
+use super::state::{FIRST_EPOCH, Member, State};
 use crate::assignor::Assignment;
 use crate::group::action::Refusal;
 use crate::group::context::StepContext;
 use crate::group::records::{
-    partitions_of, ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue,
-    MemberMetadata, MemberState, MemberValue, Owned, Record, TargetEpoch,
+    ClassicMetadata, ConsumerRecord, CurrentAssignment, GroupEpoch, GroupValue, MemberMetadata, MemberState,
+    MemberValue, Owned, Record, TargetEpoch, partitions_of,
 };
 use crate::group::state::ClassicGroup;
 use crate::group::subscription::CONSUMER_PROTOCOL;

@@ -54,7 +54,7 @@ impl Coordinator {
 
     /// The committed state of each consumer group.
     #[cfg(test)]
-    pub(crate) fn consumer_groups(&self) -> Vec<impl PartialEq + std::fmt::Debug> {
+    pub(crate) fn consumer_groups(&self) -> Vec<impl PartialEq + std::fmt::Debug + use<>> {
         let all = self.groups.starting_at(std::ops::Bound::Unbounded);
         all.filter_map(|(id, group)| match group.visible()? {
             Group::Consumer(group) => Some((id.clone(), group.state.committed().clone())),

@@ -6,10 +6,10 @@ use norn_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
 use super::reconcile::partitions;
-use super::request::{Computed, ConsumerHeartbeat, HeartbeatReply, AWAY_EPOCH, JOIN_EPOCH};
+use super::request::{AWAY_EPOCH, Computed, ConsumerHeartbeat, HeartbeatReply, JOIN_EPOCH};
 use super::state::{Member, State};
 use crate::group::groups::Group;
-use crate::group::invariants::{displaces, session, Step, ENTRIES_MAX};
+use crate::group::invariants::{ENTRIES_MAX, Step, displaces, session};
 use crate::group::member::millis;
 use crate::group::records::{MemberMetadata, MemberState};
 use crate::group::timers::{ConsumerTimer, Timer};
@@ -102,22 +102,22 @@ impl Change<'_> {
             );
         }
         if let Event::Computed { result: Computed::Target { epoch, metadata_hash, changed, .. }, .. } = event
+            && new.target.epoch != old.target.epoch
+            && !new.members.is_empty()
         {
-            if new.target.epoch != old.target.epoch && !new.members.is_empty() {
-                let has_targets = changed
-                    .iter()
-                    .all(|(id, target)| new.members.get(id).is_none_or(|member| member.target == *target));
-                let has_input = new.target.epoch == *epoch && new.group.metadata_hash == *metadata_hash;
-                self.check(
-                    has_targets && has_input,
-                    "a target assignment must be stored with the group epoch and metadata hash it was \
+            let has_targets = changed
+                .iter()
+                .all(|(id, target)| new.members.get(id).is_none_or(|member| member.target == *target));
+            let has_input = new.target.epoch == *epoch && new.group.metadata_hash == *metadata_hash;
+            self.check(
+                has_targets && has_input,
+                "a target assignment must be stored with the group epoch and metadata hash it was \
                      computed from",
-                );
-                self.check(
-                    step.has_note(|note| matches!(note, Note::Assigned { .. })),
-                    "a new target assignment must be reported in a note",
-                );
-            }
+            );
+            self.check(
+                step.has_note(|note| matches!(note, Note::Assigned { .. })),
+                "a new target assignment must be reported in a note",
+            );
         }
     }
 

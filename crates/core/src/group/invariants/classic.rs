@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use norn_protocol::ErrorCode;
 
-use super::{displaces, session, Step};
+use super::{Step, displaces, session};
 use crate::group::append::FollowUp;
 use crate::group::groups::Group;
 use crate::group::join::member_id_for;
@@ -13,8 +13,8 @@ use crate::group::member::Member;
 use crate::group::state::{ClassicGroup, Initial, Joining, State};
 use crate::group::timers::{Timer, Timers};
 use crate::group::{
-    Coordinator, Event, HeartbeatRequest, JoinRequest, Record, Response, Slot, SyncRequest,
-    PENDING_MEMBERS_MAX,
+    Coordinator, Event, HeartbeatRequest, JoinRequest, PENDING_MEMBERS_MAX, Record, Response, Slot,
+    SyncRequest,
 };
 
 pub(super) fn assert_valid(group: &ClassicGroup, coordinator: &Coordinator) {

@@ -14,7 +14,7 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 
 use classic::FormerClassic;
-pub(super) use step::{displaces, session, Step};
+pub(super) use step::{Step, displaces, session};
 
 use super::action::{Action, Note};
 use super::append::FollowUp;

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use norn_protocol::ErrorCode;
 
-use super::{classic, Step, ENTRIES_MAX};
+use super::{ENTRIES_MAX, Step, classic};
+use crate::Millis;
 use crate::group::cleanup_state::{Pass, Progress};
 use crate::group::groups::Group;
 use crate::group::timers::Timer;
-use crate::group::topics::{is_same, Partition};
+use crate::group::topics::{Partition, is_same};
 use crate::group::{CommitRequest, Coordinator, Event, OffsetValue, Record, Response, Slot};
-use crate::Millis;
 
 const FENCES: [ErrorCode; 5] = [
     ErrorCode::UnknownMemberId,

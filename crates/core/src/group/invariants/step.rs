@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use crate::Millis;
 use crate::group::timers::Timer;
 use crate::group::{Action, Coordinator, Event, Note, Record, Response, Slot, Topics};
 use crate::metadata::GroupSettings;
-use crate::Millis;
 
 /// The coordinator after a step, with the step's time, topics and actions.
 pub(in crate::group) struct Step<'a> {

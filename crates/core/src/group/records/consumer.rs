@@ -6,9 +6,9 @@ use bytes::Bytes;
 
 use super::assignment::{read_assignment, write_assignment};
 use super::consumer_values::{CurrentAssignment, MemberMetadata, ResolvedPattern};
+use crate::Millis;
 use crate::assignor::Assignment;
 use crate::record_format::{Reader, RecordError, Writer};
-use crate::Millis;
 
 const EPOCH: i16 = 3;
 const MEMBER: i16 = 5;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::assignment::{read_owned, write_owned, Owned};
+use super::assignment::{Owned, read_owned, write_owned};
+use crate::Millis;
 use crate::group::event::Protocol;
 use crate::record_format::{Reader, RecordError, Writer};
-use crate::Millis;
 
 const CLASSIC_TAG: u32 = 0;
 

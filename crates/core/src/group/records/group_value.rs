@@ -5,8 +5,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::RecordError;
-use crate::record_format::{Reader, Writer};
 use crate::Millis;
+use crate::record_format::{Reader, Writer};
 
 /// The version that is written. Kafka 4.3 writes 3 too, and reads up to 4.
 const VERSION_WRITTEN: i16 = 3;

@@ -7,8 +7,8 @@ use norn_protocol::{LeaderEpoch, Offset, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::RecordError;
-use crate::record_format::{Reader, Writer};
 use crate::Millis;
+use crate::record_format::{Reader, Writer};
 
 const VERSION_MAX: i16 = 4;
 const NO_EXPIRY: i64 = -1;

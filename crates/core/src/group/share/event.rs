@@ -7,7 +7,7 @@ use std::time::Duration;
 use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
 
 use super::assignor::Target;
-use crate::group::{HeartbeatReply, JobId, Refusal, Slot, NAME_LEN_MAX};
+use crate::group::{HeartbeatReply, JobId, NAME_LEN_MAX, Refusal, Slot};
 
 /// The member epochs with which a client joins and leaves.
 pub(super) const JOIN: i32 = 0;

@@ -9,15 +9,15 @@ use std::time::Instant;
 use norn_protocol::ErrorCode;
 
 use super::assignor::Target;
-use super::event::{Failures, ShareEvent, ShareHeartbeat, ShareResponse, ShareTimer, JOIN, LEAVE};
+use super::event::{Failures, JOIN, LEAVE, ShareEvent, ShareHeartbeat, ShareResponse, ShareTimer};
 use super::records::{MemberAssignment, MemberMetadata, ShareRecord};
-use super::state::{records_of, Member, ShareState};
+use super::state::{Member, ShareState, records_of};
 use super::storage::{Client, Command, Storage};
 use crate::group::context::StepContext;
 use crate::group::pacing::waiting_interval;
 use crate::group::records::Record;
 use crate::group::size::check_fits;
-use crate::group::staged::{Staged, RETRY};
+use crate::group::staged::{RETRY, Staged};
 use crate::group::timers::Timer;
 use crate::group::topics::Topics;
 use crate::group::{Action, AppendToken, Event, HeartbeatReply, JobId, Note, Refusal, Response, Slot};

@@ -1,6 +1,6 @@
 //! Estimates the memory of a share group, and how much a member's heartbeat would add.
 
-use super::event::{ShareHeartbeat, JOIN, LEAVE};
+use super::event::{JOIN, LEAVE, ShareHeartbeat};
 use super::group::ShareGroup;
 use super::records::MemberMetadata;
 use crate::group::footprint;

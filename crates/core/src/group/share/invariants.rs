@@ -6,13 +6,13 @@ use std::sync::Arc;
 use norn_protocol::{ErrorCode, PartitionIndex};
 
 use super::assignor::Subscriber;
-use super::event::{ShareEvent, ShareHeartbeat, ShareResponse, JOIN, LEAVE};
+use super::event::{JOIN, LEAVE, ShareEvent, ShareHeartbeat, ShareResponse};
 use super::group::ShareGroup;
 use super::state::{Member, ShareState};
 use super::stored::STORED_BYTES_MAX;
 use crate::assignor::Assignment;
 use crate::group::groups::Group;
-use crate::group::invariants::{session, Step, ENTRIES_MAX};
+use crate::group::invariants::{ENTRIES_MAX, Step, session};
 use crate::group::subscribed::Subscribers;
 use crate::group::timers::{Timer, Timers};
 use crate::group::{Event, Note, Response, Slot};

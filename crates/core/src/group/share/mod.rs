@@ -19,7 +19,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
-pub use assignor::{Target, ASSIGNOR_NAME};
+pub use assignor::{ASSIGNOR_NAME, Target};
 pub(super) use event::ShareTimer;
 pub use event::{
     Failures, PartitionKey, ShareAction, ShareConfig, ShareEvent, ShareHeartbeat, ShareResponse, StateChange,

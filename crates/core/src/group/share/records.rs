@@ -115,7 +115,7 @@ impl ShareRecord {
                 return Err(RecordError::UnknownVersion {
                     format: "the key of a share group's record",
                     version,
-                })
+                });
             }
         };
         Ok((group, record))

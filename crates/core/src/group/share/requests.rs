@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
 
-use super::event::{ShareEvent, ShareHeartbeat, ShareResponse, JOIN};
+use super::event::{JOIN, ShareEvent, ShareHeartbeat, ShareResponse};
 use super::group::ShareGroup;
 use super::state::ShareState;
 use super::storage::{Client, Command};
 use crate::group::context::StepContext;
 use crate::group::groups::{Group, Groups};
-use crate::group::{Refusal, Response, Slot, NAME_LEN_MAX};
+use crate::group::{NAME_LEN_MAX, Refusal, Response, Slot};
 
 pub(in crate::group) fn step(groups: &mut Groups, event: ShareEvent, ctx: &mut StepContext) {
     match event {

@@ -16,15 +16,15 @@ use std::sync::Arc;
 
 use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
 
-use super::event::{Failures, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange, KEEP_START};
+use super::event::{Failures, KEEP_START, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange};
 use super::records::ShareRecord;
-use super::state::{records_of, ShareState};
-use super::stored::{StoredPartitions, STORED_BYTES_MAX};
+use super::state::{ShareState, records_of};
+use super::stored::{STORED_BYTES_MAX, StoredPartitions};
 use crate::assignor::Assignment;
 use crate::group::context::StepContext;
 use crate::group::footprint;
 use crate::group::growth::CAPACITY_CHECK_INTERVAL;
-use crate::group::staged::{Staged, RETRY};
+use crate::group::staged::{RETRY, Staged};
 use crate::group::timers::{Timer, Timers};
 use crate::group::topics::Topics;
 use crate::group::{Action, JobId, Refusal, Response, Slot};

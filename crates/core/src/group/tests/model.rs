@@ -11,7 +11,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::super::*;
-use super::ops::{any_op, Op};
+use super::ops::{Op, any_op};
 use super::world::{TopicIds, World};
 
 pub(super) const GROUPS: [&str; 2] = ["g", "h"];

@@ -27,7 +27,7 @@ use uuid::Uuid;
 
 use super::super::*;
 use super::consumer::script as consumer;
-use super::world::{ending, transaction, World};
+use super::world::{World, ending, transaction};
 
 /// Fails if any block has another output, and prints the script with the actual output.
 pub(super) fn run(name: &str, script: &str) {

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::super::*;
-use super::world::{ending, transaction, World};
+use super::world::{World, ending, transaction};
 
 const PARTITIONS: i32 = 3;
 

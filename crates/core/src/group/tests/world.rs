@@ -9,9 +9,9 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId, T
 use uuid::Uuid;
 
 use super::super::*;
+use crate::Millis;
 use crate::metadata::RetentionDefaults;
 use crate::producer::{Cause, Ending, Verified};
-use crate::Millis;
 
 /// Wall time at the start of a test.
 const WALL_START_MS: i64 = 1_700_000_000_000;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::{Change, Facts, HealthIssue, HealthIssues, NodeId, Subject, SILENT_FOR};
+use super::{Change, Facts, HealthIssue, HealthIssues, NodeId, SILENT_FOR, Subject};
 
 /// Checks a step that has replaced the report `before`, and has returned `changes`.
 pub(super) fn check_step(

@@ -2,8 +2,8 @@
 
 use norn_protocol::types::BrokerEpoch;
 
-use super::fields::Invalid;
 use super::Record;
+use super::fields::Invalid;
 use crate::acl::{
     Acl, Authorization, Mode, Operation, PatternType, Permission, Policy, Principal, RegisteredAuthorization,
     ResourceType,

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::super::{CopiedSettings, MirrorRecord};
+use super::Record;
 use super::fields::Invalid;
 use super::values::{bytes, topic};
-use super::Record;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct CopiedSettingsFields {

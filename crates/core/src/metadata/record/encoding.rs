@@ -4,11 +4,11 @@
 //! from the others'. One record has one encoding, so equal states have equal bytes.
 
 use bytes::Bytes;
-use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 use prost::Message;
+use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
-use super::fields::{self, Invalid};
 use super::Record;
+use super::fields::{self, Invalid};
 
 /// The format of entries of the metadata log. Format 1 held commands, which were validated when they were applied.
 const FORMAT: u16 = 2;

@@ -21,8 +21,8 @@ use super::reach_fields::TierReachFields;
 use super::tier_fields::{DeletedTierFields, TierFields, TierOwnerFields, TierPurgeFields, TierStoreFields};
 use super::user_fields::{CredentialCountFields, CredentialFields, RemoveCredentialFields};
 use super::values::{
-    ascending, bytes, endpoint, endpoint_fields, endpoints, epoch, listener_fields, number, topic, uuid,
-    uuids, uuids_as_bytes, EndpointFields, ListenerFields,
+    EndpointFields, ListenerFields, ascending, bytes, endpoint, endpoint_fields, endpoints, epoch,
+    listener_fields, number, topic, uuid, uuids, uuids_as_bytes,
 };
 use super::{ConfigResource, Record, RecordError, RequestId};
 

@@ -4,10 +4,10 @@ use norn_protocol::types::Offset;
 
 use super::super::mirror_notes::{Exclusions, NoteKind};
 use super::super::mirrors::{Mirror, MirrorOptions, MirrorRecord, MirrorStage, Mirrored};
+use super::Record;
 use super::acl_fields::AclFields;
 use super::fields::Invalid;
 use super::values::{bytes, topic, uuid};
-use super::Record;
 use crate::Millis;
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -4,9 +4,9 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::super::node_changes::{Balance, Departure, NodeChanges};
 use super::super::retention_defaults::RetentionDefaults;
+use super::Record;
 use super::fields::Invalid;
 use super::values::{bytes, topic};
-use super::Record;
 
 /// Each value is encoded as its index in this array.
 const DEPARTURES: [Departure; 3] = [Departure::Draining, Departure::Stopping, Departure::Removed];

@@ -3,9 +3,9 @@
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 
 use super::super::{Partition, PartitionEpoch, Reassignment};
+use super::Record;
 use super::fields::Invalid;
 use super::values::{ascending, bytes, epoch, topic, uuids, uuids_as_bytes};
-use super::Record;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct PartitionFields {

@@ -1,7 +1,7 @@
 //! The fields of the record about client quotas.
 
-use super::fields::Invalid;
 use super::Record;
+use super::fields::Invalid;
 use crate::quota::{Entity, Name, QuotaKind, Rate, Rates};
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -3,9 +3,9 @@
 use norn_protocol::types::{BrokerEpoch, NodeId};
 
 use super::super::reach::ReachReport;
+use super::Record;
 use super::fields::Invalid;
 use super::values::uuid;
-use super::Record;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct TierReachFields {

@@ -3,9 +3,9 @@
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
 
 use super::super::tiers::{Tier, TierOwner, TierStore};
+use super::Record;
 use super::fields::Invalid;
 use super::values::{bytes, topic, uuid};
-use super::Record;
 use crate::tier::{FencingToken, ObjectId, OwnerEpoch, Span};
 
 #[derive(Clone, PartialEq, prost::Message)]

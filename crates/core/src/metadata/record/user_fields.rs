@@ -1,8 +1,8 @@
 //! The fields of the records about users.
 
 use super::super::users::{CredentialId, ScramCredential, ScramMechanism};
-use super::fields::Invalid;
 use super::Record;
+use super::fields::Invalid;
 
 #[derive(Clone, PartialEq, prost::Message)]
 #[prost(skip_debug)]

@@ -3,9 +3,9 @@
 use norn_protocol::types::Offset;
 
 use super::*;
+use crate::Millis;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
 use crate::tier::{FencingToken, ObjectId, Span};
-use crate::Millis;
 
 /// For a state with the topics 1 and 2, of which the first has two partitions.
 pub(super) fn tiers_and_mirrors() -> Batch {

@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::produce::TopicRef;
 
-use super::rejections::{is_sequenced, Gap};
+use super::rejections::{Gap, is_sequenced};
 
 /// The maximum number of sequence gaps that one connection remembers.
 const GAPS_MAX: usize = 4096;

@@ -4,9 +4,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{ProducerEpoch, ProducerId, Sequence};
-use norn_protocol::ErrorCode;
 
 use super::Predecessor;
 use crate::producer::error::ProduceError;
@@ -170,10 +170,11 @@ impl Rejections {
         batch: &BatchHeader,
         mut error: ProduceError,
     ) -> ProduceError {
-        if let (ProduceError::OutOfOrder, Some(earlier)) = (error, self.latest.get(&batch.producer_id)) {
-            if earlier.gap.precedes(batch) && !earlier.gap.is_closed(table, batch.producer_id) {
-                error = earlier.error;
-            }
+        if let (ProduceError::OutOfOrder, Some(earlier)) = (error, self.latest.get(&batch.producer_id))
+            && earlier.gap.precedes(batch)
+            && !earlier.gap.is_closed(table, batch.producer_id)
+        {
+            error = earlier.error;
         }
         self.add(table, batch, error);
         error

@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use norn_protocol::ErrorCode;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::produce::TopicRef;
-use norn_protocol::ErrorCode;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::rejections::PRODUCERS_MAX;
 use super::{Gaps, Predecessor, Rejections};
-use crate::producer::tests::{append, batch, NOW};
+use crate::producer::tests::{NOW, append, batch};
 use crate::producer::{ProduceError, ProducerTable, Verdict};
 
 #[allow(clippy::disallowed_methods, reason = "some instant to count from")]

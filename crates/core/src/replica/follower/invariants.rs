@@ -1,6 +1,6 @@
 //! Invariants of a follower after each step. Production builds do not check them.
 
-use super::{acknowledged_offset, response_to_open, AckedOffsets, Follower, Stage};
+use super::{AckedOffsets, Follower, Stage, acknowledged_offset, response_to_open};
 use crate::replica::shared::Shared;
 
 impl Follower {

@@ -104,13 +104,13 @@ impl Check {
             match self.committed.get(offset as usize) {
                 Some(known) if *known == record => {}
                 Some(_) => {
-                    return Err(format!("committed-prefix: node {node} shows another record at {offset}"))
+                    return Err(format!("committed-prefix: node {node} shows another record at {offset}"));
                 }
                 None if offset == self.committed.len() as i64 => self.committed.push(record),
                 None => {
                     return Err(format!(
                         "committed-prefix: node {node} shows {offset} before its leader does"
-                    ))
+                    ));
                 }
             }
         }

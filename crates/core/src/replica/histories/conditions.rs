@@ -32,10 +32,10 @@ impl World {
     /// Now and then changes one condition of one node.
     pub fn maybe_change_conditions(&mut self) -> Result<(), String> {
         // Few histories have a repair, and a crash soon ends it. So it continues however seldom the other conditions change.
-        if let Some(at) = self.nodes.iter().position(|node| node.conditions.repairing.is_some()) {
-            if self.dice.one_in(20) {
-                return self.continue_repair(at);
-            }
+        if let Some(at) = self.nodes.iter().position(|node| node.conditions.repairing.is_some())
+            && self.dice.one_in(20)
+        {
+            return self.continue_repair(at);
         }
         if !self.dice.one_in(self.conditions_one_in) {
             return Ok(());

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use norn_protocol::types::{LeaderEpoch, Offset};
 
-use super::dice::{mix, Dice};
+use super::dice::{Dice, mix};
 use crate::replica::{Cleaned, EpochStart, Event, OpenedLog};
 
 /// A record. `chain` follows from it and all records before it, so that two logs that have one record in common are equal up

@@ -51,7 +51,9 @@ fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history(
         };
         if let Some(failure) = failure {
             let trace = world.trace.join("\n");
-            panic!("history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1 NORN_TRACE=1");
+            panic!(
+                "history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1 NORN_TRACE=1"
+            );
         }
         totals.add(&world.totals);
     }

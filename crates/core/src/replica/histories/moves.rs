@@ -20,7 +20,7 @@ impl World {
         let count = 1 + self.dice.index(nodes.len());
         let target: Vec<NodeId> =
             (0..count).map(|_| nodes.swap_remove(self.dice.index(nodes.len()))).collect();
-        let target = Some(target).filter(|_| !self.dice.one_in(4));
+        let target = (!self.dice.one_in(4)).then_some(target);
         self.note(|_| format!("the partition is to move to {target:?}"));
         let (topic, partition) = Cluster::topic();
         let moves = vec![PartitionMove { topic, partition, target }];

@@ -6,7 +6,7 @@ use super::cluster::Cluster;
 use super::node::Node;
 use super::world::World;
 use crate::controller::{Request, Response};
-use crate::metadata::{FlushMode, PartitionEpoch, KNOWN_MEMBER};
+use crate::metadata::{FlushMode, KNOWN_MEMBER, PartitionEpoch};
 use crate::replica::{AlterOutcome, Event, LogStatus, ResignOutcome};
 
 /// A request on its way.

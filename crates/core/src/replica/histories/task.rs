@@ -40,11 +40,7 @@ impl World {
                 events.push_back(Event::FlushStarted);
             }
         }
-        if self.dice.one_in(16) {
-            self.check_complete(at)
-        } else {
-            Ok(())
-        }
+        if self.dice.one_in(16) { self.check_complete(at) } else { Ok(()) }
     }
 
     /// A replica has done all that follows from what it knows: nobody waits for the next event.
@@ -122,7 +118,7 @@ impl World {
                 events.push_back(Event::LogStartMoved { start });
             }
             Action::TakeOffline(reason) => {
-                return Err(format!("committed-prefix: node {}: {reason}", node.id))
+                return Err(format!("committed-prefix: node {}: {reason}", node.id));
             }
             Action::Send { to, message } => self.post(at, (to.0 - 1) as usize, message)?,
             Action::AlterPartition { request: number, leader_epoch, partition_epoch, isr } => {

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use super::{Progress, State, APPENDS_MAX};
+use super::{APPENDS_MAX, Progress, State};
 use crate::replica::shared::Shared;
 
 impl Progress {

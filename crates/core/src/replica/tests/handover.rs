@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use super::super::{Handover, Service, StuckFollowers, STUCK_AFTER};
+use super::super::{Handover, STUCK_AFTER, Service, StuckFollowers};
 use super::*;
 
 /// Node 1 leads, and has acknowledged 10 records that no follower has.

@@ -18,14 +18,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use norn_protocol::ErrorCode;
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::{
     Acks, Action, AlterOutcome, Body, DiskReport, EpochEnd, Event, LogStatus, Message, OpenId, OpenedLog,
     Replica, Settings, Slot,
 };
-use crate::metadata::{FlushMode, Partition, PartitionEpoch, KNOWN_MEMBER};
+use crate::metadata::{FlushMode, KNOWN_MEMBER, Partition, PartitionEpoch};
 
 const ME: NodeId = NodeId(1);
 

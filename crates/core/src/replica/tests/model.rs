@@ -58,11 +58,7 @@ struct Model {
 
 impl Model {
     fn durable(&self) -> i64 {
-        if self.settings.flush_mode == FlushMode::Sync {
-            self.flushed
-        } else {
-            self.end
-        }
+        if self.settings.flush_mode == FlushMode::Sync { self.flushed } else { self.end }
     }
 
     fn leads(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::Instant;
 use norn_protocol::types::Offset;
 
 use super::{
-    count, together_max, AcquireRequest, Acquisition, GroupSettings, Holder, Runs, SharePartition, Span,
+    AcquireRequest, Acquisition, GroupSettings, Holder, Runs, SharePartition, Span, count, together_max,
 };
 
 /// Longer lists of runs are not checked as a whole.

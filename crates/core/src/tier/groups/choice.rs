@@ -10,7 +10,7 @@ use std::{
 
 use norn_protocol::types::{Offset, PartitionIndex, TopicId};
 
-use super::snapshot::{has_reached, Ends, OffsetSnapshot, StoredOffset};
+use super::snapshot::{Ends, OffsetSnapshot, StoredOffset, has_reached};
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {

@@ -12,7 +12,7 @@ use std::{
 
 use norn_protocol::types::TopicId;
 
-use super::snapshot::{has_reached, Ends, OffsetSnapshot, SnapshotName};
+use super::snapshot::{Ends, OffsetSnapshot, SnapshotName, has_reached};
 
 /// The maximum number of snapshots between the anchors. If uploads lag further, the history gets coarser.
 pub(super) const BETWEEN_MAX: usize = 24;

@@ -11,4 +11,4 @@ mod tests;
 
 pub use choice::Choice;
 pub use history::History;
-pub use snapshot::{groups_folder, Ends, OffsetSnapshot, SnapshotName, StoredOffset, SNAPSHOT_BYTES_MAX};
+pub use snapshot::{Ends, OffsetSnapshot, SNAPSHOT_BYTES_MAX, SnapshotName, StoredOffset, groups_folder};

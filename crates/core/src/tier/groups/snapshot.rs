@@ -10,7 +10,7 @@ use crate::{
     group::Committed,
     tier::{
         cluster_folder,
-        envelope::{get_list, get_text, open, put_list, put_text, require, seal, FormatError},
+        envelope::{FormatError, get_list, get_text, open, put_list, put_text, require, seal},
     },
 };
 

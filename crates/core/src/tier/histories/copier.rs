@@ -11,8 +11,8 @@ use super::{
 use crate::{
     metadata::{ConfigMap, Tier},
     tier::{
-        fork_id, Adoption, Amendments, Comparison, Delay, Description, Dropped, EpochStart, Manifest,
-        ObjectEntry, ObjectId, Prefix, Revision, TierChange, Uploads,
+        Adoption, Amendments, Comparison, Delay, Description, Dropped, EpochStart, Manifest, ObjectEntry,
+        ObjectId, Prefix, Revision, TierChange, Uploads, fork_id,
     },
 };
 

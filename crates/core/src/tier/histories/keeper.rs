@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, time::Instant};
 
 use super::{
     metadata::Metadata,
-    store::{Access, Object, Store, INTERVAL},
+    store::{Access, INTERVAL, Object, Store},
 };
 use crate::{
     controller::TierRequest,
     tier::{
-        marker_name, taken_name, Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing, OwnerStep,
-        OwnerWatch, CONFIRMED_INTERVALS,
+        CONFIRMED_INTERVALS, Lease, LeaseState, OwnerEpoch, OwnerFacts, OwnerListing, OwnerStep, OwnerWatch,
+        marker_name, taken_name,
     },
 };
 

@@ -11,10 +11,10 @@ use crate::{
         Registration, Request, SessionEvent, TierRequest,
     },
     metadata::{
-        Batch, ConfigMap, Endpoint, FeatureLevel, State, Tier, TierStore, Topic, TIERED_SETTING,
-        TOPIC_CONFIGS,
+        Batch, ConfigMap, Endpoint, FeatureLevel, State, TIERED_SETTING, TOPIC_CONFIGS, Tier, TierStore,
+        Topic,
     },
-    tier::{store_folder, OwnerEpoch, Prefix, TierChange, TierCommit},
+    tier::{OwnerEpoch, Prefix, TierChange, TierCommit, store_folder},
 };
 
 const NODE: NodeId = NodeId(1);

@@ -9,7 +9,7 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::{
     replica::histories::dice::Dice,
-    tier::{newest_manifest, Manifest, ObjectEntry, ObjectId, Prefix},
+    tier::{Manifest, ObjectEntry, ObjectId, Prefix, newest_manifest},
 };
 
 /// The time between two checks of the store.

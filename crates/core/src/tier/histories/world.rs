@@ -7,13 +7,13 @@ use super::{
     copier::find,
     metadata::Metadata,
     site::{Disk, Process, Site, Trims},
-    store::{Access, Store, INTERVAL},
+    store::{Access, INTERVAL, Store},
 };
 use crate::{
     metadata::Tier,
     tier::{
-        closed_name, marker_name, reopened_name, taken_name, LeaseState, Prefix, CONFIRMED_INTERVALS,
-        SILENT_CHECKS,
+        CONFIRMED_INTERVALS, LeaseState, Prefix, SILENT_CHECKS, closed_name, marker_name, reopened_name,
+        taken_name,
     },
 };
 

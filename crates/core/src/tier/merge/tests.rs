@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use norn_protocol::{
-    batch::{build_batch, empty_batch, BatchOptions, Record},
+    batch::{BatchOptions, Record, build_batch, empty_batch},
     types::{LeaderEpoch, ProducerEpoch, ProducerId, TopicId},
 };
 use proptest::{prelude::*, sample::Index};

@@ -1,6 +1,6 @@
 //! Invariants of a merge plan: it has each merge that is clearly due, and no needless one. Only debug builds check them.
 
-use super::{bytes_of, MergeLimits, GROWTH, SOURCES_MAX, SOURCES_MIN};
+use super::{GROWTH, MergeLimits, SOURCES_MAX, SOURCES_MIN, bytes_of};
 use crate::metadata::Tier;
 use crate::tier::{Manifest, ObjectEntry, ObjectId};
 

@@ -13,7 +13,7 @@ use uuid::Uuid;
 use crate::tier::{
     api::Source,
     cluster_folder,
-    envelope::{get_list, get_offset, get_text, open, put_list, put_text, require, seal, FormatError},
+    envelope::{FormatError, get_list, get_offset, get_text, open, put_list, put_text, require, seal},
 };
 
 const TAKEN_MAGIC: &[u8; 4] = b"NRNT";

@@ -9,5 +9,5 @@ mod tests;
 mod unlisted;
 
 pub use manifests::{LateTakeOver, Revival};
-pub use marks::{offsets_markers_folder, unfinished_name, OffsetsMarker, Taken, OFFSETS_MARKER_LIFETIME_MS};
+pub use marks::{OFFSETS_MARKER_LIFETIME_MS, OffsetsMarker, Taken, offsets_markers_folder, unfinished_name};
 pub use settings::TopicScan;

@@ -11,12 +11,12 @@ use uuid::Uuid;
 
 use crate::{
     metadata::{
-        check_tier_change, ConfigError, ConfigLayers, ConfigMap, TierConfig, TopicConfig, TIERED_SETTING,
-        TOPIC_CONFIGS,
+        ConfigError, ConfigLayers, ConfigMap, TIERED_SETTING, TOPIC_CONFIGS, TierConfig, TopicConfig,
+        check_tier_change,
     },
     tier::{
-        api::{Restore, Source},
         Manifest, Retention, Span, StoredTopic,
+        api::{Restore, Source},
     },
 };
 

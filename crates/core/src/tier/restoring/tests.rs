@@ -10,8 +10,8 @@ use super::*;
 use crate::{
     metadata::{ConfigLayers, ConfigMap, TIERED_SETTING},
     tier::{
-        api::{Restore, Source},
         DropCause, Dropped, Manifest, ObjectEntry, ObjectId, Prefix,
+        api::{Restore, Source},
     },
 };
 

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::Offset;
 
-use super::{Entry, Work, ABORT_PAUSE, EXPIRY_PAUSE, WAITING_MAX};
+use super::{ABORT_PAUSE, EXPIRY_PAUSE, Entry, WAITING_MAX, Work};
 use crate::txn::{Action, Note, State, TxnConfig};
 
 /// The facts about an entry before a step that the checks compare.

@@ -8,7 +8,7 @@ use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, Produc
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
+use super::rig::{EXPIRATION, Rig, TIMEOUT, partition};
 use crate::group::Slot;
 use crate::txn::state::LAST_EPOCH;
 use crate::txn::{Marker, Producer, Request, TopicPartition, TxnReply};

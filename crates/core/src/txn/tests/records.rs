@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use norn_protocol::types::{PartitionIndex, ProducerEpoch, ProducerId};
 
+use crate::Millis;
 use crate::group::RecordError;
 use crate::txn::{Producer, Record, State, Transaction};
-use crate::Millis;
 
 const KEY: &str = "000000027478";
 const PREPARED_0: &str = "000000000000000000077fff0000ea600200000002000161000000020000000000000003000162000000010000000100000000000007d0\

@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 
+use crate::Millis;
 use crate::group::{AppendToken, Slot};
 use crate::txn::{
     Action, Coordinator, Event, Loader, Marker, Record, Request, Response, TopicPartition, Transaction,
     TxnConfig,
 };
-use crate::Millis;
 
 pub const ID: &str = "id";
 pub const TIMEOUT: Duration = Duration::from_secs(10);

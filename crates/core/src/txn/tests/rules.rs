@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use norn_protocol::types::{ErrorCode, ProducerEpoch, ProducerId};
 
-use super::rig::{partition, Rig, EXPIRATION, TIMEOUT};
+use super::rig::{EXPIRATION, Rig, TIMEOUT, partition};
 use crate::group::Slot;
-use crate::txn::entry::{COMPLETION_LINGER, WAITING_MAX, WAIT_MAX};
+use crate::txn::entry::{COMPLETION_LINGER, WAIT_MAX, WAITING_MAX};
 use crate::txn::state::LAST_EPOCH;
 use crate::txn::{Event, Producer, Request, State, TxnCoordinatorState, TxnReply};
 

@@ -23,14 +23,14 @@ mod tests;
 
 use std::future::Future;
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use tokio::sync::Notify;
 
 use self::table::{FailedSync, Id, Table};
-use super::descriptor::{untrusted, Descriptor, Opener};
 use super::Open;
+use super::descriptor::{Descriptor, Opener, untrusted};
 use crate::budget::Budget;
 use crate::sync::{Mutex, MutexGuard};
 use crate::{descriptors, task};

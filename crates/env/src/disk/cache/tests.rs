@@ -1,6 +1,6 @@
 use std::path::Path;
 
-use futures::{future::join_all, FutureExt};
+use futures::{FutureExt, future::join_all};
 
 use crate::clock::{self, Duration};
 use crate::disk::{CacheSize, Disk, File, Open};

@@ -60,7 +60,7 @@ async fn assert_reads_block(file: &File, len: u64) {
 
 /// Drops the clean pages from `pos` on from the page cache.
 fn evict(file: &File, pos: u64) {
-    use nix::fcntl::{posix_fadvise, PosixFadviseAdvice::POSIX_FADV_DONTNEED};
+    use nix::fcntl::{PosixFadviseAdvice::POSIX_FADV_DONTNEED, posix_fadvise};
     let is_evicted = (0..1000).any(|_| {
         posix_fadvise(file.fd(), pos as i64, 0, POSIX_FADV_DONTNEED).unwrap();
         // The kernel skips pages that are busy.

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::crash::{self, Loss};
-use super::image::{is_preallocation, Image, PAGE, ZEROS};
+use super::image::{Image, PAGE, ZEROS, is_preallocation};
 use super::inspection::ChangeKind;
 use crate::sim::Stream;
 
@@ -124,11 +124,7 @@ impl Content {
     }
 
     pub(super) fn kind_of_write(&self, pos: u64) -> ChangeKind {
-        if pos == self.cache.len() {
-            ChangeKind::Append
-        } else {
-            ChangeKind::Overwrite
-        }
+        if pos == self.cache.len() { ChangeKind::Append } else { ChangeKind::Overwrite }
     }
 
     /// Notes the time of the next change.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::Change;
 use super::directory::{Dir, DirChange};
-use super::image::{sectors, Image, SECTOR};
+use super::image::{Image, SECTOR, sectors};
 use super::tree::{Ino, Place};
 use crate::sim::Stream;
 

@@ -360,7 +360,7 @@ mod tests {
     use super::*;
     use crate::clock::sleep;
     use crate::disk::{Disk, Open};
-    use crate::sim::{node, simulate, trace, Options};
+    use crate::sim::{Options, node, simulate, trace};
 
     async fn write_x(disk: Disk, byte: u8) -> Result<(), Option<i32>> {
         let file = disk.open_file("x", Open::Create).await.unwrap();

@@ -42,11 +42,7 @@ impl Latency {
             DiskOp::Meta => &self.meta,
         };
         let time = rng.duration(range.clone());
-        if rng.chance(self.slow) {
-            time * Self::SLOW
-        } else {
-            time
-        }
+        if rng.chance(self.slow) { time * Self::SLOW } else { time }
     }
 }
 

@@ -5,21 +5,21 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
+use super::DiskSim;
 use super::content::Content;
 use super::faults::DiskOp;
 use super::inspection::ChangeKind;
-use super::node::{length, prefix, Node};
+use super::node::{Node, length, prefix};
 use super::submit::{Effect, Process, Underway};
 use super::trap::DiskCall;
 use super::tree::EntryKind;
-use super::tree::{errno, Ino};
-use super::DiskSim;
+use super::tree::{Ino, errno};
 use crate::disk::pending_reads::PendingReads;
 use crate::disk::{DirEntry, Open, Space};
 use crate::sim::node as nodes;
@@ -328,7 +328,7 @@ impl File {
         &self,
         pos: u64,
         bufs: Vec<Bytes>,
-    ) -> io::Result<impl Future<Output = io::Result<()>>> {
+    ) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
         self.write_with_others(pos, bufs).await?;
         let file = self.clone();
         let sync = crate::task::spawn("disk: early sync", async move { file.sync_data().await });
@@ -437,11 +437,11 @@ impl File {
     }
 
     /// Builds an operation on the file's content. If an error is injected, the operation fails without any effect.
-    fn on_content<T: Send + 'static>(
+    fn on_content<T: Send + 'static, U: FnOnce(&mut Content) -> T + Send + 'static>(
         &self,
         ino: Ino,
-        f: impl FnOnce(&mut Content) -> T + Send + 'static,
-    ) -> impl Effect<T> {
+        f: U,
+    ) -> impl Effect<T> + use<T, U> {
         let root = self.0.root.clone();
         move |node: &mut Node, failure: Option<i32>| match failure {
             Some(code) => {

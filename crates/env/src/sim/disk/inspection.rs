@@ -7,7 +7,7 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::directory::DirChange;
-use super::tree::{join, Ino, Tree};
+use super::tree::{Ino, Tree, join};
 
 /// How a name or the content of a file changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,7 +125,7 @@ mod tests {
 
     use super::*;
     use crate::disk::{Disk, Open};
-    use crate::sim::{node, simulate, DiskCtl, Options};
+    use crate::sim::{DiskCtl, Options, node, simulate};
 
     fn look<T>(at: impl FnOnce(DiskView<'_>) -> T) -> T {
         DiskCtl::current().inspect(node::current(), "/data", at).unwrap()

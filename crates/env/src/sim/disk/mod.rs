@@ -34,11 +34,11 @@ pub use inspection::{ChangeKind, DiskStep, DiskView, Interruptions, Unsynced};
 pub use node::DiskStats;
 pub use throttle::Throughput;
 use tokio::sync::Notify;
-pub use trap::{next_call, DiskCall};
+pub use trap::{DiskCall, next_call};
 pub use unsynced::NameChange;
 
 use self::node::Node;
-use super::{world, World};
+use super::{World, world};
 use crate::sync::{Mutex, MutexGuard};
 
 /// The disks of all nodes of a world.

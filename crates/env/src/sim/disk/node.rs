@@ -18,7 +18,7 @@ use super::trap::Trap;
 use super::tree::{Ino, Tree};
 use super::unsynced::NameChange;
 use crate::disk::Space;
-use crate::sim::trace::{digest, Event};
+use crate::sim::trace::{Event, digest};
 use crate::sim::{Stream, World};
 
 /// The statistics of a node's disks.

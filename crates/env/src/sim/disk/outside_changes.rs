@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::handle::{Disk, File};
-use crate::disk::{name_check, PageCacheId};
+use crate::disk::{PageCacheId, name_check};
 
 impl Disk {
     pub(crate) fn page_cache_id(&self) -> PageCacheId {

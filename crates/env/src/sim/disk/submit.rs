@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use madsim::runtime::Handle;
 
+use super::DiskSim;
 use super::faults::DiskOp;
 use super::node::Node;
-use super::tree::{errno, Ino};
-use super::DiskSim;
+use super::tree::{Ino, errno};
 use crate::clock::sleep_until;
 use crate::sim::node;
 use crate::sim::recording::{DiskEnd, Recorded};
@@ -45,11 +45,7 @@ impl Process {
     /// Performs `f` at once, without any latency. Fails if the process is dead.
     pub(super) fn with<T>(&self, f: impl FnOnce(&mut Node) -> io::Result<T>) -> io::Result<T> {
         self.sim.with(self.node, |node| {
-            if node.incarnation == self.incarnation {
-                f(node)
-            } else {
-                Err(errno(libc::ESTALE))
-            }
+            if node.incarnation == self.incarnation { f(node) } else { Err(errno(libc::ESTALE)) }
         })
     }
 

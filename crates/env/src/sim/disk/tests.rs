@@ -16,7 +16,7 @@ use madsim::task::NodeId;
 use super::{DiskCtl, DiskOp, Failure, Latency};
 use crate::clock::{now, sleep};
 use crate::disk::{DirLock, Disk, File, Open, Space};
-use crate::sim::{install, node, trace, Options};
+use crate::sim::{Options, install, node, trace};
 
 const ROOT: &str = "/data";
 

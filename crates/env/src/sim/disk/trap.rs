@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use super::submit::Process;
 use super::DiskSim;
+use super::submit::Process;
 
 /// How long a trapped operation is held back, so that the fault comes before its effect.
 const HELD_FOR: Duration = Duration::from_millis(1);
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
     use crate::disk::{Disk, Open};
     use crate::sim::disk::{DiskOp, Failure};
-    use crate::sim::{node, simulate, DiskCtl, Options};
+    use crate::sim::{DiskCtl, Options, node, simulate};
 
     #[test]
     fn a_fault_that_begins_at_a_trapped_call_affects_that_call() {

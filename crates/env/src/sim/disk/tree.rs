@@ -59,11 +59,7 @@ pub(super) fn errno(code: i32) -> io::Error {
 
 /// The path of a name in a directory, of which `""` is the root.
 pub(super) fn join(dir: &str, name: &str) -> String {
-    if dir.is_empty() {
-        name.to_owned()
-    } else {
-        [dir, "/", name].concat()
-    }
+    if dir.is_empty() { name.to_owned() } else { [dir, "/", name].concat() }
 }
 
 impl Tree {
@@ -159,11 +155,7 @@ impl Tree {
                 }
             };
         }
-        if self.dirs.contains_key(&dir) {
-            Ok(())
-        } else {
-            Err(errno(libc::EEXIST))
-        }
+        if self.dirs.contains_key(&dir) { Ok(()) } else { Err(errno(libc::EEXIST)) }
     }
 
     pub(super) fn list(&self, dir: &str) -> io::Result<Vec<DirEntry>> {

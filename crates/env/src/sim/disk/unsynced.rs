@@ -88,7 +88,7 @@ mod tests {
     use std::path::Path;
 
     use crate::disk::{Disk, Open};
-    use crate::sim::{node, simulate, DiskCtl, Options};
+    use crate::sim::{DiskCtl, Options, node, simulate};
 
     #[test]
     fn each_change_of_a_name_is_shown_until_its_own_directory_is_synced() {

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use super::Stream;
 use super::conn::{Conn, End, Pipe};
 use super::state::State;
-use super::Stream;
 
 /// Ports that the kernel gives out (Linux's default range).
 const PORT_FIRST: u16 = 32_768;

@@ -5,9 +5,9 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::state::State;
 use super::NetConfig;
-use crate::sim::world::{world, World};
+use super::state::State;
+use crate::sim::world::{World, world};
 
 /// The statistics of the network.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

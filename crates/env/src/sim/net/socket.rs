@@ -18,7 +18,7 @@ use crate::clock;
 use crate::descriptors::Share;
 use crate::disk;
 use crate::sim::node;
-use crate::sim::world::{world, World};
+use crate::sim::world::{World, world};
 
 /// Delay until a request to connect is repeated. It doubles each time (Linux: TCP_TIMEOUT_INIT).
 const SYN_RETRY: Duration = Duration::from_secs(1);
@@ -103,23 +103,23 @@ impl Stream {
         let local = net.with(|state| state.local_addr_for(src, addr))?;
         let mut retry = SYN_RETRY;
         loop {
-            if let Some(dst) = net.with(|state| state.host_at(src, addr.ip())) {
-                if let Some(delay) = net.with(|state| state.travel(src, dst)) {
-                    clock::sleep(delay).await;
-                    match net.with(|state| state.syn(src, local, dst, addr)) {
-                        Syn::Accepted(conn) => {
-                            let end = Endpoint { world: world.clone(), conn, side: 0 };
-                            answered(&world, src, dst, retry).await;
-                            return Ok(Self { end, local, peer: addr });
-                        }
-                        Syn::Refused => {
-                            if let Some(delay) = net.with(|state| state.travel(dst, src)) {
-                                clock::sleep(delay).await;
-                                return Err(io::ErrorKind::ConnectionRefused.into());
-                            }
-                        }
-                        Syn::Lost => {}
+            if let Some(dst) = net.with(|state| state.host_at(src, addr.ip()))
+                && let Some(delay) = net.with(|state| state.travel(src, dst))
+            {
+                clock::sleep(delay).await;
+                match net.with(|state| state.syn(src, local, dst, addr)) {
+                    Syn::Accepted(conn) => {
+                        let end = Endpoint { world: world.clone(), conn, side: 0 };
+                        answered(&world, src, dst, retry).await;
+                        return Ok(Self { end, local, peer: addr });
                     }
+                    Syn::Refused => {
+                        if let Some(delay) = net.with(|state| state.travel(dst, src)) {
+                            clock::sleep(delay).await;
+                            return Err(io::ErrorKind::ConnectionRefused.into());
+                        }
+                    }
+                    Syn::Lost => {}
                 }
             }
             clock::sleep(retry).await;

@@ -115,7 +115,7 @@ impl InFlight {
     }
 
     /// Describes the present operations, for the wait-for report.
-    pub fn description(&self) -> impl Fn() -> String {
+    pub fn description(&self) -> impl Fn() -> String + use<> {
         let syncs = self.syncs.len();
         let writes = self.journal.is_some();
         move || format!("group commit: {syncs} syncs, journal write: {writes}")
@@ -129,11 +129,7 @@ async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
 
 /// Writes to the journal, followed by an fdatasync if `synced`.
 async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: bool) -> io::Result<()> {
-    if synced {
-        file.write_and_sync(position, buffers).await
-    } else {
-        file.write_at(position, buffers).await
-    }
+    if synced { file.write_and_sync(position, buffers).await } else { file.write_at(position, buffers).await }
 }
 
 /// Frees or prepares the next file of the journal's ring.

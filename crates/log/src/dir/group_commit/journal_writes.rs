@@ -1,11 +1,11 @@
 //! Plans the journal's writes: copies of dirty ranges, and records of what was synced in place.
 
 use super::cost;
-use super::log_commit::{truncated_to, LogCommit};
+use super::log_commit::{LogCommit, truncated_to};
 use super::log_table::KnownLog;
 use super::planner::{Action, Planner};
 use super::queue::HighWatermark;
-use super::unrecorded::{record_bytes, Record};
+use super::unrecorded::{Record, record_bytes};
 use crate::dir::journal::entry::{Change, GroupCommitEncoder};
 use crate::dir::journal::ring::{PlannedWrite, SegmentKey};
 use crate::dir::log_state;

@@ -4,11 +4,11 @@
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submit};
+use crate::dir::JournalConfig;
 use crate::dir::inspect::read_ring_file;
 use crate::dir::journal::replay_plan::{self, FileOperation};
 use crate::dir::journal::ring::{BackgroundTask, Ring, SegmentKey};
 use crate::dir::log_state::LogStates;
-use crate::dir::JournalConfig;
 use crate::durability::{
     DirtyRange, EpochFuture, FileChange, FileChangeFuture, GroupCommit, LogKey, SyncError, SyncFuture,
     SyncRequest,

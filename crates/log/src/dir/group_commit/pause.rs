@@ -47,10 +47,10 @@ impl Pause {
             let until = now + (now - began_at).min(PAUSE_MAX);
             self.state = State::Paused { until, until_submitted: self.submitted_bytes + bytes };
         }
-        if let State::Paused { until, until_submitted } = self.state {
-            if until <= now || until_submitted <= self.submitted_bytes {
-                self.state = State::Ready;
-            }
+        if let State::Paused { until, until_submitted } = self.state
+            && (until <= now || until_submitted <= self.submitted_bytes)
+        {
+            self.state = State::Ready;
         }
     }
 

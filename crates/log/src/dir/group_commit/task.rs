@@ -16,10 +16,10 @@ use norn_env::watched_task::WatchedTask;
 use super::io::{self, InFlight};
 use super::planner::{Event, Planner};
 use super::queue::Queue;
+use crate::dir::JournalConfig;
 use crate::dir::clean_shutdown::CleanShutdown;
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
-use crate::dir::JournalConfig;
 use crate::durability::SyncError;
 
 /// How long epoch changes wait to be batched. Partitions whose leaders are elected together submit within this time.

@@ -3,9 +3,9 @@
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
+use crate::dir::JournalConfig;
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::{LogStates, RecoveryPoint};
-use crate::dir::JournalConfig;
 use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncFuture, SyncRequest};
 use norn_env::clock;
 use norn_env::disk::{Disk, File, Open};

@@ -7,8 +7,8 @@
 //! 0.1 would take a new kind for corruption. It is in `log-start-offset-checkpoint` instead.
 
 use crate::dir::log_state::{
-    self, get_epoch, get_name, get_recovery_point, put_epoch, put_name, put_recovery_point, LogStates,
-    RecoveryPoint,
+    self, LogStates, RecoveryPoint, get_epoch, get_name, get_recovery_point, put_epoch, put_name,
+    put_recovery_point,
 };
 use crate::durability::FileChange;
 use crate::epoch_cache::EpochStart;
@@ -106,7 +106,7 @@ impl GroupCommitEncoder {
     pub fn put(&mut self, log: &str, change: &Change) {
         let kind = match change {
             Change::Range { segment, position, bytes } => {
-                return self.put_range(log, *segment, *position, bytes)
+                return self.put_range(log, *segment, *position, bytes);
             }
             Change::Flushed(_) => FLUSHED,
             Change::File(FileChange::Created { .. }) => CREATED,

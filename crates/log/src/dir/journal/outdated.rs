@@ -21,7 +21,7 @@ use crate::dir::files::Files;
 use crate::dir::is_boot_noted;
 use crate::dir::log_state::{LogState, RecoveryPoint};
 use crate::error::none_if_missing;
-use crate::segment::{self, parse_name, SegmentName, LOG_SUFFIX};
+use crate::segment::{self, LOG_SUFFIX, SegmentName, parse_name};
 
 /// Removes from the plan what the segments contradict.
 ///

@@ -1,11 +1,11 @@
 //! Replays the journal at startup after a crash: reads its files, and writes their ranges into the segments.
 
+use super::JournalConfig;
 use super::entry::{self, JournalFrame, UnknownKind};
 use super::outdated;
 use super::replay_plan::{self, FileOperation, ReplayPlan};
 use super::ring::SegmentKey;
 use super::ring_files::{self, DIR};
-use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::error::none_if_missing;
@@ -174,7 +174,7 @@ impl JournalContent {
                             dir: files.dir(),
                             file: path.to_owned(),
                             kind,
-                        })
+                        });
                     }
                     None | Some(Err(_)) => self.corruptions.push(CorruptFrames {
                         file: path.to_owned(),
@@ -186,7 +186,7 @@ impl JournalContent {
             match scan.tail {
                 Tail::Clean | Tail::Torn => return Ok(()),
                 Tail::Newer { version } => {
-                    return Err(DirError::NewerJournal { dir: files.dir(), file: path.to_owned(), version })
+                    return Err(DirError::NewerJournal { dir: files.dir(), file: path.to_owned(), version });
                 }
                 Tail::Corrupt { next } => {
                     at = next;

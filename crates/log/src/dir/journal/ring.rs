@@ -8,8 +8,8 @@
 //!
 //! A checkpoint also contains the states of all logs, so the journal's files are enlarged when there are many logs.
 
-use super::entry;
 use super::JournalConfig;
+use super::entry;
 use crate::dir::key_map::KeyMap;
 use crate::dir::log_state::LogStates;
 use crate::durability::LogKey;

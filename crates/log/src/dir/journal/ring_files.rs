@@ -3,9 +3,9 @@
 //! All files exist before the first frame is written, and one that is not in use is empty. So startup can tell a lost file from
 //! an unused one.
 
+use super::JournalConfig;
 use super::entry;
 use super::ring::{Ring, SEQUENCES_UNSURE};
-use super::JournalConfig;
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::log_state::{LogState, LogStates};

@@ -7,17 +7,17 @@ use std::ops::ControlFlow;
 use norn_env::disk::{DirEntry, Disk, Open};
 use norn_protocol::types::Offset;
 
-use super::content::{replayed_len, Content};
+use super::content::{Content, replayed_len};
 use super::scan::{ScanItem, SegmentScan};
 use crate::checkpoint_file;
-use crate::cleaning::checkpoint::{CleanerCheckpoint, CLEANER_FILE};
+use crate::cleaning::checkpoint::{CLEANER_FILE, CleanerCheckpoint};
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
 use crate::dir::journal::replay_plan::{FileOperation, ReplayPlan};
 use crate::epoch_cache::EpochCache;
-use crate::partition::{is_unfinished, log_start, read_topic_id, EPOCHS_FILE, METADATA_FILE, START_FILE};
+use crate::partition::{EPOCHS_FILE, METADATA_FILE, START_FILE, is_unfinished, log_start, read_topic_id};
 use crate::segment::recovery_scan::CorruptRange;
-use crate::segment::{offset_bound, SegmentName, LOG_SUFFIX};
+use crate::segment::{LOG_SUFFIX, SegmentName, offset_bound};
 
 /// A log whose segments have not been read yet.
 pub struct StoredLog<'a> {

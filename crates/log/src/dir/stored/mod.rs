@@ -13,9 +13,9 @@ use norn_protocol::types::Offset;
 
 use super::error::DirError;
 use super::files::Files;
+use super::journal::JournalConfig;
 use super::journal::replay;
 use super::journal::replay_plan::ReplayPlan;
-use super::journal::JournalConfig;
 use super::meta_properties::{self, Meta};
 use super::{clean_shutdown, epochs_lost};
 use crate::format_version::META_FILE;

@@ -9,7 +9,7 @@ use norn_protocol::types::Offset;
 use super::content::Content;
 use crate::epoch_cache::EpochCache;
 use crate::segment::recovery_scan::CorruptRange;
-use crate::segment::validation::{next_resync_point, validate, Check, Validity};
+use crate::segment::validation::{Check, Validity, next_resync_point, validate};
 
 /// What a scan finds, in the order of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,7 @@
 //! Records without a timestamp, which are as old as the time since they were written.
 
 use norn_env::clock::{self, Duration};
-use norn_protocol::batch::{build_batch, BatchOptions};
+use norn_protocol::batch::{BatchOptions, build_batch};
 
 use super::*;
 

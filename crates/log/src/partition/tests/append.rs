@@ -3,7 +3,7 @@
 use super::*;
 use crate::durability::{FileChangeFuture, GroupCommit};
 use crate::partition::recent_ends::RECENT_ENDS_MAX;
-use norn_protocol::batch::{build_batch, BatchOptions};
+use norn_protocol::batch::{BatchOptions, build_batch};
 
 #[test]
 fn appended_records_are_readable_at_every_offset_and_size() {

@@ -96,11 +96,7 @@ async fn verdict(root: &Path, epochs: &[EpochStart]) -> Verdict {
                 assert_eq!(offsets_from(&log, 20, 3000).await, (20..60).collect::<Vec<_>>());
             }
             dir.close_log(log).await.unwrap();
-            if recovered.has_lost_records {
-                Verdict::Incomplete
-            } else {
-                Verdict::Whole
-            }
+            if recovered.has_lost_records { Verdict::Incomplete } else { Verdict::Whole }
         }
     };
     dir.close().await.unwrap();

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use norn_env::budget::Budget;
 use norn_env::disk::{Disk, File, Open};
-use norn_protocol::batch::{decode_records, Batch, Record};
+use norn_protocol::batch::{Batch, Record, decode_records};
 use norn_protocol::types::TopicId;
 
 use super::*;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use norn_core::{metadata::Image, mirror::incompatibility::IncompatibilityKind};
 use norn_env::clock::{self, Instant};
 
-use super::{round, Coverage, Findings, Supervisor, LASTING_WARNINGS_SHOWN};
+use super::{Coverage, Findings, LASTING_WARNINGS_SHOWN, Supervisor, round};
 
 /// A longer list of incompatibilities is not checked, since a report may lack some of them.
 const INCOMPATIBILITIES_MAX: usize = 64;

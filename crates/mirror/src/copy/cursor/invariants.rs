@@ -3,7 +3,7 @@
 use norn_env::clock::{self, Instant};
 use norn_protocol::types::Offset;
 
-use super::{Cursor, Progress, Stage, SLOW_PAUSE_MAX};
+use super::{Cursor, Progress, SLOW_PAUSE_MAX, Stage};
 
 impl Cursor {
     pub fn check_invariants(&self) {

@@ -1,8 +1,8 @@
 //! The golden bytes of handshakes and of Raft's messages. [`norn_golden`] explains how to add a sample.
 
 use norn_quorum::{
-    bootstrap::{HelloLog, Identity, ProtocolVersions},
     Address, Members, RaftMessage,
+    bootstrap::{HelloLog, Identity, ProtocolVersions},
 };
 
 use super::*;

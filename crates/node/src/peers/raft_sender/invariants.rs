@@ -9,7 +9,7 @@ use norn_protocol::types::NodeId;
 use norn_quorum::Member;
 use tokio::sync::watch;
 
-use super::{Confirmations, ConnectedPeer, PeerContext, Question, LONG_FRAME_BYTES};
+use super::{Confirmations, ConnectedPeer, LONG_FRAME_BYTES, PeerContext, Question};
 
 pub(super) fn check_connected(context: &PeerContext, peer: &ConnectedPeer<'_>) {
     let node = peer.member.node;

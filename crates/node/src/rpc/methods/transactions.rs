@@ -3,8 +3,8 @@
 use norn_core::txn::{Marker, TxnCoordinatorState, Verification};
 use norn_env::clock::Instant;
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId},
 };
 
 use super::topic_id;

@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use super::{Table, LARGE_REQUEST_BYTES_MAX};
+use super::{LARGE_REQUEST_BYTES_MAX, Table};
 
 /// Debug builds check a table of up to this number of connections after each change.
 const CHECKED_CONNECTIONS_MAX: usize = 32;

@@ -1,7 +1,7 @@
 //! Charges one request of a client with quotas, and keeps the throttle time for its response.
 
 use std::{
-    future::{poll_fn, Future},
+    future::{Future, poll_fn},
     pin::pin,
     sync::Arc,
 };
@@ -12,7 +12,7 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::{Mutex, MutexGuard};
-use norn_protocol::{request::RequestHead, ApiKey};
+use norn_protocol::{ApiKey, request::RequestHead};
 
 use super::{
     broker::Quotas,
@@ -69,11 +69,9 @@ impl Account {
         let account = Account(Arc::new(Inner { quotas, throttle, limits, key, version, dues }));
         let Inner { quotas, throttle, limits, .. } = &*account.0;
         let is_uncharged = key == ApiKey::Produce && paced.paid_at.is_none();
-        if is_uncharged {
-            if let Some(limit) = limits.get(QuotaKind::Produce) {
-                let (_, pause) = quotas.take_turn(throttle, limit, user, paced.len);
-                account.pause(QuotaKind::Produce, pause);
-            }
+        if is_uncharged && let Some(limit) = limits.get(QuotaKind::Produce) {
+            let (_, pause) = quotas.take_turn(throttle, limit, user, paced.len);
+            account.pause(QuotaKind::Produce, pause);
         }
         Some(account)
     }

@@ -14,7 +14,7 @@ use norn_env::{
     sync::{Mutex, MutexGuard},
     task::{self, Shutdown},
 };
-use norn_protocol::{produce, request::RequestHead, ApiKey};
+use norn_protocol::{ApiKey, produce, request::RequestHead};
 use tokio::sync::watch;
 
 use super::{

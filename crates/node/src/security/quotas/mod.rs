@@ -13,6 +13,6 @@ mod broker;
 mod metrics;
 mod throttle;
 
-pub use account::{mutate, Account};
-pub use broker::{is_acknowledged_produce, Quotas};
+pub use account::{Account, mutate};
+pub use broker::{Quotas, is_acknowledged_produce};
 pub use throttle::Throttle;

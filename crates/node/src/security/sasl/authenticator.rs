@@ -3,7 +3,7 @@
 use std::{future::Future, net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
-use futures::{stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, stream::FuturesUnordered};
 use norn_core::{acl::Principal, metadata::CredentialId};
 use norn_env::{
     clock::{self, Instant},
@@ -87,7 +87,7 @@ impl Authenticator {
     }
 
     /// Completes when a stored credential is deleted that the connection has used, including in a later re-authentication.
-    pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + 'static {
+    pub fn until_deleted(&self) -> impl Future<Output = ()> + Send + use<> {
         let credentials = self.credentials.subscribe();
         let listener = self.listener.clone();
         async move {

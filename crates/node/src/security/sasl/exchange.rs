@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use norn_config::{sasl::Mechanism, Secret};
+use norn_config::{Secret, sasl::Mechanism};
 use norn_core::metadata::{CredentialId, ScramCredential, ScramMechanism};
 
 use super::{
@@ -148,7 +148,7 @@ fn prove(
             return Outcome::Success(Identity { user, credential, valid_for: None }, signature.into_bytes());
         }
         (Err(ProofError::Malformed(what)), _) => {
-            return Outcome::Failure(Failure::malformed(Some(user), what))
+            return Outcome::Failure(Failure::malformed(Some(user), what));
         }
         (Err(ProofError::Wrong), Some(_)) => "wrong password",
         (_, None) => "the user has no credential of this mechanism",

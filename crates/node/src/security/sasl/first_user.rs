@@ -1,7 +1,7 @@
 //! Creates the user of `sasl.bootstrap.user`, which replaces Kafka's format step. The controller does so only in a cluster that
 //! has never had a credential, so every node may request it at every startup.
 
-use norn_config::{sasl, Config, Secret};
+use norn_config::{Config, Secret, sasl};
 use norn_core::{
     controller::{Request, Response, UserChange, UserRequest},
     metadata::{ScramCredential, ScramMechanism},

@@ -4,9 +4,9 @@
 use std::{collections::BTreeMap, future::Future, path::Path, sync::Arc, time::Duration};
 
 use norn_config::{
+    Config,
     sasl::{self, PlainUsers, SaslListener, SaslRules},
     security::oauth::Validator,
-    Config,
 };
 use norn_core::metadata::{CredentialId, Users};
 use norn_env::{
@@ -65,10 +65,8 @@ impl Logins {
                 sasl::listener(config.values(), &listener.name).expect("the settings are validated");
             let Some(mut settings) = settings else { continue };
             let needs_users = settings.rules.enabled("PLAIN").is_some() && settings.plain_users.is_none();
-            if needs_users {
-                if let Some(path) = file.as_deref() {
-                    settings.plain_users = read_users(path, &listener.name).await?;
-                }
+            if needs_users && let Some(path) = file.as_deref() {
+                settings.plain_users = read_users(path, &listener.name).await?;
             }
             listeners.insert(listener.name.clone(), settings);
         }
@@ -153,7 +151,7 @@ impl ListenerLogins {
     }
 
     /// Ends when this credential is deleted.
-    pub(super) fn until_deleted(&self, id: CredentialId) -> impl Future<Output = ()> + Send + 'static {
+    pub(super) fn until_deleted(&self, id: CredentialId) -> impl Future<Output = ()> + Send + use<> {
         let mut users = self.users.clone();
         async move {
             let deleted = users.wait_for(|users| users.is_deleted(&id));

@@ -72,8 +72,7 @@ impl LoginMetrics {
         ] {
             registry.register(format!("kafka_server_socketservermetrics_{name}"), help, family.clone());
         }
-        let help =
-            "Connections closed because their login or first request timed out, newer connections evicted \
+        let help = "Connections closed because their login or first request timed out, newer connections evicted \
              them, or their user or certificate became invalid";
         registry.register("norn_login_disconnects", help, self.disconnects.clone());
         registry.register(

@@ -3,10 +3,10 @@
 
 use std::num::NonZeroU32;
 
-use base64::{engine::general_purpose::STANDARD, Engine};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use norn_config::sasl::scram_hash;
 use norn_core::metadata::{ScramCredential, ScramMechanism};
-use norn_env::crypto::{equal, Hash};
+use norn_env::crypto::{Hash, equal};
 
 /// The longest message. The exchange keeps the first one, for a client that has not logged in.
 const MESSAGE_BYTES_MAX: usize = 4096;

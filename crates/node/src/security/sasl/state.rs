@@ -17,8 +17,9 @@ use kafka_protocol::{
 use norn_config::sasl::{Mechanism, SaslRules};
 use norn_core::metadata::CredentialId;
 use norn_protocol::{
+    ErrorCode,
     request::{RequestError, RequestHead},
-    response, ErrorCode,
+    response,
 };
 
 use super::exchange::{Check, Checked, Exchange, Failure, Identity, Outcome};

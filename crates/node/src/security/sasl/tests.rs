@@ -2,7 +2,7 @@
 
 use std::{num::NonZeroU32, sync::Arc, time::Duration};
 
-use base64::{engine::general_purpose::STANDARD, Engine};
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
@@ -17,7 +17,7 @@ use norn_env::crypto::Hash;
 use norn_protocol::client::{decode_response, encode_request};
 use proptest::prelude::*;
 
-use super::{scram, Check, Checked, Identity, Login, Step};
+use super::{Check, Checked, Identity, Login, Step, scram};
 
 /// The exchange of RFC 7677, whose user has the password "pencil".
 const SALT: &str = "W22ZaJ0SNY7soEsUEjb6gQ==";

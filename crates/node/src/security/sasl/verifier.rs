@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use base64::{engine::general_purpose::URL_SAFE_NO_PAD, Engine};
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use norn_config::{
+    Secret,
     sasl::{PlainUsers, SaslRules},
     security::oauth::Validator,
-    Secret,
 };
 use norn_core::metadata::{CredentialId, Image, ScramCredential, ScramMechanism};
 use norn_env::{
@@ -105,9 +105,9 @@ impl Verifier {
             Some(_) if matches > 0 && in_jaas.is_some() => Err(format!(
                 "the password is a stored one, but PLAIN uses that of the JAAS option user_{user}: change or remove the option"
             )),
-            Some(_) if matches > 0 && is_ambiguous => {
-                Err(format!("the user's SCRAM mechanisms have different passwords: run `norn user set {user}`"))
-            }
+            Some(_) if matches > 0 && is_ambiguous => Err(format!(
+                "the user's SCRAM mechanisms have different passwords: run `norn user set {user}`"
+            )),
             Some((id, _)) if matches > 0 => Ok(Identity { user, credential: Some(id), valid_for: None }),
             _ => Err("wrong password".to_owned()),
         }

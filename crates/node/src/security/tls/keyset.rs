@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use norn_config::{
-    security::keys::{self, date, Cause, Certificate, Content, Platform, StoreError},
     PeerRules, TlsSettings,
+    security::keys::{self, Cause, Certificate, Content, Platform, StoreError, date},
 };
 use norn_env::tls::{CertificateDer, ClientTls, Identity, ServerTls, TlsError, TlsOptions};
 use norn_env::{clock, files};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
-use prometheus_client::metrics::{counter::ConstCounter, gauge::ConstGauge, MetricType};
+use prometheus_client::metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge};
 
 use super::node::NodeTls;
 use super::reloading::ReloadingTls;

@@ -4,8 +4,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
-use futures::{future::BoxFuture, FutureExt};
-use norn_config::{security::keys::Certificate, Config, Listener, TlsSettings};
+use futures::{FutureExt, future::BoxFuture};
+use norn_config::{Config, Listener, TlsSettings, security::keys::Certificate};
 use norn_env::net::Stream;
 use norn_env::task::Tasks;
 use norn_env::tls;
@@ -117,10 +117,10 @@ impl NodeTls {
         });
 
         // A probe of the port closes its connection without a byte.
-        if let Err(error) = &accepted {
-            if error.kind() != io::ErrorKind::UnexpectedEof {
-                activity.failed(peer, error);
-            }
+        if let Err(error) = &accepted
+            && error.kind() != io::ErrorKind::UnexpectedEof
+        {
+            activity.failed(peer, error);
         }
         accepted
     }

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use norn_config::{security::keys::Certificate, Config, PeerRules};
+use norn_config::{Config, PeerRules, security::keys::Certificate};
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{self, ReadHalf, Stream, WriteHalf};
 use norn_env::tls::{self, HandshakeError};
@@ -99,11 +99,7 @@ impl PeerTransport {
         } else {
             self.activity.failed(format_args!("{host}:{port}"), &error);
         }
-        if is_optional {
-            Ok(Stream::connect_to(host, port, deadline).await?.split())
-        } else {
-            Err(error)
-        }
+        if is_optional { Ok(Stream::connect_to(host, port, deadline).await?.split()) } else { Err(error) }
     }
 
     /// Admits a connection that has begun with the bytes `first`, at least two. If those begin a handshake, it is completed, and the

@@ -8,8 +8,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use norn_config::{
-    security::keys::{date, Certificate, Platform},
     PeerRules, TlsSettings,
+    security::keys::{Certificate, Platform, date},
 };
 use norn_env::clock::{self, Duration};
 use norn_env::sync::{Mutex, MutexGuard};
@@ -135,7 +135,7 @@ impl ReloadingTls {
     pub fn until_refused(
         &self,
         chain: &[CertificateDer<'static>],
-    ) -> impl Future<Output = String> + Send + 'static {
+    ) -> impl Future<Output = String> + Send + use<> {
         let keys = self.clone();
         let chain = chain.to_vec();
         async move {

@@ -10,7 +10,7 @@ use norn_config::{Config, Layer, Source};
 use norn_env::clock::{self, Duration};
 use norn_env::net::Listener;
 use norn_env::testing::{remove_file, run, write_file};
-use rcgen::{date_time_ymd, BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
 
 use super::PeerTransport;
 use crate::error::BrokerError;

@@ -10,7 +10,9 @@ pub enum DataError {
     Unusable { path: PathBuf, source: io::Error },
     #[error("could not create {path:?} for temporary data: {source}. Set TMPDIR to a writable directory")]
     Scratch { path: PathBuf, source: io::Error },
-    #[error("log.dirs does not allow {0:?}, which has a comma, begins with a blank or is not UTF-8: choose another directory")]
+    #[error(
+        "log.dirs does not allow {0:?}, which has a comma, begins with a blank or is not UTF-8: choose another directory"
+    )]
     Name(PathBuf),
     #[error("another norn dev uses {0:?}: end it, or name another directory with --data")]
     InUse(PathBuf),

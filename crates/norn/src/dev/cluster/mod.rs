@@ -12,4 +12,4 @@ mod settings;
 pub(super) use data::{DataDir, DataError};
 pub(super) use launcher::Launcher;
 pub(super) use nodes::{NodeError, Nodes};
-pub(super) use settings::{check_settings, Addresses, SettingError};
+pub(super) use settings::{Addresses, SettingError, check_settings};

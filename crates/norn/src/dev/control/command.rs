@@ -2,8 +2,8 @@
 
 use std::io;
 
-use axum::body::{to_bytes, Body};
-use axum::http::{header, Request, Uri};
+use axum::body::{Body, to_bytes};
+use axum::http::{Request, Uri, header};
 use bytes::Bytes;
 use clap::Args;
 use futures::future::join;

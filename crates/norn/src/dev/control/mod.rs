@@ -6,8 +6,8 @@ mod routes;
 
 use std::sync::Arc;
 
-use axum::extract::Request;
 use axum::Router;
+use axum::extract::Request;
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
 use norn_env::clock::{self, Duration};
@@ -15,7 +15,7 @@ use norn_env::net::{Listener, Stream};
 use norn_env::task::Tasks;
 use tower_service::Service;
 
-pub use self::command::{request_fault, FaultArgs};
+pub use self::command::{FaultArgs, request_fault};
 use super::cluster::Nodes;
 use super::faults::SharedSchedule;
 use super::relay;

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
-use axum::body::{to_bytes, Body};
+use axum::Router;
+use axum::body::{Body, to_bytes};
 use axum::extract::rejection::PathRejection;
 use axum::extract::{Path, Request, State};
-use axum::http::{header, StatusCode, Uri};
+use axum::http::{StatusCode, Uri, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use axum::Router;
 use norn_env::clock::Duration;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
-use super::{guard, REQUEST_BYTES_MAX, WAIT_SECONDS_MAX};
+use super::{REQUEST_BYTES_MAX, WAIT_SECONDS_MAX, guard};
 use crate::dev::cluster::Nodes;
-use crate::dev::faults::{self, FaultId, Schedule, SharedSchedule, Spec, SpecError, FAULTS_MAX};
+use crate::dev::faults::{self, FAULTS_MAX, FaultId, Schedule, SharedSchedule, Spec, SpecError};
 use crate::dev::report::Reporter;
 
 const ROUTES: &str = "POST /faults, GET /faults, GET /faults/ID, DELETE /faults/ID, GET /cluster, GET /checkpoint or GET /report";
@@ -52,7 +52,9 @@ enum Refusal {
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Invalid(#[from] SpecError),
-    #[error("the query may have wait=SECONDS, a whole number up to {WAIT_SECONDS_MAX}, and until=struck or until=healed")]
+    #[error(
+        "the query may have wait=SECONDS, a whole number up to {WAIT_SECONDS_MAX}, and until=struck or until=healed"
+    )]
     Query,
     #[error("the cluster is ending, or has had its {FAULTS_MAX} faults: start another")]
     Closed,

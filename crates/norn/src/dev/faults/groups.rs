@@ -19,7 +19,7 @@ use norn_protocol::{ErrorCode, StrBytes};
 use super::fault::LastRecords;
 use super::injection::{Injection, POLL_INTERVAL};
 use super::{Api, FaultError, Kind, Member};
-use crate::client::{assignment, str_bytes, Client, ClientError};
+use crate::client::{Client, ClientError, assignment, str_bytes};
 use crate::dev::cluster::Nodes;
 
 /// How long a member may take to hear of a fault. By default, heartbeats are at most 5 s apart.

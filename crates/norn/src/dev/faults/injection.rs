@@ -4,7 +4,7 @@ use norn_env::clock::{self, Duration};
 use norn_env::select;
 use norn_env::task::Tasks;
 
-use super::{groups, leaders, processes, spacing, Fault, FaultError, Kind, SharedSchedule};
+use super::{Fault, FaultError, Kind, SharedSchedule, groups, leaders, processes, spacing};
 use crate::dev::cluster::Nodes;
 use crate::dev::process::app_tree;
 

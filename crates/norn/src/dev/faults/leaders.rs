@@ -13,7 +13,7 @@ use kafka_protocol::messages::{
 use norn_env::clock;
 
 use super::injection::Injection;
-use super::{FaultError, Kind, Spec, HEALING_TIMEOUT};
+use super::{FaultError, HEALING_TIMEOUT, Kind, Spec};
 use crate::client::ClientError;
 
 const REQUEST_TIMEOUT_MS: i32 = 15_000;

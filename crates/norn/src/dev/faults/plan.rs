@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use norn_env::seeded::Stream;
 
-use super::rotation::{in_rotation, Rotation};
+use super::rotation::{Rotation, in_rotation};
 use super::spec::{Api, Kind, Spec};
 
 const DRAWN: [(Kind, &[Api]); 14] = [

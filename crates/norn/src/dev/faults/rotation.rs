@@ -131,11 +131,11 @@ impl Rotation {
 
     /// Returns the fault for a newcomer, unless it may be the replacement of a failed producer.
     pub fn admit(&mut self, subject: &Subject) -> Option<Spec> {
-        if let Subject::Transactions { id, topic } = subject {
-            if self.failed_topics.contains(topic) {
-                self.add_replacement(id);
-                return None;
-            }
+        if let Subject::Transactions { id, topic } = subject
+            && self.failed_topics.contains(topic)
+        {
+            self.add_replacement(id);
+            return None;
         }
 
         self.subjects.push(subject.clone());

@@ -2,7 +2,7 @@
 
 use norn_env::clock::Duration;
 
-use super::fault::{Fault, FaultId, LastRecords, Moment, Origin, State, Verdict, ACKS_ALL};
+use super::fault::{ACKS_ALL, Fault, FaultId, LastRecords, Moment, Origin, State, Verdict};
 use super::members::{Member, Members};
 use super::observed_request::{Content, ObservedRequest};
 use super::plan::{self, Choice};

@@ -8,10 +8,10 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use tokio::sync::watch;
 
+use super::Fault;
 use super::fault::{Moment, Verdict};
 use super::observed_request::ObservedRequest;
 use super::schedule::Schedule;
-use super::Fault;
 
 /// When a fault became due, and when it healed or failed.
 #[derive(Clone, Copy)]

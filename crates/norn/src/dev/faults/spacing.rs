@@ -6,8 +6,8 @@
 
 use norn_env::clock::Duration;
 
-use super::injection::Injection;
 use super::HEALING_TIMEOUT;
+use super::injection::Injection;
 
 /// The time in which clients act on the responses that were delayed, before the leaders change again.
 const CATCH_UP_PERIOD: Duration = Duration::from_millis(250);

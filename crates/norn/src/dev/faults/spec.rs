@@ -79,11 +79,7 @@ impl Kind {
 
     /// The fault that a seed uses in the place of this one.
     pub fn fitted_to(self, node_count: usize) -> Kind {
-        if node_count < self.nodes_min() {
-            Kind::KillNode
-        } else {
-            self
-        }
+        if node_count < self.nodes_min() { Kind::KillNode } else { self }
     }
 
     /// The requests that suit the fault, with the default first. Empty if it needs no request, and suits all.

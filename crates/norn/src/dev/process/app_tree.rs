@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use norn_env::clock;
 
 use super::os::{self, Process};
-use super::{system, KILL_PAUSE, KILL_TIMEOUT};
+use super::{KILL_PAUSE, KILL_TIMEOUT, system};
 
 /// The ids of the tree's processes.
 pub fn pids(leader: i32) -> BTreeSet<i32> {

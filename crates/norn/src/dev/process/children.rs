@@ -11,10 +11,10 @@ use std::sync::Arc;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task::{self, Handle};
-use tokio::signal::unix::{signal, Signal, SignalKind};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
 
-use super::{os, system, KILL_PAUSE, KILL_TIMEOUT};
+use super::{KILL_PAUSE, KILL_TIMEOUT, os, system};
 
 /// The pause between two checks whether signalled processes have ended.
 const END_PAUSE: Duration = Duration::from_millis(50);

@@ -4,7 +4,7 @@ use std::io;
 
 use libc::{SIGINT, SIGTERM};
 use norn_env::clock::{self, Duration, Instant};
-use tokio::signal::unix::{signal, Signal, SignalKind};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Stands for Ctrl-C, which the terminal has sent to the command too.
 pub(super) const KEYBOARD: i32 = libc::SIGUSR1;

@@ -24,7 +24,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 pub(super) use children::{Child, Children};
-pub(super) use interrupts::{catch_orphaning, Interrupts};
+pub(super) use interrupts::{Interrupts, catch_orphaning};
 pub(super) use os::CAN_RESERVE_PORTS;
 pub(super) use supervisor::supervise;
 

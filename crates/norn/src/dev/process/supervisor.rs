@@ -7,12 +7,12 @@ use std::process::ExitStatus;
 
 use libc::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGTTOU};
 use nix::sys::signal::Signal;
-use nix::unistd::{fork, getpgrp, setpgid, ForkResult, Pid};
+use nix::unistd::{ForkResult, Pid, fork, getpgrp, setpgid};
 use norn_env::clock;
 
 use super::interrupts::{KEYBOARD, ORPHANED};
 use super::system::{self, Blocked};
-use super::{os, shell_status, KILL_PAUSE, KILL_TIMEOUT};
+use super::{KILL_PAUSE, KILL_TIMEOUT, os, shell_status};
 use crate::output::{print_error, warn};
 
 /// Runs `work` in a new process, and passes it the command's process group. Returns its status in both processes, once its

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::net::{Stream, WriteHalf};
 use norn_env::{select, task};
-use norn_protocol::request::RequestHead;
 use norn_protocol::ApiKey;
+use norn_protocol::request::RequestHead;
 use tokio::sync::mpsc;
 
 use super::exchange::{Delivery, Exchange, Unanswered};
@@ -17,7 +17,7 @@ use super::frames::{self, Frames};
 use super::gaps::Gaps;
 use super::responses::{self, Format, Kept};
 use super::transactions::Transactions;
-use super::{requests, CONNECT_TIMEOUT, RETRY_PAUSE};
+use super::{CONNECT_TIMEOUT, RETRY_PAUSE, requests};
 use crate::dev::faults::{
     Api, Kind, Moment, ObservedRequest, Rejection, Schedule, SharedSchedule, State, Verdict,
 };

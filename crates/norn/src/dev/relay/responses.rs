@@ -11,9 +11,9 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::client::{decode_response, topic_name};
 use norn_protocol::request::RequestHead;
 use norn_protocol::throttle::with_throttle_time;
-use norn_protocol::{response, ApiKey, ErrorCode};
+use norn_protocol::{ApiKey, ErrorCode, response};
 
-use super::frames::{prefix, PREFIX_LEN};
+use super::frames::{PREFIX_LEN, prefix};
 use crate::dev::faults::Rejection;
 
 /// The first version of Produce whose clients know TRANSACTION_ABORTABLE (KIP-890).

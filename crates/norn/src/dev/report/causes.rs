@@ -112,7 +112,10 @@ impl Cause {
     fn history(self) -> String {
         let text = match self {
             Cause::RetryWithoutIdempotence(outcome) => {
-                return format!("A write {}, and a producer without idempotence wrote the records again.", failure(outcome));
+                return format!(
+                    "A write {}, and a producer without idempotence wrote the records again.",
+                    failure(outcome)
+                );
             }
             Cause::RetryWithNewSequence(outcome) => {
                 return format!(
@@ -121,29 +124,45 @@ impl Cause {
                 );
             }
             Cause::Overtaken(outcome) => {
-                return format!("A write {}, and its retry landed behind records that were sent later.", failure(outcome));
+                return format!(
+                    "A write {}, and its retry landed behind records that were sent later.",
+                    failure(outcome)
+                );
             }
             Cause::CommittedWithout(outcome) => {
-                return format!("A write {}, and its transaction was committed without the records.", failure(outcome));
+                return format!(
+                    "A write {}, and its transaction was committed without the records.",
+                    failure(outcome)
+                );
             }
             Cause::GaveUp(outcome) => return format!("The producer's last attempt {}.", failure(outcome)),
             Cause::RepeatedTransaction => {
                 "A transaction committed without a confirmation to its producer, which then wrote the records again."
             }
-            Cause::RepeatedAfterFailure => "Equal records were written again after a failure, and never otherwise.",
+            Cause::RepeatedAfterFailure => {
+                "Equal records were written again after a failure, and never otherwise."
+            }
             Cause::ConcurrentSends => {
                 "KafkaJS connects and retries for each send separately, so after a fault concurrent sends can change places unseen."
             }
-            Cause::LeaderOnly => "With acks=1 the leader acknowledged the records, and was replaced before a follower had them.",
-            Cause::TooFewReplicas => "The records were acknowledged with acks=all, but the next leader does not have them.",
-            Cause::UnexplainedLoss => "The records were acknowledged, but the log does not have them at their offsets.",
+            Cause::LeaderOnly => {
+                "With acks=1 the leader acknowledged the records, and was replaced before a follower had them."
+            }
+            Cause::TooFewReplicas => {
+                "The records were acknowledged with acks=all, but the next leader does not have them."
+            }
+            Cause::UnexplainedLoss => {
+                "The records were acknowledged, but the log does not have them at their offsets."
+            }
             Cause::NoAcks => "The records were sent with acks=0, and are not in the log.",
             Cause::CommittedAhead => "The group committed an offset beyond the records that it had fetched.",
             Cause::RestartedAtEnd => {
                 "Before the group's first commit, a consumer looked up a later offset and continued there."
             }
             Cause::Jumped => "A consumer of the group continued at a later offset, and committed from there.",
-            Cause::SharedClientId => "Several groups committed past records that their shared client id fetched only once.",
+            Cause::SharedClientId => {
+                "Several groups committed past records that their shared client id fetched only once."
+            }
             Cause::NotEnded => {
                 "The transaction was neither committed nor aborted. It blocks read_committed consumers until it times out."
             }
@@ -153,7 +172,9 @@ impl Cause {
 
     pub fn fix(self) -> &'static str {
         match self {
-            Cause::RetryWithoutIdempotence(_) => "Set enable.idempotence=true, and leave retries to the client.",
+            Cause::RetryWithoutIdempotence(_) => {
+                "Set enable.idempotence=true, and leave retries to the client."
+            }
             Cause::RetryWithNewSequence(_) | Cause::RepeatedAfterFailure => {
                 "Idempotence covers only a client's own retries. Use transactions, or let consumers drop duplicates by an id."
             }
@@ -161,26 +182,40 @@ impl Cause {
                 "Retry the commit until its result is known, or resume from offsets that the transaction commits."
             }
             Cause::LeaderOnly | Cause::NoAcks => "Set acks=all and enable.idempotence=true.",
-            Cause::TooFewReplicas => "Use three replicas, min.insync.replicas=2 and unclean.leader.election.enable=false.",
+            Cause::TooFewReplicas => {
+                "Use three replicas, min.insync.replicas=2 and unclean.leader.election.enable=false."
+            }
             Cause::UnexplainedLoss => {
                 "Check acks and the topic's replicas. An idempotent producer that reuses sequence numbers also loses records."
             }
             Cause::Overtaken(_) => {
                 "Set enable.idempotence=true and leave retries to the client, or await each send before the next of its key."
             }
-            Cause::ConcurrentSends => "Await each send before the next of its key. If you do so already, the order holds.",
-            Cause::CommittedWithout(_) => "Await the result of each send before the commit, and abort if one has failed.",
+            Cause::ConcurrentSends => {
+                "Await each send before the next of its key. If you do so already, the order holds."
+            }
+            Cause::CommittedWithout(_) => {
+                "Await the result of each send before the commit, and abort if one has failed."
+            }
             Cause::GaveUp(outcome) if outcome.is_final_error() => {
                 "Check the result of each send. A retry gets the same error: change the record or the settings."
             }
             Cause::GaveUp(_) => {
                 "Check the result of each send, leave time for retries (delivery.timeout.ms), and flush before the end."
             }
-            Cause::CommittedAhead => "Commit the offset of the last processed record plus one, for its own partition.",
-            Cause::RestartedAtEnd => "Set auto.offset.reset=earliest, or commit the starting position on assignment.",
+            Cause::CommittedAhead => {
+                "Commit the offset of the last processed record plus one, for its own partition."
+            }
+            Cause::RestartedAtEnd => {
+                "Set auto.offset.reset=earliest, or commit the starting position on assignment."
+            }
             Cause::Jumped => "Check the consumer's seeks, and set auto.offset.reset=earliest.",
-            Cause::SharedClientId => "Give each group its own client.id, so that the report can tell which one skipped them.",
-            Cause::NotEnded => "Abort the transaction after an error. After a fatal one, initialise a new producer with the same id.",
+            Cause::SharedClientId => {
+                "Give each group its own client.id, so that the report can tell which one skipped them."
+            }
+            Cause::NotEnded => {
+                "Abort the transaction after an error. After a fatal one, initialise a new producer with the same id."
+            }
         }
     }
 }

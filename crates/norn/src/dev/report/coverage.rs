@@ -28,9 +28,7 @@ pub enum Omission {
     Undecodable,
     #[error("topic {0} was deleted while in use or before it could be read, so it was not checked in full")]
     Deleted(String),
-    #[error(
-        "a topic that the application used was not checked: it is internal, absent, or hidden by an ACL"
-    )]
+    #[error("a topic that the application used was not checked: it is internal, absent, or hidden by an ACL")]
     Unlisted,
     #[error("topic {0} was not checked: allow User:ANONYMOUS to read it")]
     DeniedTopic(String),

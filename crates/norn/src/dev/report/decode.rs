@@ -12,14 +12,14 @@ use kafka_protocol::messages::{
     TxnOffsetCommitRequest,
 };
 use kafka_protocol::protocol::Request;
-use norn_protocol::batch::{produced_batch, Batch, BatchHeader, BatchIter};
+use norn_protocol::batch::{Batch, BatchHeader, BatchIter, produced_batch};
 use norn_protocol::client::decode_response;
 use norn_protocol::request::{RequestError, RequestHead};
 use norn_protocol::{ApiKey, ErrorCode};
 use uuid::Uuid;
 
 use super::coverage::Omission;
-use super::log::{records_of, Fingerprint};
+use super::log::{Fingerprint, records_of};
 use super::moment::{Moment, Window};
 use super::recording::Recording;
 use super::traffic::{Attempt, BatchId, Commit, CommitKind, Outcome, Start, TopicKey};
@@ -81,11 +81,7 @@ impl Call {
     }
 
     fn delivered_response<R: Request>(&self) -> Decoded<Option<R::Response>> {
-        if self.exchange.is_delivered {
-            self.response::<R>()
-        } else {
-            Ok(None)
-        }
+        if self.exchange.is_delivered { self.response::<R>() } else { Ok(None) }
     }
 }
 

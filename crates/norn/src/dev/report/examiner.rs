@@ -21,7 +21,7 @@ use super::reader::{self, ReadError};
 use super::recorder::Recorder;
 use super::recording::Recording;
 use super::traffic::TopicKey;
-use crate::client::{retrying, Client, ClientError};
+use crate::client::{Client, ClientError, retrying};
 use crate::dev::cluster::Nodes;
 use crate::dev::faults::{Kind, Schedule, SharedSchedule};
 

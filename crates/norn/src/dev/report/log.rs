@@ -6,8 +6,8 @@ use std::num::NonZeroU64;
 use std::ops::Range;
 
 use bytes::Bytes;
-use norn_protocol::batch::{Batch, BatchIter, EndMarker, Record, RecordError, Records, DECOMPRESSED_MAX};
 use norn_protocol::ProducerId;
+use norn_protocol::batch::{Batch, BatchIter, DECOMPRESSED_MAX, EndMarker, Record, RecordError, Records};
 use uuid::Uuid;
 
 use super::coverage::Omission;

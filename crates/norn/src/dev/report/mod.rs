@@ -41,7 +41,7 @@ pub use self::findings::Report;
 use self::moment::Moment;
 pub use self::recorder::Pending;
 use self::recorder::Recorder;
-use crate::client::{retrying, Client, ClientError};
+use crate::client::{Client, ClientError, retrying};
 
 /// The jobs that wait for the examiner. Further callers wait for a free slot, within their deadline.
 const JOBS_MAX: usize = 64;

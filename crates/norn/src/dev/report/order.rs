@@ -11,7 +11,7 @@ use norn_protocol::ErrorCode;
 use super::causes::Cause;
 use super::check::Check;
 use super::findings::{Party, Violation, Violations};
-use super::records::{records, Sent};
+use super::records::{Sent, records};
 
 /// A record with the range of its visible copies in one partition.
 struct Landed<'s, 'a> {

@@ -8,7 +8,7 @@ use super::findings::{Party, Violation, Violations};
 use super::log;
 use super::moment::{Moment, Window};
 use super::ranges::Ranges;
-use super::records::{contents, records, visible_copies, Sent};
+use super::records::{Sent, contents, records, visible_copies};
 use super::traffic::Attempt;
 use super::transactions::Decision;
 

@@ -8,7 +8,7 @@ use kafka_protocol::messages::alter_client_quotas_request::OpData;
 use norn_core::quota::QuotaKind;
 
 use super::reader::TIMEOUT;
-use crate::client::{retrying, str_bytes, Client, ClientError};
+use crate::client::{Client, ClientError, retrying, str_bytes};
 use crate::output::warn;
 use crate::quota::{self, Entity};
 

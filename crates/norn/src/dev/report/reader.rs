@@ -8,13 +8,13 @@ use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FetchRequest, ListTransactionsRequest, MetadataRequest};
 use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration, Instant};
-use norn_protocol::client::topic_name;
 use norn_protocol::ErrorCode;
+use norn_protocol::client::topic_name;
 
-use super::log::{record_count, Log, Logs, Topic};
+use super::log::{Log, Logs, Topic, record_count};
 use super::recording::EarlierEnds;
 use crate::client::offsets::{self, Isolation, Offsets};
-use crate::client::{retrying, str_bytes, Client, ClientError, Leaders, Partition};
+use crate::client::{Client, ClientError, Leaders, Partition, retrying, str_bytes};
 use crate::position::Position;
 
 /// How long a request is retried.

@@ -4,15 +4,15 @@
 //! length and in bytes. An exchange that does not fit is dropped, and the report says so. Reports visit the recording
 //! through the same queue. The task ends with the last [`Recorder`].
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task::{self, Handle};
 use norn_protocol::ApiKey;
-use tokio::sync::{mpsc, oneshot, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 
 use super::coverage::Omission;
 use super::decode::{self, Exchange, Source};
@@ -167,11 +167,7 @@ impl Drop for Pending {
 }
 
 fn retained(frame: &Bytes) -> Bytes {
-    if frame.len() <= COPIED_BYTES_MAX {
-        Bytes::copy_from_slice(frame)
-    } else {
-        frame.clone()
-    }
+    if frame.len() <= COPIED_BYTES_MAX { Bytes::copy_from_slice(frame) } else { frame.clone() }
 }
 
 async fn keep_recording(mut queue: mpsc::Receiver<Message>) {

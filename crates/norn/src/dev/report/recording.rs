@@ -10,10 +10,10 @@ use norn_protocol::ApiKey;
 use uuid::Uuid;
 
 use super::coverage::Omission;
-use super::log::{record_count, Fingerprint, Log, Logs, Reading, Stored, Topic};
+use super::log::{Fingerprint, Log, Logs, Reading, Stored, Topic, record_count};
 use super::moment::Moment;
 use super::traffic::{
-    last_change, Attempt, Commit, CommitKind, Deliveries, History, Partitions, Start, TopicKey, Traffic,
+    Attempt, Commit, CommitKind, Deliveries, History, Partitions, Start, TopicKey, Traffic, last_change,
 };
 use super::transactions::Transactions;
 
@@ -151,12 +151,13 @@ impl Recording {
 
     /// The traffic to which a write or a commit is added.
     fn changed_traffic(&mut self, topic: &TopicKey, partition: i32, sent_at: Moment) -> Option<&mut Traffic> {
-        if let TopicKey::Name(name) = topic {
-            if self.is_ambiguous(topic, sent_at) && self.admits(0) {
-                self.bytes += ENTRY_BYTES + name.len();
-                self.omit(Omission::Deleted(name.clone()), sent_at);
-                return None;
-            }
+        if let TopicKey::Name(name) = topic
+            && self.is_ambiguous(topic, sent_at)
+            && self.admits(0)
+        {
+            self.bytes += ENTRY_BYTES + name.len();
+            self.omit(Omission::Deleted(name.clone()), sent_at);
+            return None;
         }
         let traffic = self.traffic_mut(topic, partition)?;
         traffic.changed_at = traffic.changed_at.max(Some(sent_at));

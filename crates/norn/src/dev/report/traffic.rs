@@ -19,11 +19,7 @@ pub enum TopicKey {
 
 impl TopicKey {
     pub fn new(name: &str, id: Uuid) -> TopicKey {
-        if id.is_nil() {
-            TopicKey::Name(name.to_owned())
-        } else {
-            TopicKey::Id(id)
-        }
+        if id.is_nil() { TopicKey::Name(name.to_owned()) } else { TopicKey::Id(id) }
     }
 }
 

@@ -8,9 +8,9 @@ mod view;
 
 use std::sync::Arc;
 
-use axum::http::{header, StatusCode};
+use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
-use axum::{routing::get, Router};
+use axum::{Router, routing::get};
 use norn_env::budget::Budget;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
@@ -32,8 +32,7 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The content security policy, as a second defence after HTML escaping. The browser runs no inline scripts, and loads nothing
 /// from other origins.
-const POLICY: &str =
-    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src data:; \
                       form-action 'self'; base-uri 'none'";
 
 pub struct StatusPage {

@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use axum::http::uri::Authority;
-use minijinja::{context, value::Serde, Environment, Error, Value};
+use minijinja::{Environment, Error, Value, context, value::Serde};
 use norn_broker::{GroupLags, LoadSnapshot};
 use norn_node::metrics::ClusterSnapshot;
 use serde::Serialize;

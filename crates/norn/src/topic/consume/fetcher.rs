@@ -2,16 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use kafka_protocol::messages::FetchRequest;
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
-use kafka_protocol::messages::FetchRequest;
 use norn_core::acl::Operation;
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::ErrorCode;
 
 use crate::client::offsets::Isolation;
 use crate::client::offsets::Offsets;
-use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT};
+use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, PARTING_TIMEOUT, Partition, Retry};
 
 /// The maximum wait time of a Fetch request. An idle leader also delays the records from other leaders by this long.
 const WAIT_MS: i32 = 200;

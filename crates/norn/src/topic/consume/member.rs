@@ -19,7 +19,7 @@ use crate::client::assignment::{
     assign_ranges, assigned_partitions, encode_assignment, encode_subscription, subscribed_topics,
 };
 use crate::client::{
-    str_bytes, Client, ClientError, Committer, Connection, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT,
+    Client, ClientError, Committer, Connection, Grant, Leaders, PARTING_TIMEOUT, Partition, Retry, str_bytes,
 };
 
 const PROTOCOL_TYPE: &str = "consumer";

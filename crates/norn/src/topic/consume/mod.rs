@@ -15,7 +15,7 @@ use norn_env::task::{self, Shutdown};
 
 use crate::client::offsets::Isolation;
 use crate::client::offsets::Offsets;
-use crate::client::{committed, retrying, while_silent, Leaders};
+use crate::client::{Leaders, committed, retrying, while_silent};
 use crate::failed::Failed;
 use crate::interrupt;
 use crate::position::Position;

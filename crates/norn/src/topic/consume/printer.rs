@@ -7,7 +7,7 @@ use norn_protocol::batch::Record;
 
 use crate::client::Partition;
 use crate::failed::Failed;
-use crate::output::{size, Meter};
+use crate::output::{Meter, size};
 use crate::{record_json, terminal};
 
 /// A buffer above this size is flushed before the next batch is decoded.

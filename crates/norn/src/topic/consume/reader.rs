@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::task::Shutdown;
-use norn_protocol::batch::{Batch, RecordError, Records, CLIENT_BUFFER_MAX};
 use norn_protocol::ErrorCode;
+use norn_protocol::batch::{Batch, CLIENT_BUFFER_MAX, RecordError, Records};
 
 use super::batches::Batches;
 use super::fetcher::Fetcher;
 use super::printer::Printer;
 use crate::client::offsets::{self, Isolation, Located, Offsets};
-use crate::client::{retrying, ClientError, Committer, Partition};
+use crate::client::{ClientError, Committer, Partition, retrying};
 use crate::failed::Failed;
 use crate::output::warn;
 use crate::position::Position;

@@ -17,7 +17,7 @@ use norn_protocol::compression::Compression;
 use crate::client::str_bytes;
 use crate::columns::count;
 use crate::failed::Failed;
-use crate::output::{size, warn, Meter};
+use crate::output::{Meter, size, warn};
 use crate::target::Bootstrap;
 use crate::{interrupt, record_json};
 use expiry::Expiry;

@@ -14,7 +14,7 @@ use norn_protocol::{ErrorCode, ProducerEpoch, ProducerId, Sequence};
 use super::queue::{Outcome, Queue};
 use super::transaction::Transaction;
 use crate::client::{
-    retrying, while_silent, ByTopic, Client, ClientError, Grant, Leaders, Partition, Retry, PARTING_TIMEOUT,
+    ByTopic, Client, ClientError, Grant, Leaders, PARTING_TIMEOUT, Partition, Retry, retrying, while_silent,
 };
 use crate::output::warn;
 

@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use norn_protocol::batch::{build_batch, BatchOptions, Record, RecordError};
+use norn_protocol::batch::{BatchOptions, Record, RecordError, build_batch};
 use norn_protocol::{ErrorCode, Sequence};
 
 /// The target batch size. It is half the default `max.message.bytes`, so the size estimate need not be exact.
@@ -114,8 +114,8 @@ fn estimate(record: &Record) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use norn_protocol::batch::BatchHeader;
     use norn_protocol::ProducerId;
+    use norn_protocol::batch::BatchHeader;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use norn_core::acl::Operation;
 use norn_protocol::batch::BatchOptions;
 use norn_protocol::client::topic_name;
 
-use crate::client::{str_bytes, Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, str_bytes};
 
 /// The only transaction of a command.
 pub struct Transaction {

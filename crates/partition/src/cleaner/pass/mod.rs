@@ -10,5 +10,5 @@ mod scan;
 mod tests;
 
 pub(crate) use error::PassError;
-pub(crate) use run::{run, Host, Report, Resources};
-pub(crate) use scan::{scan, Target};
+pub(crate) use run::{Host, Report, Resources, run};
+pub(crate) use scan::{Target, scan};

@@ -1,8 +1,8 @@
 //! Collects the facts by which the core decides whether a log is due.
 
 use norn_core::{
-    cleaner::{self, CompactionScan, LogFacts, Rules},
     Millis,
+    cleaner::{self, CompactionScan, LogFacts, Rules},
 };
 use norn_log::LogView;
 use norn_protocol::types::Offset;

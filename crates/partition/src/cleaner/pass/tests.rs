@@ -7,14 +7,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use norn_core::{cleaner::Rules, producer::Aborted, Millis};
+use norn_core::{Millis, cleaner::Rules, producer::Aborted};
 use norn_env::{disk::Disk, seeded::Stream, task::Handle};
 use norn_log::{
-    dir::{DirConfig, DirExit, JournalConfig, LogDir},
     Applied, CleaningStep, LogConfig, LogId, PartitionLog, Segment, SegmentReader,
+    dir::{DirConfig, DirExit, JournalConfig, LogDir},
 };
 use norn_protocol::{
-    batch::{build_batch, decode_records, Batch, BatchOptions, Record},
+    batch::{Batch, BatchOptions, Record, build_batch, decode_records},
     compression::Compression,
     types::{LeaderEpoch, Offset, TopicId},
 };

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    task::{ready, Context, Poll},
+    task::{Context, Poll, ready},
 };
 
 use futures::FutureExt;

@@ -15,10 +15,10 @@ pub(super) mod missed_wakeups;
 use std::{
     collections::BTreeSet,
     sync::Arc,
-    task::{ready, Context, Poll},
+    task::{Context, Poll, ready},
 };
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{metadata, replica::Event};
 use norn_env::{
     budget::Permit,
@@ -26,8 +26,8 @@ use norn_env::{
     wait_report::MemberWait,
 };
 use norn_log::PartitionLog;
-use norn_protocol::{types::Offset, ErrorCode};
-use tokio::sync::{watch, OwnedSemaphorePermit};
+use norn_protocol::{ErrorCode, types::Offset};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use self::events::{before_wait, next_deadline, poll_event, tick};
 use super::{
@@ -325,7 +325,7 @@ impl Actor {
                 let _ = reply.send(Err(ErrorCode::PolicyViolation));
             }
             Message::DeleteRecords { before, reply } => {
-                return Some(Operation::DeleteRecords { before, reply })
+                return Some(Operation::DeleteRecords { before, reply });
             }
             Message::DescribeProducers { after, reply } => {
                 // The sender may have timed out.

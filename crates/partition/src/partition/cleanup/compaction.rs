@@ -1,11 +1,11 @@
 //! A partition's side of compaction: the state that it publishes for its cleaner, and when it wakes the cleaner.
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{
+    Millis,
     cleaner::{Rules, SegmentFacts},
     metadata::is_internal,
     replica::{Cleaned, Replica},
-    Millis,
 };
 use norn_log::{PartitionLog, Segment};
 use norn_protocol::types::Offset;

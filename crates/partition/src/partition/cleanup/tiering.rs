@@ -1,15 +1,15 @@
 //! A partition's knowledge of its records in the object store. It never waits for the store: `norn_tier` uploads the records,
 //! and decides when local ones may be deleted.
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{
     metadata::Tier,
     replica::{AlterOutcome, Replica},
     tier::{TierChange, TierCommit},
 };
 use norn_protocol::{
-    types::{LeaderEpoch, Offset},
     ErrorCode,
+    types::{LeaderEpoch, Offset},
 };
 
 use crate::partition::{context::PartitionContext, write::pending_acks::DeletionReply};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_log::dir::LogDir;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{
     metadata::{self, FeatureLevel},
     replica::{Event, LogStatus, Replica, ResignOutcome},

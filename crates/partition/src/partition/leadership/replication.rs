@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{
     controller::IsrChange,
     metadata::{self, PartitionEpoch},

@@ -16,8 +16,8 @@ use norn_core::{
 };
 use norn_env::sync::Mutex;
 use norn_protocol::{
-    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset},
     ErrorCode,
+    types::{BrokerEpoch, LeaderEpoch, NodeId, Offset},
 };
 use tokio::sync::oneshot;
 

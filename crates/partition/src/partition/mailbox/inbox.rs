@@ -5,7 +5,7 @@ use std::{collections::VecDeque, sync::Arc, task::Context};
 
 use futures::task::AtomicWaker;
 use norn_env::sync::Mutex;
-use tokio::sync::{mpsc::error::TrySendError, Notify, Semaphore, SemaphorePermit, TryAcquireError};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, TryAcquireError, mpsc::error::TrySendError};
 
 use super::message::{Message, QUEUE_LEN};
 

@@ -11,9 +11,9 @@ use norn_core::{
 use norn_env::{budget::Permit, clock::Instant};
 use norn_log::{Applied, CleaningStep, LogConfig, LogView};
 use norn_protocol::{
+    ErrorCode,
     batch::Batch,
     types::{LeaderEpoch, NodeId, Offset, ProducerId},
-    ErrorCode,
 };
 use tokio::sync::oneshot;
 

@@ -1,6 +1,6 @@
 //! The manager's futures without a result: requests to the controller, and removals of files. A shutdown drops them.
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{controller::Request, replica::LogStatus};
 use norn_node::controller::Controller;
 use norn_protocol::types::{LeaderEpoch, PartitionId};

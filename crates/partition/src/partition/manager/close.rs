@@ -8,12 +8,12 @@ use norn_env::{
     clock::{self, Duration},
     select, task,
 };
-use norn_log::{dir::Health, LogId};
+use norn_log::{LogId, dir::Health};
 use norn_protocol::types::PartitionId;
 
 use super::{
-    assigned_to, log_opening::OpenOutcome, logs::StoredLogs, open::OpenPartitions, opener::Opener,
-    ManagerSetup,
+    ManagerSetup, assigned_to, log_opening::OpenOutcome, logs::StoredLogs, open::OpenPartitions,
+    opener::Opener,
 };
 use crate::partition::shard::stop::{CloseError, PartitionExit};
 

@@ -31,7 +31,7 @@ use norn_node::{
 use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId};
 use tracing::warn;
 
-use crate::partition::{wait_until_all_open, PartitionService, View};
+use crate::partition::{PartitionService, View, wait_until_all_open};
 
 /// How long startup waits for the other replicas, which may be starting too.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);

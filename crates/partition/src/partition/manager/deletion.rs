@@ -4,9 +4,9 @@
 
 use std::io::ErrorKind;
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_env::budget::Budget;
-use norn_log::{dir::LogDir, LogError, LogId, RenameReason};
+use norn_log::{LogError, LogId, RenameReason, dir::LogDir};
 use tracing::{info, warn};
 
 /// A deleted log whose name is free again: its id, its data directory, and its new name if files remain to be removed.
@@ -51,7 +51,7 @@ impl Deletions {
     }
 
     /// Returns, for each data directory, a future for the removals that the previous process did not finish.
-    pub fn leftovers(&self) -> impl Iterator<Item = BoxFuture<'static, ()>> {
+    pub fn leftovers(&self) -> impl Iterator<Item = BoxFuture<'static, ()>> + use<> {
         let remove = |deleter: LogDeleter| async move { deleter.remove_leftovers().await }.boxed();
         self.deleters.clone().into_iter().map(remove)
     }
@@ -88,7 +88,9 @@ impl LogDeleter {
             Err(cause @ LogError::Io { .. }) => {
                 let _permit = self.removal.acquire(1).await;
                 if let Err(then) = self.dir.remove_in_place(log).await {
-                    warn!("{root}/{log}, the log of a deleted topic, could not be renamed or removed: {cause}; {then}");
+                    warn!(
+                        "{root}/{log}, the log of a deleted topic, could not be renamed or removed: {cause}; {then}"
+                    );
                 }
                 None
             }

@@ -15,7 +15,7 @@ use norn_env::{
 };
 use norn_log::reserve;
 use norn_node::controller::Controller;
-use tokio::sync::{watch, Notify};
+use tokio::sync::{Notify, watch};
 use tracing::debug;
 
 use super::ManagerSetup;

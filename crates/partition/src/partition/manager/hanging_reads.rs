@@ -5,13 +5,13 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use futures::{
-    stream::{self, BoxStream, SelectAll},
     StreamExt,
+    stream::{self, BoxStream, SelectAll},
 };
 use norn_env::disk::Disk;
 use norn_log::LogId;
 
-use super::{open::OpenPartitions, ManagerSetup};
+use super::{ManagerSetup, open::OpenPartitions};
 
 /// The files of one data directory with a read that exceeds `log.dir.stall.timeout.ms`.
 pub(super) struct HangingReads {

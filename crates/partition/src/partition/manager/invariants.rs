@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use super::{assigned_to, open::OpenPartition, tier_of, PartitionManager};
+use super::{PartitionManager, assigned_to, open::OpenPartition, tier_of};
 use crate::partition::PartitionTable;
 
 /// The partitions are compared with the image while the node has at most this number of them.

@@ -8,15 +8,15 @@ use std::{
 };
 
 use futures::{
-    future::{join_all, BoxFuture},
     FutureExt,
+    future::{BoxFuture, join_all},
 };
-use norn_core::{metadata::TopicConfig, producer::ProducerTable, Millis};
+use norn_core::{Millis, metadata::TopicConfig, producer::ProducerTable};
 use norn_env::{
     clock::{self, Duration},
     task,
 };
-use norn_log::{dir::LogDir, LogError, LogId, PartitionLog, Visit};
+use norn_log::{LogError, LogId, PartitionLog, Visit, dir::LogDir};
 use norn_protocol::types::{Offset, TopicId};
 use tracing::{error, info, warn};
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
-use norn_log::{dir::LogDir, LogId};
+use norn_log::{LogId, dir::LogDir};
 use norn_protocol::types::NodeId;
 
 use super::{deletion::Deletions, lost_records::Origin, name_reservations::NameReservations, strays};

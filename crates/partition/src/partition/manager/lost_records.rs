@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use norn_log::{dir::LogDir, LogError, LogId};
+use norn_log::{LogError, LogId, dir::LogDir};
 use norn_node::{controller::Controller, metrics::Metrics};
 use norn_protocol::types::Offset;
 use tracing::{error, warn};
 
-use super::{assigned, ManagerSetup};
+use super::{ManagerSetup, assigned};
 
 /// The broker's knowledge of a log before it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -51,7 +51,7 @@ use background::Background;
 pub use close::CloseReport;
 use close::Closing;
 use disk_space::DiskSpace;
-use futures::{stream, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, stream};
 use logs::StoredLogs;
 use norn_config::Storage;
 use norn_core::metadata::{self, Image, Tier, TopicConfig};
@@ -62,7 +62,7 @@ use norn_env::{
     task::{self, Shutdown},
     watched_task::WatchedTask,
 };
-use norn_log::{dir::LogDir, LogId};
+use norn_log::{LogId, dir::LogDir};
 use norn_node::{
     controller::Controller,
     effective_config::EffectiveConfig,

@@ -1,7 +1,7 @@
 //! The partitions whose logs are open, and the shards that run them.
 
 use std::{
-    collections::{btree_map, BTreeMap},
+    collections::{BTreeMap, btree_map},
     sync::Arc,
 };
 
@@ -14,10 +14,11 @@ use norn_log::LogId;
 use norn_protocol::types::PartitionId;
 use tokio::sync::watch;
 
-use super::{log_opening::OpenedLog, starting::StartingPartitions, tier_of, ManagerSetup};
+use super::{ManagerSetup, log_opening::OpenedLog, starting::StartingPartitions, tier_of};
 use crate::{
     data_dirs::FreeSpace,
     partition::{
+        Partition,
         actor::ActorSetup,
         context::PartitionContext,
         disk::shared_dir::SharedDir,
@@ -27,9 +28,8 @@ use crate::{
         },
         read::view::{PublishedView, View},
         settings::ReplicaLimits,
-        shard::{stop::PartitionExit, Shards},
+        shard::{Shards, stop::PartitionExit},
         state::StateSetup,
-        Partition,
     },
 };
 

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
-use futures::{stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, stream::FuturesUnordered};
 use norn_core::metadata::{Image, TopicConfig};
 use norn_env::clock;
 use norn_log::LogId;
 
 use super::{
-    assigned,
+    ManagerSetup, assigned,
     log_opening::{LogOpening, OpenOutcome},
     logs::StoredLogs,
     lost_records::{Origin, ReplicaToOpen},
     open_queue::OpenQueue,
     unopened::UnopenedReplicas,
-    ManagerSetup,
 };
 
 pub(super) struct Opener {

@@ -1,11 +1,11 @@
 //! Selects the data directories of logs. The metadata image names a directory for each replica (KIP-858).
 
 use norn_core::metadata::Image;
-use norn_log::{dir::Health, LogId};
+use norn_log::{LogId, dir::Health};
 use norn_protocol::types::LeaderEpoch;
 use uuid::Uuid;
 
-use super::{assigned, disk_space::DiskSpace, logs::StoredLogs, ManagerSetup};
+use super::{ManagerSetup, assigned, disk_space::DiskSpace, logs::StoredLogs};
 use crate::data_dirs::is_outdated;
 
 /// The data directories in which a log is to be opened or created, best first. None if its directory is missing.

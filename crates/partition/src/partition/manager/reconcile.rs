@@ -14,13 +14,13 @@ use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
 use tracing::{error, info};
 
 use super::{
-    assigned, assigned_to,
+    PartitionManager, assigned, assigned_to,
     deletion::RenamedLog,
     log_opening::OpenOutcome,
     offline::OfflineCause,
     open::ReplicaToStart,
     placement::{directory_in_image, dirs_for_new_log, dirs_to_open},
-    tier_of, PartitionManager,
+    tier_of,
 };
 use crate::partition::shard::stop::PartitionExit;
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_protocol::types::PartitionId;
 
-use super::{open::OpenPartitions, table_publisher::TablePublisher, ManagerSetup};
+use super::{ManagerSetup, open::OpenPartitions, table_publisher::TablePublisher};
 use crate::partition::read::{ready_set::ReadySet, view::PublishedView};
 
 #[derive(Default)]

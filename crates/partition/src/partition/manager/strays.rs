@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use norn_core::metadata::Image;
-use norn_log::{dir::LogDir, LogId, RenameReason};
+use norn_log::{LogId, RenameReason, dir::LogDir};
 use norn_protocol::types::{NodeId, TopicId};
 use tracing::warn;
 
@@ -30,8 +30,7 @@ pub(super) fn unassigned(
 /// Keeps an unassigned log as a stray. A recovery from a lost majority may have lost the reassignment that brought the only
 /// copy here.
 pub(super) async fn quarantine_unassigned(dir: &LogDir, log: &LogId) {
-    let explanation =
-        "which the metadata does not assign to this node. The metadata was recovered from a lost majority, \
+    let explanation = "which the metadata does not assign to this node. The metadata was recovered from a lost majority, \
          and may lack a reassignment";
     rename_stray(dir, log, explanation, "which is not assigned to this node").await;
 }

@@ -64,8 +64,8 @@ mod tests {
     use norn_core::{cleaner::Rules, metadata::TopicConfig, record_rules::RecordRules};
     use norn_env::disk::Disk;
     use norn_log::{
-        dir::{DirConfig, JournalConfig, LogDir},
         LogConfig, LogId,
+        dir::{DirConfig, JournalConfig, LogDir},
     };
     use norn_protocol::types::TopicId;
     use uuid::Uuid;

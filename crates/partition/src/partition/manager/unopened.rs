@@ -13,8 +13,8 @@ use norn_protocol::types::PartitionId;
 use tracing::warn;
 
 use super::{
-    assigned_to, background::Background, offline::OfflinePartitions, open_queue::OpenQueue,
-    table_publisher::TablePublisher, ManagerSetup,
+    ManagerSetup, assigned_to, background::Background, offline::OfflinePartitions, open_queue::OpenQueue,
+    table_publisher::TablePublisher,
 };
 use crate::data_dirs::DirStall;
 

@@ -3,8 +3,8 @@
 use std::io;
 
 use norn_core::{
-    replica::{Append, Body, Cleaned, Event},
     Millis,
+    replica::{Append, Body, Cleaned, Event},
 };
 use norn_env::{
     budget::Permit,

@@ -4,7 +4,7 @@
 use norn_core::replica::{Acks, Event, Service};
 use norn_env::clock;
 use norn_log::PartitionLog;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 
 use super::retention::delete_records;
 use crate::partition::{
@@ -13,7 +13,7 @@ use crate::partition::{
     write::{
         appender::Write,
         log_write::LeaderWrite,
-        pending_acks::{reject, DeletionReply, PendingResponse, WritingRequest},
+        pending_acks::{DeletionReply, PendingResponse, WritingRequest, reject},
     },
 };
 
@@ -23,10 +23,10 @@ pub(in crate::partition) fn append_mirrored(
     state: &mut PartitionState,
     request: MirroredAppend,
 ) -> Option<LeaderWrite> {
-    if let Some(handover) = state.leader_status.shutdown() {
-        if state.leader_epoch().is_ok() {
-            state.step(Event::HandOver(handover));
-        }
+    if let Some(handover) = state.leader_status.shutdown()
+        && state.leader_epoch().is_ok()
+    {
+        state.step(Event::HandOver(handover));
     }
     if let Err(error) = admit(state, &request) {
         reject(request.reply, error);

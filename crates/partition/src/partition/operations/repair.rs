@@ -1,6 +1,6 @@
 //! Replaces corrupt records with valid ones from another replica.
 
-use norn_core::{replica::Event, Millis};
+use norn_core::{Millis, replica::Event};
 use norn_env::clock;
 use norn_log::{CleaningStep, LogError, PartitionLog};
 use norn_protocol::types::Offset;
@@ -27,10 +27,8 @@ pub(super) async fn repair(
     let headers = replacement.headers();
     let is_hidden = state.repairs.is_hidden(next.plus(-1));
     let needs_replay = state.producers.transactions().needs_replay(&headers, is_hidden);
-    if needs_replay {
-        if let Some(first) = headers.first() {
-            prepare_replay(log, state, first.base_offset).await?;
-        }
+    if needs_replay && let Some(first) = headers.first() {
+        prepare_replay(log, state, first.base_offset).await?;
     }
 
     let Some(repaired) = serve_during(state, log.repair(replacement)).await else { return Ok(()) };

@@ -6,7 +6,7 @@ use norn_core::Millis;
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;
 use norn_node::observation::DerivedObservation;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 use tracing::info;
 
 use super::tier::{discard, renew_snapshot};
@@ -102,10 +102,10 @@ pub(in crate::partition) fn check_retention(
     state: &mut PartitionState,
     producer_ttl: Duration,
 ) -> bool {
-    if let Err(cause) = log.check_write_backs() {
-        if !state.availability.is_offline() {
-            state.log_failed(&cause);
-        }
+    if let Err(cause) = log.check_write_backs()
+        && !state.availability.is_offline()
+    {
+        state.log_failed(&cause);
     }
     if is_retention_paused(state) {
         return false;
@@ -201,9 +201,5 @@ fn needs_discard(log: &PartitionLog, state: &PartitionState) -> bool {
 /// Returns the offset from which all records must be kept. In a tiered partition, only the leader decides what expires, in
 /// `norn_tier`.
 fn retention_limit(log: &PartitionLog, state: &PartitionState) -> Offset {
-    if state.tiering.is_on() {
-        log.start()
-    } else {
-        state.replica.bounds().high_watermark
-    }
+    if state.tiering.is_on() { log.start() } else { state.replica.bounds().high_watermark }
 }

@@ -4,9 +4,9 @@
 use std::pin::pin;
 
 use norn_core::{
+    Millis,
     producer::ProducerTable,
     replica::{Body, Event},
-    Millis,
 };
 use norn_env::{
     clock::{self, Duration},

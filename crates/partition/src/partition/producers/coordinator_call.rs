@@ -2,7 +2,7 @@
 
 use norn_core::{
     group::partition_for,
-    txn::{Verification, TRANSACTION_STATE_TOPIC},
+    txn::{TRANSACTION_STATE_TOPIC, Verification},
 };
 use norn_env::backoff::Backoff;
 use norn_env::{
@@ -14,7 +14,7 @@ use norn_node::{
     controller::Controller,
     rpc::{Question, Verify},
 };
-use norn_protocol::{types::LeaderEpoch, ErrorCode};
+use norn_protocol::{ErrorCode, types::LeaderEpoch};
 
 /// The pauses between attempts.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(100));

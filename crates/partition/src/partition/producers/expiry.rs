@@ -1,7 +1,7 @@
 //! Tracks the offset below which all producers have expired, so that copying or replaying their batches does not revive them
 //! for another `producer.id.expiration.ms`. A follower learns that offset from its leader.
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::replica::Replica;
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::rpc::{Question, Target};

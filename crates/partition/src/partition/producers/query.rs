@@ -1,7 +1,7 @@
 //! Asks the leader for the producer state from before a follower's log, while the follower lacks it. The leader may itself be
 //! waiting for the object store, so replication continues in the meantime.
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{producer::ProducerTable, replica::Replica};
 use norn_env::backoff::Backoff;
 use norn_env::clock::{self, Duration};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use norn_core::{producer::ProducerTable, Millis};
+use norn_core::{Millis, producer::ProducerTable};
 use norn_env::clock;
 use norn_log::{LogError, LogId, PartitionLog, Visit};
 use norn_protocol::types::Offset;

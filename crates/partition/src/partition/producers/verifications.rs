@@ -1,15 +1,15 @@
 //! Asks the coordinator before a client's batch opens a transaction in the partition (KIP-890). That producer's batches wait
 //! here meanwhile, in their order, and those of all others are appended.
 
-use futures::{future::BoxFuture, stream::FuturesUnordered, FutureExt, StreamExt};
+use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use norn_core::{
     producer::{ProduceError, ProducerTable, Unverified, Verdict, Verified},
     txn::Verification,
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_protocol::{
-    types::{Offset, ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{Offset, ProducerEpoch, ProducerId},
 };
 
 use crate::partition::{

@@ -6,8 +6,8 @@
 use std::{
     collections::BTreeSet,
     sync::{
-        atomic::{AtomicBool, Ordering},
         Arc, Weak,
+        atomic::{AtomicBool, Ordering},
     },
 };
 
@@ -22,8 +22,8 @@ use norn_env::sync::{Mutex, RwLock};
 use norn_log::{FilePosition, LogId, LogView, PartitionLog, ReadError};
 use norn_node::observation::PublishedPositions;
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, Offset},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, Offset},
 };
 
 use super::ready_set::ReadySet;
@@ -190,7 +190,7 @@ impl View {
     }
 
     /// The fields whose changes wake readers. A new log end above the high watermark wakes nobody.
-    fn wake_key(&self) -> impl PartialEq {
+    fn wake_key(&self) -> impl PartialEq + use<> {
         (
             self.epoch,
             self.unavailable,

@@ -6,9 +6,9 @@ pub(super) mod search;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_core::{
-    repair::{must_copy_again, CorruptRecords, Loss, Next, Restored},
+    repair::{CorruptRecords, Loss, Next, Restored, must_copy_again},
     replica::Replica,
 };
 use norn_env::{

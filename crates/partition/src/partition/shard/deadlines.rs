@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use futures::{future::BoxFuture, FutureExt};
+use futures::{FutureExt, future::BoxFuture};
 use norn_env::clock::{self, Instant};
 
 #[derive(Default)]

@@ -6,9 +6,9 @@
 
 use norn_env::clock;
 
-use super::stop::{stop, PartitionExit};
+use super::stop::{PartitionExit, stop};
 use crate::partition::{
-    actor::{events::serve_during, Actor},
+    actor::{Actor, events::serve_during},
     operations::{
         compact::serve_cleaner,
         kind::Operation,

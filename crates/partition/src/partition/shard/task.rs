@@ -22,11 +22,11 @@ use slab::Slab;
 use tokio::sync::{mpsc, watch};
 
 use super::{
+    Exit,
     deadlines::Deadlines,
-    gathering::{gather, yield_to_others, READY_PER_YIELD},
+    gathering::{READY_PER_YIELD, gather, yield_to_others},
     offload,
     ready::{ReadyQueue, SlotWaker},
-    Exit,
 };
 use crate::partition::{
     actor::{Actor, ActorSetup, Next},

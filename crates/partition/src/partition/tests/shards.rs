@@ -2,7 +2,7 @@
 
 use std::task::{Context, Waker};
 
-use futures::{stream::FuturesUnordered, StreamExt};
+use futures::{StreamExt, stream::FuturesUnordered};
 use norn_core::replica::Event;
 
 use super::*;
@@ -10,7 +10,7 @@ use crate::partition::{
     actor::Next,
     mailbox::message::QUEUE_LEN,
     operations::kind::Operation,
-    shard::{offload, Shard},
+    shard::{Shard, offload},
 };
 
 #[test]

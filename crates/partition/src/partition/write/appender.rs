@@ -3,23 +3,23 @@
 //! No step between the assignment of an offset and the write can fail, since a gap in the offsets would remain.
 
 use norn_core::{
+    Millis,
     admission::{Admission, Sender},
     metadata::{TimestampSource, TopicConfig},
     producer::{
         Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rejections, Suspect, Suspects, Verdict,
     },
     replica::{Replica, Service},
-    Millis,
 };
 use norn_env::clock;
 use norn_node::{observation::ReplicaObservation, status::ProducerShare};
 use norn_protocol::{
+    ErrorCode,
     batch::{Batch, BatchHeader, EndMarker},
     types::{LeaderEpoch, Offset},
-    ErrorCode,
 };
 
-use super::pending_acks::{reject, PendingResponse, WritingRequest};
+use super::pending_acks::{PendingResponse, WritingRequest, reject};
 use crate::partition::{
     context::PartitionContext,
     mailbox::message::{CoordinatorIncarnation, Origin, Produce},

@@ -17,7 +17,7 @@ use norn_env::{
     task,
 };
 use norn_node::observation::ReplicaObservation;
-use norn_protocol::{types::Offset, ErrorCode};
+use norn_protocol::{ErrorCode, types::Offset};
 use tokio::sync::oneshot;
 use tracing::debug;
 
@@ -85,7 +85,7 @@ pub(in crate::partition) fn reject(
 }
 
 /// Shows in the wait-for report what the pending acks wait for. Pending forever.
-pub(in crate::partition) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()> {
+pub(in crate::partition) fn report_pending_acks(replica: &Replica) -> impl Future<Output = ()> + use<> {
     let description = replica.describe_pending();
     let followers: Vec<_> = replica.awaited_followers().iter().map(|node| node.0).collect();
     task::wait(move || description.clone(), std::future::pending()).on_nodes(move || followers.clone())

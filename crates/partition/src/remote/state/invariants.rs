@@ -1,6 +1,6 @@
 //! Invariants that hold after each load. Only debug builds check them.
 
-use super::{Cached, Key, Kind, LoadResult, State, Value, MISSES_MAX};
+use super::{Cached, Key, Kind, LoadResult, MISSES_MAX, State, Value};
 
 /// Returns the keys of the entries that waited for this answer. In a release build the result is empty.
 pub(super) fn ended_keys(response: &LoadResult) -> Vec<Key> {

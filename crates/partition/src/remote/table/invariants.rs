@@ -4,7 +4,7 @@ use norn_core::tier::ObjectId;
 use norn_env::clock::Instant;
 use norn_protocol::types::Offset;
 
-use super::{Entry, Key, Kind, Rank, State, Table, IDLE_MAX, OFFERED_FOR, PROTECTED_FOR, REDIRECTS_MAX};
+use super::{Entry, IDLE_MAX, Key, Kind, OFFERED_FOR, PROTECTED_FOR, REDIRECTS_MAX, Rank, State, Table};
 
 /// A check reads all entries, so it skips a larger table.
 const CHECKED_ENTRIES_MAX: usize = 128;

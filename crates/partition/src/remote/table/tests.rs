@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::{
     partition::ReadySet,
-    remote::{queue::ChunkQueue, OpenRequest},
+    remote::{OpenRequest, queue::ChunkQueue},
 };
 
 const SOURCE: Source = Source { topic_id: TopicId::NONE, partition: 0, epoch: LeaderEpoch(0), generation: 0 };

@@ -3,7 +3,7 @@
 use norn_core::{
     metadata::Image,
     replica::{Body, Message, OpenId},
-    throttle::{Rates, Throttle, MOVE_RATE},
+    throttle::{MOVE_RATE, Rates, Throttle},
 };
 use norn_env::testing::run;
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
@@ -107,7 +107,7 @@ fn paused_appends_wait_for_their_limits_and_go_on_without_any() {
         assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
         assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
         assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
-        backlogs.review_paused(|append| match append.partition.1 .0 {
+        backlogs.review_paused(|append| match append.partition.1.0 {
             2 => Some(Limits::default()),
             3 => None,
             _ => Some(limits),

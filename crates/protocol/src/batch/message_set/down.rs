@@ -11,7 +11,7 @@ use super::{Format, LOG_APPEND_TIME, MAGIC_AT, PREFIX_LEN, SIZE_END};
 use crate::batch::header::check_crc;
 use crate::batch::plain_reader::{PlainReader, PlainReaderError};
 use crate::batch::{
-    BatchError, BatchHeader, BatchIter, RecordError, TimestampType, CLIENT_BUFFER_MAX, HEADER_LEN,
+    BatchError, BatchHeader, BatchIter, CLIENT_BUFFER_MAX, HEADER_LEN, RecordError, TimestampType,
 };
 use crate::compression::Decompressor;
 use crate::types::Offset;

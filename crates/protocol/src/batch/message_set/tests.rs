@@ -3,9 +3,9 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::batch::{
-    build_batch, decode_records, produced_batch, Batch, BatchError, BatchOptions, Header, Record,
+    Batch, BatchError, BatchOptions, Header, Record, build_batch, decode_records, produced_batch,
 };
-use crate::compression::{compress, Compression};
+use crate::compression::{Compression, compress};
 use crate::types::{LeaderEpoch, Offset};
 
 const NOW: i64 = 1_700_000_000_000;

@@ -7,12 +7,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use flate2::Crc;
 use thiserror::Error;
 
-use super::{Format, COMPRESSION_MASK, MAGIC_AT, PREFIX_LEN, SIZE_END};
+use super::{COMPRESSION_MASK, Format, MAGIC_AT, PREFIX_LEN, SIZE_END};
 use crate::batch::plain_reader::{PlainReader, PlainReaderError};
 use crate::batch::{Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX, HEADER_LEN};
-use crate::compression::{with_lz4_header_checksum, Compression, DecompressError, Decompressor, Encoder};
+use crate::compression::{Compression, DecompressError, Decompressor, Encoder, with_lz4_header_checksum};
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
-use crate::wire::{put_varint, put_varlong, Reader, WireError};
+use crate::wire::{Reader, WireError, put_varint, put_varlong};
 
 /// From this version on, Produce carries only batches.
 const BATCHES_ONLY_FROM: i16 = 3;
@@ -300,11 +300,7 @@ impl BatchWriter {
             self.encoder.write(&self.chunk)?;
             self.chunk.clear();
         }
-        if self.encoder.written() > self.bytes_max {
-            Err(UpConvertError::TooLarge)
-        } else {
-            Ok(())
-        }
+        if self.encoder.written() > self.bytes_max { Err(UpConvertError::TooLarge) } else { Ok(()) }
     }
 
     /// Returns the error for the current message, if its bytes cannot be read.

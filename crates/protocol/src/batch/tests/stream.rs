@@ -72,11 +72,7 @@ fn a_scan_that_breaks_decompresses_no_further() {
         let mut seen = 0;
         let second = |record: &RecordInfo| {
             seen += 1;
-            if record.index < 1 {
-                ControlFlow::Continue(())
-            } else {
-                ControlFlow::Break(())
-            }
+            if record.index < 1 { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         };
         scan_records(&header, &bytes, 128 << 10, second).unwrap();
         assert_eq!(seen, 2);

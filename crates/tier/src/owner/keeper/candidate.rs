@@ -4,14 +4,14 @@
 use std::collections::BTreeSet;
 
 use norn_core::tier::{
-    candidacy::{endpoints_name, endpoints_text, Rivals},
     Lease, LeaseState, OwnerFacts, OwnerListing,
+    candidacy::{Rivals, endpoints_name, endpoints_text},
 };
 use norn_env::clock::{self, Duration, Instant};
 use tracing::debug;
 
 use super::{Next, REPORTED_AFTER};
-use crate::{error::TierError, probe::put_while_mounted, TierContext};
+use crate::{TierContext, error::TierError, probe::put_while_mounted};
 
 /// An announcement may delay the next check by an interval, or by this time if that is longer.
 const ANNOUNCE_TIMEOUT_MIN: Duration = Duration::from_secs(1);

@@ -1,6 +1,6 @@
 //! Invariants that hold between two checks of the store. Only debug builds check them.
 
-use super::{Keeper, CHECKS_AT_ONCE_MAX};
+use super::{CHECKS_AT_ONCE_MAX, Keeper};
 
 pub(super) fn check_keeper(keeper: &Keeper) {
     let context = &keeper.context;

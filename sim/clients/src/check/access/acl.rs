@@ -97,11 +97,7 @@ impl Acl {
 pub fn allows<'a>(acls: impl Iterator<Item = &'a Acl>, question: &Question, by_default: bool) -> bool {
     let of_resource: Vec<_> = acls.filter(|acl| acl.covers(question)).collect();
     let has = |allows: bool| of_resource.iter().any(|acl| acl.allows == allows && acl.concerns(question));
-    if of_resource.is_empty() {
-        by_default
-    } else {
-        has(true) && !has(false)
-    }
+    if of_resource.is_empty() { by_default } else { has(true) && !has(false) }
 }
 
 #[cfg(test)]

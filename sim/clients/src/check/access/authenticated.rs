@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::held::{events, is_confirmed, is_quiet, Held};
+use super::held::{Held, events, is_confirmed, is_quiet};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Log, LoginCredentials, ProviderPlan, Rule, Span};
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::acl;
-use super::held::{events, is_confirmed, Held};
+use super::held::{Held, events, is_confirmed};
 use crate::broker_name;
 use crate::check::{AccessEvent, CheckContext, Log, Question, Rule, Rules};
 

@@ -25,7 +25,7 @@ pub(super) struct Held<'a> {
     pub changes: Vec<Version<'a>>,
 }
 
-pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent> {
+pub(super) fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a AccessEvent> + use<'a> {
     log.events.iter().filter_map(|event| match event {
         Event::Access(event) => Some(event),
         _ => None,

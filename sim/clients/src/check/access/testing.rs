@@ -1,6 +1,6 @@
 //! Helpers to write histories of logins, ACLs and quotas in tests.
 
-use crate::check::testing::{ctx, secs, with_faults, Check};
+use crate::check::testing::{Check, ctx, secs, with_faults};
 use crate::check::{AccessEvent, Acl, CheckContext, Event, Log, Operation, Question, Resource, Rule};
 
 /// Returns an ACL that allows the request of [`question`].

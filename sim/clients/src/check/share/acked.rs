@@ -5,7 +5,7 @@
 //! successor waits for that lease to expire.
 
 use super::history::{self, Lock, ShareHistory};
-use crate::check::{AckType, CheckContext, Log, ShareCall, TopicPartition, OFFSETS_TOPIC};
+use crate::check::{AckType, CheckContext, Log, OFFSETS_TOPIC, ShareCall, TopicPartition};
 
 pub(super) const STATE_TOPIC: &str = "__share_group_state";
 
@@ -75,8 +75,8 @@ mod tests {
     use super::super::event::ShareEvent;
     use super::super::testing::*;
     use super::*;
-    use crate::check::testing::{ctx, power_loss, topic};
     use crate::check::Trim;
+    use crate::check::testing::{ctx, power_loss, topic};
 
     /// Offset 5 is acknowledged at second 3, with this answer, and acquired again at second 20.
     fn returns(kind: AckType, error: i16) -> Vec<ShareEvent> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{self, Lock, ShareHistory, NOT_LOCKED};
+use super::history::{self, Lock, NOT_LOCKED, ShareHistory};
 use crate::check::{CheckContext, Log, Span, Trim};
 
 pub fn check(log: &Log<'_>, _: &CheckContext) -> Vec<String> {

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use super::acked::STATE_TOPIC;
 use super::event::{AckType, ShareEvent};
-use super::history::{self, Lock, Reset, ShareHistory, NOT_LOCKED};
+use super::history::{self, Lock, NOT_LOCKED, Reset, ShareHistory};
 use crate::check::group_owners::OFFSETS_TOPIC;
 use crate::check::keys::Keys;
-use crate::check::log::{Log, FINAL_READER};
+use crate::check::log::{FINAL_READER, Log};
 use crate::check::{CheckContext, Event, TopicPartition, Trim, TxnEvent};
 
 /// The records of a partition by offset, with their leader epochs where those are known.

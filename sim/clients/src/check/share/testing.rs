@@ -1,7 +1,7 @@
 //! Helpers to write histories of one share-partition in tests. Requests go to the first broker and take no time. Locks last 10 s, and
 //! each session sends one acknowledgement at most.
 
-use crate::check::testing::{offsets_topic, secs, span, tp, Check};
+use crate::check::testing::{Check, offsets_topic, secs, span, tp};
 use crate::check::{AckType, CheckContext, Delivery, Event, Log, ShareCall, ShareEvent, SharePartition};
 
 /// The number of the checker's findings. `others` are the events about the log.

@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::outcomes::{self, events, Txn};
-use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord, FINAL_READER};
+use super::outcomes::{self, Txn, events};
+use crate::check::{CheckContext, FINAL_READER, Log, Span, TopicPartition, TxnEvent, TxnRecord};
 
 /// What the final read found in a partition.
 #[derive(Default)]

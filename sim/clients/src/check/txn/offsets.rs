@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::outcomes::{events, Txn};
+use super::outcomes::{Txn, events};
 use crate::check::{CheckContext, Log, Lookup, Span, TopicPartition, TxnEvent};
 
 /// An offset that a coordinator has accepted into a transaction.

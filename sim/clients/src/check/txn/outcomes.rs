@@ -5,10 +5,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::check::{CheckContext, Event, Log, TopicPartition, TxnEvent, TxnRecord, OFFSETS_TOPIC};
+use crate::check::{CheckContext, Event, Log, OFFSETS_TOPIC, TopicPartition, TxnEvent, TxnRecord};
 
 /// The events about transactions, in order.
-pub fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a TxnEvent> {
+pub fn events<'a>(log: &Log<'a>) -> impl Iterator<Item = &'a TxnEvent> + use<'a> {
     log.events.iter().filter_map(|event| match event {
         Event::Txn(event) => Some(event),
         _ => None,

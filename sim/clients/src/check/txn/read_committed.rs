@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::outcomes::{self, events, Txn};
+use super::outcomes::{self, Txn, events};
 use crate::check::{CheckContext, Log, Span, TopicPartition, TxnEvent, TxnRecord};
 
 /// A committed record.

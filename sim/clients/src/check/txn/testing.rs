@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::check::testing::{secs, span, topic, tp, Check};
+use crate::check::testing::{Check, secs, span, topic, tp};
 use crate::check::{CheckContext, Event, Log, Trim, TxnEvent, TxnRecord};
 
 /// Returns the number of the checker's findings. `sync` says whether the topic has `flush.mode=sync`.

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::{name, Connection, Outgoing, Reply, QUEUE};
+use super::{Connection, Outgoing, QUEUE, Reply, name};
 use crate::check::Route;
-use crate::client::misbehaving::{Duplicate, Original, Sent};
 use crate::client::CallError;
+use crate::client::misbehaving::{Duplicate, Original, Sent};
 
 /// A request of a misbehaving client, and the duplicate that was sent just before it.
 pub(super) struct Tracked {
@@ -41,12 +41,12 @@ impl Tracked {
     /// its connection.
     pub fn end(self, connection: &Connection, frame: &Bytes) -> Result<(), CallError> {
         let who = &connection.who;
-        if let Some((duplicate, mut reply)) = self.duplicate {
-            if let Some(wrong) = reply.try_recv().ok().and_then(|frame| duplicate.breach(&frame)) {
-                let api = name(duplicate.sent().key, duplicate.sent().version);
-                let broker = crate::broker_name(connection.broker);
-                who.note_malformed(&format!("a late duplicate of {api} to {broker} {wrong}"));
-            }
+        if let Some((duplicate, mut reply)) = self.duplicate
+            && let Some(wrong) = reply.try_recv().ok().and_then(|frame| duplicate.breach(&frame))
+        {
+            let api = name(duplicate.sent().key, duplicate.sent().version);
+            let broker = crate::broker_name(connection.broker);
+            who.note_malformed(&format!("a late duplicate of {api} to {broker} {wrong}"));
         }
 
         // The responses after a dropped one are dropped too, even if they have arrived.

@@ -10,7 +10,7 @@ use norn_env::sync::Mutex;
 use norn_env::{clock, select};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{name, Outgoing, Reply, Waiting};
+use super::{Outgoing, Reply, Waiting, name};
 use crate::check::{Event, Route, Subject};
 use crate::client::identity::Identity;
 use crate::client::sasl::{Exchange, Login, Session};
@@ -157,10 +157,8 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
                 (expected, std::mem::replace(&mut waiting.answered, who.history.now()))
             };
             // A client that reads slowly causes the delay itself.
-            if !reads_slowly {
-                if let Some(reply) = &expected {
-                    note_if_late(reply, frame.len() as u32, last_answered, who);
-                }
+            if !reads_slowly && let Some(reply) = &expected {
+                note_if_late(reply, frame.len() as u32, last_answered, who);
             }
             match (expected, correlation) {
                 // The requester may have stopped waiting.
@@ -169,12 +167,12 @@ async fn read(mut reader: ReadHalf, waiting: &Mutex<Waiting>, who: &Identity) {
                     return who.note_malformed(&format!(
                         "a response with correlation id {got:?} instead of {}",
                         reply.correlation
-                    ))
+                    ));
                 }
                 (None, got) => {
                     return who.note_malformed(&format!(
                         "a response with correlation id {got:?}, but no request is in flight"
-                    ))
+                    ));
                 }
             }
         }

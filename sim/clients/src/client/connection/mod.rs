@@ -25,7 +25,7 @@ use super::misbehaving::{Link, Original, Sent};
 use super::response::SentRequest;
 use super::sasl::Session;
 use super::wire::{decode_response, encode_request};
-use super::{allowance, needs, Access, BareConnection, CallError};
+use super::{Access, BareConnection, CallError, allowance, needs};
 use crate::check::{Event, Route, Span, Subject};
 
 /// The log target for completed requests.

@@ -203,11 +203,7 @@ fn for_session(request: &dyn Any, broker: usize) -> Option<Protection> {
 
 /// Treats epoch 0 and negative epochs as resets, since they begin and end a membership or a session.
 fn unless_reset(fence: Fence) -> Protection {
-    if fence.epoch > 0 {
-        Protection::Fenced(fence)
-    } else {
-        Protection::Resets(fence.holder)
-    }
+    if fence.epoch > 0 { Protection::Fenced(fence) } else { Protection::Resets(fence.holder) }
 }
 
 pub fn partitions<'a>(topics: impl Iterator<Item = (Uuid, &'a Vec<i32>)>) -> Partitions {
@@ -219,7 +215,7 @@ mod tests {
     use kafka_protocol::protocol::Request;
 
     use super::*;
-    use crate::client::{produce_request, Compression, Sequenced, TxnBatch};
+    use crate::client::{Compression, Sequenced, TxnBatch, produce_request};
 
     fn protection<R: Request + 'static>(version: i16, request: R) -> Protection {
         super::protection(R::KEY, version, &request, 0)

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ConsumerGroupHeartbeatRequest, ProduceRequest};
 
 use super::epochs::Expectation;
-use super::fence::{partitions, Partitions};
+use super::fence::{Partitions, partitions};
+use crate::client::ProduceResult;
 use crate::client::first_error::codes;
 use crate::client::wire::decode_response;
-use crate::client::ProduceResult;
 
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {

@@ -7,4 +7,4 @@ mod scram;
 
 pub use exchange::{Exchange, Session};
 pub use login::{Framing, Login, Mechanism};
-pub use scram::{Nonce, SaltedPasswords, ITERATIONS};
+pub use scram::{ITERATIONS, Nonce, SaltedPasswords};

@@ -3,9 +3,9 @@
 
 use norn_env::seeded::Stream;
 
-use super::realm::{Realm, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, STORED_GUESTS};
+use super::realm::{CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, Realm, STORED_GUESTS};
 use super::{changes, held, successor};
-use crate::check::{Acl, Operation, Resource, Rule, EVERYONE, WILDCARD};
+use crate::check::{Acl, EVERYONE, Operation, Resource, Rule, WILDCARD};
 use crate::workload::access_plan::AccessRole;
 use crate::workload::{Actor, Role};
 

@@ -11,10 +11,10 @@ use norn_env::clock;
 use norn_env::seeded::Stream;
 use norn_env::task::Tasks;
 
-use super::realm::{Flaw, Realm, Token, CONFIGURED_GUEST, FIRST_USER, GUEST_TOPICS, TOOLS_USER};
+use super::realm::{CONFIGURED_GUEST, FIRST_USER, Flaw, GUEST_TOPICS, Realm, TOOLS_USER, Token};
 use crate::check::{AccessEvent, Event, LoginCredentials};
 use crate::client::sasl::{Exchange, Framing, Login, Mechanism, Nonce};
-use crate::client::{topic_name, Access, BareConnection, CallError};
+use crate::client::{Access, BareConnection, CallError, topic_name};
 use crate::workload::actor::Actor;
 
 /// The most concurrent attempts. Some last as long as a session.

@@ -11,9 +11,9 @@ use norn_env::crypto::Hash;
 
 use super::realm::{Realm, THROTTLED_USER};
 use crate::check::{AccessEvent, Acl, Event, Quota, Rule};
-use crate::client::sasl::{Mechanism, ITERATIONS};
-use crate::client::{Cluster, Connection, ANY_VERSION};
-use crate::workload::errors::{passes, RESOURCE_NOT_FOUND};
+use crate::client::sasl::{ITERATIONS, Mechanism};
+use crate::client::{ANY_VERSION, Cluster, Connection};
+use crate::workload::errors::{RESOURCE_NOT_FOUND, passes};
 use crate::workload::requests::{self, BROKER};
 
 /// Kafka's codes for pattern types (literal, prefixed) and for permission types (deny, allow).

@@ -7,7 +7,7 @@ use kafka_protocol::messages::FetchRequest;
 use uuid::Uuid;
 
 use super::questions::{Ask, LIMITS};
-use super::realm::{Realm, Token, CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, GUEST_TOPICS, STORED_GUESTS};
+use super::realm::{CLUSTER_NAME, CONFIGURED_GUEST, GUEST_NAMES, GUEST_TOPICS, Realm, STORED_GUESTS, Token};
 use crate::check::{AccessEvent, LoginCredentials, Question, Resource, Span};
 use crate::client::sasl::{Framing, Login, Mechanism};
 use crate::client::{CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, NO_AUTO_CREATE};

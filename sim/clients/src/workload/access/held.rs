@@ -8,15 +8,15 @@ use kafka_protocol::messages::{FetchRequest, MetadataRequest};
 use norn_env::clock;
 use uuid::Uuid;
 
-use super::questions::{unique_content, LIMITS};
-use super::realm::{Realm, GUEST_TOPICS, STORED_GUESTS, THROTTLED_USER};
-use super::successor::{set_password, CLOSED_WITHIN};
+use super::questions::{LIMITS, unique_content};
+use super::realm::{GUEST_TOPICS, Realm, STORED_GUESTS, THROTTLED_USER};
+use super::successor::{CLOSED_WITHIN, set_password};
 use super::{changes, throttled};
 use crate::check::{AccessEvent, Event, History, Quota, Route, Rule, Subject};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    ProduceResult, ACKS_ALL, NO_AUTO_CREATE,
+    ACKS_ALL, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, NO_AUTO_CREATE, ProduceResult,
+    encode_batch, produce_request,
 };
 use crate::workload::requests::TIMEOUT_MS;
 

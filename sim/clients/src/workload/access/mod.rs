@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 pub(super) use changes::{creation as acl_creation, deletion as acl_deletion};
 use norn_env::seeded::Stream;
 pub use realm::{
-    Flaw, Issuer, Realm, Token, CONFIGURED_USERS, FIRST_USER, SECRET, THROTTLED_USER, TOOLS_USER,
+    CONFIGURED_USERS, FIRST_USER, Flaw, Issuer, Realm, SECRET, THROTTLED_USER, TOOLS_USER, Token,
     WORKLOAD_USER,
 };
 

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::ReplicaState;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
-use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    ProduceResult, ACKS_ALL, ANY_VERSION,
+    ACKS_ALL, ANY_VERSION, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, ProduceResult,
+    encode_batch, produce_request,
 };
 use crate::workload::errors::*;
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};

@@ -14,8 +14,8 @@ use super::{changes, held};
 use crate::check::{AccessEvent, History, Quota, Rule, Span};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
-    decode_batches, encode_batch, produce_request, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceResult, ACKS_ALL,
+    ACKS_ALL, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, ProduceResult, decode_batches,
+    encode_batch, produce_request,
 };
 use crate::workload::actor::Actor;
 use crate::workload::errors::{NOT_LEADER, TOPIC_ALREADY_EXISTS};

@@ -10,10 +10,10 @@ use kafka_protocol::messages::{
     ShareGroupHeartbeatRequest, SyncGroupRequest,
 };
 
-use super::session::{Failure, Session, FETCH_WAIT_MS};
+use super::session::{FETCH_WAIT_MS, Failure, Session};
 use super::{REBALANCE_TIMEOUT, SHARE_GROUP};
 use crate::check::{AckType, TopicPartition};
-use crate::client::{topic_name, Compression, Connection, ProduceResult, Sequenced, TxnBatch};
+use crate::client::{Compression, Connection, ProduceResult, Sequenced, TxnBatch, topic_name};
 use crate::workload::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
 use crate::workload::scenarios::groups::{commit_request, group_id};
 use crate::workload::txn::requests::Identity;

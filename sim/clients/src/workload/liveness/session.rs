@@ -16,8 +16,8 @@ use super::BROKER_TIMEOUT;
 use crate::broker_name;
 use crate::check::{Content, TopicPartition};
 use crate::client::{
-    encode_keyed, produce_request, BatchSpec, CallError, Cluster, Connection, FetchFrom, FetchLimits,
-    Fetcher, ProduceResult, ACKS_ALL, ANY_VERSION, NO_AUTO_CREATE,
+    ACKS_ALL, ANY_VERSION, BatchSpec, CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
+    NO_AUTO_CREATE, ProduceResult, encode_keyed, produce_request,
 };
 use crate::workload::errors::{LEADER_NOT_AVAILABLE, TOPIC_ALREADY_EXISTS};
 use crate::workload::requests;

@@ -16,7 +16,7 @@ use norn_env::seeded::Stream;
 use norn_env::task::Tasks;
 
 use super::RETRY_PAUSE;
-use crate::check::{linearizability_violation, Event, History, TopicOp, Violation};
+use crate::check::{Event, History, TopicOp, Violation, linearizability_violation};
 use crate::workload::scenarios::common;
 use crate::workload::{contender, requests};
 

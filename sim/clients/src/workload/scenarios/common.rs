@@ -11,8 +11,8 @@ use norn_env::seeded::Stream;
 
 use crate::check::{History, TopicPartition};
 use crate::client::{
-    encode_batch, produce_request, topic_name, BatchSpec, ClientOptions, Cluster, ProduceResult,
-    VersionChoice,
+    BatchSpec, ClientOptions, Cluster, ProduceResult, VersionChoice, encode_batch, produce_request,
+    topic_name,
 };
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests;

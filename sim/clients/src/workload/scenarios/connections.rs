@@ -9,7 +9,7 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsRequest};
 use norn_env::clock;
 use norn_env::task::Tasks;
 
-use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+use super::session::{CLUSTER, KNOWN_WITHIN, Session, Stop, ensure};
 use crate::client::{Access, BareConnection};
 
 pub const IDLE_MAX: &str = "connections.max.idle.ms";

@@ -11,8 +11,8 @@ use norn_env::clock::{self, Instant};
 use super::common::list_offset;
 use super::groups::{commit, commit_request, group_id};
 use super::records::{plain, produce, produce_unchecked, sequenced};
-use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
-use crate::client::{encode_batch, topic_name, BatchSpec};
+use super::session::{CLUSTER, KNOWN_WITHIN, Session, Stop, ensure};
+use crate::client::{BatchSpec, encode_batch, topic_name};
 use crate::workload::reading::EARLIEST;
 use crate::workload::requests::TOPIC;
 

@@ -6,8 +6,8 @@ use kafka_protocol::ResponseError::MessageTooLarge;
 use uuid::Uuid;
 
 use super::records::{plain, produce, produce_to};
-use super::session::{ensure, Session, Stop};
-use crate::client::{decode_batches, FetchFrom, FetchLimits, Fetcher};
+use super::session::{Session, Stop, ensure};
+use crate::client::{FetchFrom, FetchLimits, Fetcher, decode_batches};
 use crate::workload::limits::padded_to;
 
 /// The last version that names topics.

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::BrokerId;
+use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::protocol::StrBytes;
 use norn_env::clock;
 use uuid::Uuid;
 
 use super::common;
 use super::records::{plain, produce};
-use super::session::{ensure, Session, Stop, KNOWN_WITHIN};
-use crate::client::{decode_batches, FetchFrom, FetchLimits, Fetcher};
+use super::session::{KNOWN_WITHIN, Session, Stop, ensure};
+use crate::client::{FetchFrom, FetchLimits, Fetcher, decode_batches};
 use crate::workload::errors::OFFSET_NOT_AVAILABLE;
 
 /// The last version that names topics.

@@ -1,14 +1,14 @@
 //! Requests to a group's coordinator that the state of the group forbids, and a member that changes its subscription.
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock;
 
-use super::session::{ensure, Session, Stop, KNOWN_WITHIN};
+use super::session::{KNOWN_WITHIN, Session, Stop, ensure};
 use crate::client::topic_name;
 
 pub fn group_id(name: &str) -> GroupId {

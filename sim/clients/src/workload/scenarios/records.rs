@@ -3,9 +3,9 @@
 use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
-use super::session::{ensure, Session, Stop};
+use super::session::{Session, Stop, ensure};
 use crate::check::Content;
-use crate::client::{encode_batch, produce_request, BatchSpec, Compression, Sequenced, ACKS_ALL};
+use crate::client::{ACKS_ALL, BatchSpec, Compression, Sequenced, encode_batch, produce_request};
 use crate::workload::requests::{TIMEOUT_MS, TOPIC};
 
 /// The age of an old record. It exceeds the sum of all clock jumps.

@@ -4,15 +4,15 @@ use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kafka_protocol::protocol::Request;
 use kafka_protocol::ResponseError;
+use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_env::seeded::Stream;
 
 use super::common;
 use crate::client::{CallError, Cluster};
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
-use crate::workload::requests::{self, Resource, BROKER};
+use crate::workload::requests::{self, BROKER, Resource};
 
 /// The longest time that a healthy cluster takes to propagate a change to all nodes.
 pub const KNOWN_WITHIN: Duration = Duration::from_secs(2);
@@ -34,11 +34,7 @@ impl From<CallError> for Stop {
 
 /// Ends the scenario with this finding unless the condition holds.
 pub fn ensure(condition: bool, otherwise: impl Into<String>) -> Result<(), Stop> {
-    if condition {
-        Ok(())
-    } else {
-        Err(Stop::Wrong(otherwise.into()))
-    }
+    if condition { Ok(()) } else { Err(Stop::Wrong(otherwise.into())) }
 }
 
 pub struct Session {

@@ -1,13 +1,13 @@
 //! Dynamic settings: changes that must be rejected, and the precedence of topic, broker and cluster (KIP-226).
 
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-use kafka_protocol::messages::CreateTopicsRequest;
 use kafka_protocol::ResponseError::{self, *};
+use kafka_protocol::messages::CreateTopicsRequest;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use norn_env::clock;
 
-use super::session::{ensure, Session, Stop, CLUSTER, KNOWN_WITHIN};
+use super::session::{CLUSTER, KNOWN_WITHIN, Session, Stop, ensure};
 use crate::client::topic_name;
-use crate::workload::requests::{self, Edit, Resource, APPEND, BROKER, SET, SUBTRACT, TOPIC};
+use crate::workload::requests::{self, APPEND, BROKER, Edit, Resource, SET, SUBTRACT, TOPIC};
 
 /// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {

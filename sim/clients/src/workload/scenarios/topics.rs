@@ -1,16 +1,16 @@
 //! Creations, extensions, deletions and elections that cannot be carried out, and lookups of topics that do not exist.
 
+use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
 use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
-use kafka_protocol::ResponseError::*;
 use uuid::Uuid;
 
 use super::common::{assigned, config};
-use super::session::{ensure, Session, Stop};
+use super::session::{Session, Stop, ensure};
 use crate::client::topic_name;
 use crate::workload::requests::{self, topic};
 

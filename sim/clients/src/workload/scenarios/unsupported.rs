@@ -1,15 +1,15 @@
 //! Requests for features that are disabled or unsupported (security, quotas, other feature levels), and invalid reassignments.
 
+use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::*;
-use kafka_protocol::ResponseError::*;
 
-use super::session::{ensure, Session, Stop};
-use crate::client::{topic_name, Access};
+use super::session::{Session, Stop, ensure};
+use crate::client::{Access, topic_name};
 
 /// Checks that no such request appears to succeed. Each must get the error that Kafka returns without the feature.
 pub async fn features(session: &mut Session) -> Result<(), Stop> {

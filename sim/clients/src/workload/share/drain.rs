@@ -8,7 +8,7 @@ use super::consumer::Consumer;
 use super::offsets;
 use crate::check::ShareEvent;
 use crate::workload::actor::Actor;
-use crate::workload::reading::{latest, TRANSFERRED_IN_TIME};
+use crate::workload::reading::{TRANSFERRED_IN_TIME, latest};
 use crate::workload::share_plan::{ShareGroupPlan, SharePlan};
 
 /// The time in which some start offset must move. Dead members, their locks and open transactions have timed out by then.

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::{ApiKey, GroupId, ShareGroupHeartbeatRequest};
 use kafka_protocol::protocol::{Request, StrBytes};
-use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
 use crate::check::{Event, ShareEvent, SharePartition, TopicPartition};
-use crate::client::{topic_name, CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
 use crate::workload::actor::Actor;
 use crate::workload::admin::list_topics;
-use crate::workload::errors::{passes, REQUEST_TIMED_OUT, UNSUPPORTED_VERSION};
+use crate::workload::errors::{REQUEST_TIMED_OUT, UNSUPPORTED_VERSION, passes};
 use crate::workload::share_plan::ShareGroupPlan;
 
 /// The member epochs with which a consumer joins and leaves.

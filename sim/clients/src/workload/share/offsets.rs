@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::*;
-use kafka_protocol::ResponseError::{self, *};
 
 use super::group::Group;
 use crate::check::{ShareEvent, TopicPartition};

@@ -5,18 +5,18 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::share_acknowledge_request::{self, AcknowledgePartition, AcknowledgeTopic};
 use kafka_protocol::messages::share_fetch_request::{self, FetchPartition, FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::share_fetch_response::PartitionData;
 use kafka_protocol::messages::{ShareAcknowledgeRequest, ShareFetchRequest};
 use kafka_protocol::protocol::Request;
-use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
 use super::acks::Acks;
 use super::group::Group;
 use crate::check::{AckType, Delivery, ShareCall, ShareEvent, Span, TopicPartition, TxnEvent};
-use crate::client::{ack_batches, decode_shared, Connection};
+use crate::client::{Connection, ack_batches, decode_shared};
 use crate::workload::actor::Actor;
 use crate::workload::errors::CORRUPT_MESSAGE;
 use crate::workload::share_plan::SharePlan;

@@ -4,7 +4,7 @@ use kafka_protocol::messages::{DescribeConfigsRequest, IncrementalAlterConfigsRe
 use kafka_protocol::protocol::Request;
 
 use super::group::Group;
-use crate::client::{Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, Connection};
 use crate::workload::actor::Actor;
 use crate::workload::requests::{self, GROUP, SET};
 

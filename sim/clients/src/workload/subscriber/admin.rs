@@ -5,7 +5,7 @@ use norn_env::clock::Duration;
 use uuid::Uuid;
 
 use crate::check::Event;
-use crate::client::{CallError, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError};
 use crate::workload::actor::Actor;
 use crate::workload::group_plan::{GroupPlan, LASTING, SHORT_LIVED};
 use crate::workload::requests::{self, GROUP};

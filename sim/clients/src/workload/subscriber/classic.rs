@@ -7,16 +7,16 @@
 use std::collections::BTreeSet;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Decodable, Encodable};
-use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::{self, Duration};
 
 use super::seat::{End, Seat};
 use crate::check::{Event, GroupEvent, TopicPartition};
-use crate::client::{topic_name, Connection};
+use crate::client::{Connection, topic_name};
 use crate::workload::actor::Actor;
 use crate::workload::commits::by_topic;
 use crate::workload::group_plan::{LASTING, SHORT_LIVED};
@@ -65,7 +65,7 @@ pub async fn run(actor: &mut Actor, seat: &mut Seat) -> End {
         match stepped {
             Ok(None) => {}
             Ok(Some(End::Left)) if seat.instance.is_some() || actor.cluster.rng().chance(0.15) => {
-                return End::Left
+                return End::Left;
             }
             Ok(Some(end)) => {
                 // If the request fails, the member's session times out.

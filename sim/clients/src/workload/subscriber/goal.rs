@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::consumer_group_describe_response::DescribedGroup;
 use kafka_protocol::messages::{ConsumerGroupDescribeRequest, GroupId};
-use kafka_protocol::ResponseError::{self, *};
 use norn_env::clock::Duration;
 
 use crate::check::{Event, GroupEvent, ListedTopic, TopicPartition};
-use crate::client::{CallError, Connection, ANY_VERSION};
+use crate::client::{ANY_VERSION, CallError, Connection};
 use crate::workload::actor::Actor;
 use crate::workload::admin::list_topics;
 use crate::workload::commits::fetch_committed;

@@ -8,7 +8,7 @@ use super::goal::Goal;
 use crate::check::{Event, GroupEvent, TopicPartition};
 use crate::client::{CallError, Connection};
 use crate::workload::actor::Actor;
-use crate::workload::commits::{send_commit_from, Committer};
+use crate::workload::commits::{Committer, send_commit_from};
 use crate::workload::group_plan::{GroupPlan, LASTING};
 use crate::workload::subscription::Subscription;
 

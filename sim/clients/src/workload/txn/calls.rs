@@ -5,17 +5,17 @@ use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::{ApiKey, FindCoordinatorRequest};
 use kafka_protocol::protocol::Request;
-use kafka_protocol::ResponseError::{self, *};
 use uuid::Uuid;
 
 use crate::check::{Event, Span, TopicPartition};
 use crate::client::Connection;
+use crate::workload::Role;
 use crate::workload::actor::Actor;
 use crate::workload::errors::*;
-use crate::workload::txn_plan::{TxnRole, TIMEOUT_MS_MAX};
-use crate::workload::Role;
+use crate::workload::txn_plan::{TIMEOUT_MS_MAX, TxnRole};
 
 /// The attempt count for a request that is retried until it gets a final response.
 pub const ALWAYS: u32 = u32::MAX;
@@ -74,11 +74,11 @@ impl Caller {
                 Err(_) => None,
             };
             let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| R::error(response));
-            if error == 0 {
-                if let Some((response, span)) = answered {
-                    actor.cluster.worked();
-                    return Ok(TimedResponse { response, span, broker: connection.broker() });
-                }
+            if error == 0
+                && let Some((response, span)) = answered
+            {
+                actor.cluster.worked();
+                return Ok(TimedResponse { response, span, broker: connection.broker() });
             }
             if !fits_version(R::KEY, version, error) {
                 actor.unexpected(format!(
@@ -121,11 +121,11 @@ impl Caller {
                 None => find_coordinator(actor, key).await?,
                 known => known,
             };
-            if let Some(addr) = addr {
-                if let Ok(connection) = actor.cluster.connect(addr).await {
-                    self.coordinators.insert(to.clone(), addr);
-                    return Ok((connection, Uuid::nil()));
-                }
+            if let Some(addr) = addr
+                && let Ok(connection) = actor.cluster.connect(addr).await
+            {
+                self.coordinators.insert(to.clone(), addr);
+                return Ok((connection, Uuid::nil()));
             }
             actor.cluster.pause().await;
         }

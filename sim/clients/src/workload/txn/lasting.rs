@@ -13,10 +13,10 @@ use super::offsets::{self, GROUP};
 use super::producer::{Exposure, Producer, Txn};
 use super::writer::pause_after_refusal;
 use crate::check::TopicPartition;
+use crate::workload::Phase;
 use crate::workload::actor::Actor;
 use crate::workload::commits::Committer;
 use crate::workload::txn_plan::{ProducerPlan, TOPICS};
-use crate::workload::Phase;
 
 /// The probability that the transaction writes to the input of the copiers and share groups.
 const BLOCKS_INPUT: f64 = 0.2;

@@ -20,7 +20,7 @@ mod writer;
 
 pub(super) use self::requests::Identity;
 use super::actor::Actor;
-use super::txn_plan::{TxnRole, LASTING_TIMEOUT_MS};
+use super::txn_plan::{LASTING_TIMEOUT_MS, TxnRole};
 
 /// Runs one process of a client.
 pub async fn run(actor: &mut Actor, role: TxnRole) {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::calls::{Caller, To, ALWAYS};
+use super::calls::{ALWAYS, Caller, To};
 use crate::check::{Lookup, TopicPartition, TxnEvent};
 use crate::workload::actor::Actor;
-use crate::workload::commits::{by_topic, fetch_request, offsets_in, WITH_NAMES};
+use crate::workload::commits::{WITH_NAMES, by_topic, fetch_request, offsets_in};
 
 /// The group of all copiers.
 pub const GROUP: &str = "copiers";

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::ProduceRequest;
 use kafka_protocol::ResponseError::{self, *};
+use kafka_protocol::messages::ProduceRequest;
 use norn_env::clock;
 
-use super::calls::{version, Caller, To, ALWAYS};
-use super::requests::{Identity, ADD_PARTITIONS_VERSIONS};
+use super::calls::{ALWAYS, Caller, To, version};
+use super::requests::{ADD_PARTITIONS_VERSIONS, Identity};
 use crate::check::{Lookup, TopicPartition, TxnEvent, TxnRecord};
 use crate::client::{Compression, ProduceResult, Sequenced, TxnBatch};
 use crate::workload::actor::Actor;

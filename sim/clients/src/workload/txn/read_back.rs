@@ -7,7 +7,7 @@ use std::time::Duration;
 use kafka_protocol::messages::DescribeTransactionsRequest;
 use norn_env::clock::{self, Instant};
 
-use super::calls::{Caller, To, ALWAYS};
+use super::calls::{ALWAYS, Caller, To};
 use super::offsets::{self, GROUP};
 use super::reader::Reader;
 use crate::check::{Event, TopicPartition, TxnEvent};

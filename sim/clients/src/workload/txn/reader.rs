@@ -6,10 +6,10 @@ use std::sync::Arc;
 use kafka_protocol::messages::FetchRequest;
 
 use crate::check::{Span, TopicPartition, TxnEvent};
-use crate::client::{filter_committed, Connection, FetchFrom, FetchLimits, Fetched, Fetcher, Filtered};
+use crate::client::{Connection, FetchFrom, FetchLimits, Fetched, Fetcher, Filtered, filter_committed};
 use crate::workload::actor::Actor;
-use crate::workload::errors::{passes, CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE};
-use crate::workload::reading::{earliest, EARLIEST, LATEST};
+use crate::workload::errors::{CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE, passes};
+use crate::workload::reading::{EARLIEST, LATEST, earliest};
 use crate::workload::requests::{list_offset, listed_offset};
 use crate::workload::txn_plan::TOPICS;
 

@@ -4,18 +4,18 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::ResponseError;
 use uuid::Uuid;
 
 use super::calls::Api;
 use crate::check::TopicPartition;
-use crate::client::{produce_request, topic_name, ProduceResult, ACKS_ALL};
-use crate::workload::commits::{errors_in, Committer};
+use crate::client::{ACKS_ALL, ProduceResult, produce_request, topic_name};
+use crate::workload::commits::{Committer, errors_in};
 use crate::workload::membership::text;
 use crate::workload::txn_plan::Protocol;
 

@@ -10,8 +10,8 @@ use std::fmt::{Debug, Display};
 use std::time::Duration;
 
 use norn_core::metadata::Image;
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::NodeId;
 
 use super::draw::Notes;
 use super::facts::Facts;

@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::check::History;
-use norn_clients::client::{call_private, CallError, ClientOptions, Cluster, VersionChoice};
+use norn_clients::client::{CallError, ClientOptions, Cluster, VersionChoice, call_private};
 use norn_env::clock;
-use norn_env::sim::{world, Stream};
+use norn_env::sim::{Stream, world};
 use norn_env::sync::Mutex;
 use norn_protocol::types::PartitionId;
 use norn_protocol::versions;
 
-use super::apis::{commands, Api, Needs, OwnGroup};
-use super::case::{Case, Flaw, EFFECT, RESPONSE};
+use super::apis::{Api, Needs, OwnGroup, commands};
+use super::case::{Case, EFFECT, Flaw, RESPONSE};
 use super::draw::{Draw, Notes, Setup};
 use super::facts::Facts;
 use super::witness::Witness;
-use super::{catalog, timing, OWN_PREFIX};
+use super::{OWN_PREFIX, catalog, timing};
 use crate::faults::injector::FaultInjector;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{addresses, BrokerHost, DisruptionLog, Newest, Presence, Scope};
+use crate::world::{BrokerHost, DisruptionLog, Newest, Presence, Scope, addresses};
 
 /// A round opens new connections after this time, so that no broker closes one as idle.
 const RECONNECTS_AFTER: Duration = Duration::from_secs(1);

@@ -121,11 +121,7 @@ impl Draw {
 
     /// The values of a filter, which is empty half of the time.
     pub fn filter_of<T>(&self, item: impl Fn() -> T) -> Vec<T> {
-        if self.flag() {
-            self.some(item)
-        } else {
-            vec![]
-        }
+        if self.flag() { self.some(item) } else { vec![] }
     }
 
     /// The name of an object of the operator. As topics, two of these names collide.
@@ -180,11 +176,7 @@ impl Draw {
 
     /// The replicas for a partition of the operator.
     pub fn replicas(&self) -> Vec<BrokerId> {
-        if self.is_odd() {
-            self.illegal_replicas()
-        } else {
-            self.legal_replicas()
-        }
+        if self.is_odd() { self.illegal_replicas() } else { self.legal_replicas() }
     }
 
     fn legal_replicas(&self) -> Vec<BrokerId> {

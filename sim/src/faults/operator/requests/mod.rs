@@ -32,7 +32,7 @@ use norn_env::sim::Stream;
 
 pub(super) use self::desk::Desk;
 pub use self::witness::watch;
-use super::{pause, Operator};
+use super::{Operator, pause};
 use crate::faults::Fault;
 use crate::world::security::Secured;
 

@@ -18,7 +18,7 @@ use norn_protocol::types::{LeaderEpoch, PartitionId};
 use norn_quorum::Members;
 
 use crate::tape::Tape;
-use crate::world::{observe, BrokerHost};
+use crate::world::{BrokerHost, observe};
 
 /// The states during one request.
 #[derive(Default)]

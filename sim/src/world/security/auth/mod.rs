@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use norn_clients::check::{AccessEvent, History};
 use norn_clients::client::sasl::{Framing, Login, Mechanism};
-use norn_clients::workload::access::{Realm, SetUp, FIRST_USER, SECRET, TOOLS_USER, WORKLOAD_USER};
 use norn_clients::workload::Plan;
+use norn_clients::workload::access::{FIRST_USER, Realm, SECRET, SetUp, TOOLS_USER, WORKLOAD_USER};
 use norn_env::clock;
 use norn_env::sim::node;
 use norn_env::sim::provided::provide;
@@ -22,7 +22,7 @@ use self::rules::Applied;
 use crate::run::secrets;
 use crate::tape::Tape;
 use crate::world::client_hosts::{client_ip, on_host};
-use crate::world::{addresses, host_numbers, BrokerHost};
+use crate::world::{BrokerHost, addresses, host_numbers};
 
 /// The hosts of the administrator. They use the secured listener before all other clients do.
 const SETUP_HOSTS: [&str; 2] = ["access-setup", "access-enforcer"];

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use base64::prelude::{Engine, BASE64_URL_SAFE_NO_PAD};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::{Bytes, BytesMut};
 use norn_clients::check::{History, ProviderPlan};
 use norn_clients::workload::access::{Flaw, Issuer, Token};
@@ -14,10 +14,10 @@ use norn_env::net::{Listener, Stream};
 use norn_env::seeded::Stream as Rng;
 use norn_env::sim::ClockCtl;
 use norn_env::task::Tasks;
-use rcgen::{KeyPair, SigningKey, PKCS_ECDSA_P256_SHA256};
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::json;
 
-use crate::world::{host_numbers, BrokerHost};
+use crate::world::{BrokerHost, host_numbers};
 
 pub(super) const IP: IpAddr = host_numbers::address(host_numbers::TOKEN_PROVIDER);
 pub(super) const PORT: u16 = 80;

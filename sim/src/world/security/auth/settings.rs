@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use norn_clients::client::sasl::Mechanism;
 use norn_clients::workload::access::{
-    Realm, CONFIGURED_USERS, FIRST_USER, THROTTLED_USER, TOOLS_USER, WORKLOAD_USER,
+    CONFIGURED_USERS, FIRST_USER, Realm, THROTTLED_USER, TOOLS_USER, WORKLOAD_USER,
 };
 use norn_clients::workload::access_plan::AccessPlan;
 
 use super::provider::{AUDIENCE, IP, ISSUER, PORT};
-use crate::world::security::settings::{set, Stage};
+use crate::world::security::settings::{Stage, set};
 
 pub fn add(plan: &AccessPlan, stage: Stage, settings: &mut BTreeMap<String, String>) {
     let users =

@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 
 use norn_config::Config;
 use norn_core::{
-    acl::{self, Operation, MODE_SETTING},
-    controller::{check_group_change, ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted},
+    acl::{self, MODE_SETTING, Operation},
+    controller::{ConfigOp, ConfigTarget, Failure, Request, ResourceEdits, Wanted, check_group_change},
 };
 use norn_node::{controller::Controller, security::authorizer::Authorizer};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 
 use super::{
     acl_fields::no_authorizer,
     change::{end_next, word},
-    item_results::{duplicates, ItemResults},
+    item_results::{ItemResults, duplicates},
     loggers::check_broker,
 };
 use crate::api::{
-    common::authorization::access::{failure, Need},
-    Call, Change, Loggers, Yielder, REQUEST_TIMEOUT,
+    Call, Change, Loggers, REQUEST_TIMEOUT, Yielder,
+    common::authorization::access::{Need, failure},
 };
 
 /// Resource types of Kafka's `ConfigResource.Type`.
@@ -105,10 +105,8 @@ pub(in crate::api) async fn alter_resources(
             return Ok(());
         }
         let result: Result<(), Failure> = end_next(&mut changes, results.next());
-        if !validate_only {
-            if let Some(what) = mode_change {
-                call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
-            }
+        if !validate_only && let Some(what) = mode_change {
+            call.audit_change(&authorizer.audit, result.as_ref().err(), &what);
         }
         result.map_err(|failure| failure_for_resource(kind, failure))
     };
@@ -210,11 +208,7 @@ impl Resource {
         let value = match self.changes.as_ref().ok()? {
             Wanted::Edited(edits) => {
                 let edit = edits.iter().find(|edit| edit.name == MODE_SETTING)?;
-                if edit.op == ConfigOp::Delete {
-                    None
-                } else {
-                    edit.value.as_ref()
-                }
+                if edit.op == ConfigOp::Delete { None } else { edit.value.as_ref() }
             }
             Wanted::Exactly(all) => all.iter().find(|(name, _)| name == MODE_SETTING)?.1.as_ref(),
         };

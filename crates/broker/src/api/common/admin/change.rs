@@ -11,7 +11,7 @@ use std::{
 use norn_config::setting;
 use norn_core::{
     controller::Failure,
-    metadata::{mentions_secret, ConfigType, GROUP_CONFIGS, TOPIC_CONFIGS},
+    metadata::{ConfigType, GROUP_CONFIGS, TOPIC_CONFIGS, mentions_secret},
 };
 use norn_protocol::ErrorCode;
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use norn_core::controller::{ConfigEdit, ConfigOp, Failure};
 use norn_env::sync::Mutex;
 use norn_node::security::audit;
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 use tracing::level_filters::LevelFilter;
 
 use super::change::word;
@@ -19,8 +19,7 @@ const ROOT: &str = "root";
 
 /// The loggers that exist even if the filter at startup does not name them: the crates, and the modules of the broker.
 const CRATES: &str = "norn_broker norn_env norn_log norn_quorum";
-const MODULES: &str =
-    "api cleaner controller coordinator data_dirs groups handover health lifecycle nodes partition peers \
+const MODULES: &str = "api cleaner controller coordinator data_dirs groups handover health lifecycle nodes partition peers \
                        replication rpc security server share transactions";
 
 /// Kafka's name of a level, and its filter.
@@ -128,11 +127,7 @@ pub(in crate::api) fn check_broker(name: &str, node: NodeId) -> Result<(), Failu
 }
 
 fn target(logger: &str) -> String {
-    if logger == ROOT {
-        String::new()
-    } else {
-        logger.replace('.', "::")
-    }
+    if logger == ROOT { String::new() } else { logger.replace('.', "::") }
 }
 
 /// Returns the effective level of `target`. The longest matching prefix wins, which is the last match in the map's order.

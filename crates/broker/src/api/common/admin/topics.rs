@@ -19,11 +19,11 @@ use norn_env::{
 };
 use norn_node::{
     controller::{Controller, RequestError},
-    security::quotas::{mutate, Account},
+    security::quotas::{Account, mutate},
     status::{Rejected, SharedStatus},
 };
 use norn_partition::partition::PartitionTable;
-use norn_protocol::{types::TopicId, ErrorCode};
+use norn_protocol::{ErrorCode, types::TopicId};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;

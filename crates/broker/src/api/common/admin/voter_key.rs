@@ -4,8 +4,8 @@ use std::fmt;
 
 use norn_core::{controller::Failure, metadata::Image};
 use norn_protocol::{
-    types::{format_uuid, NodeId},
     ErrorCode,
+    types::{NodeId, format_uuid},
 };
 use norn_quorum::Members;
 use uuid::Uuid;

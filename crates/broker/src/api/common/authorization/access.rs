@@ -7,23 +7,23 @@ use std::{
     collections::BTreeSet,
     net::SocketAddr,
     sync::{
-        atomic::{AtomicBool, Ordering::Relaxed},
         Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
 use kafka_protocol::{messages::ApiKey, protocol::StrBytes};
 use norn_core::{
     acl::{
-        Acls, Agreement, Caller, Decision, Mode, Operation, Principal, Resource, ResourceType,
-        OPERATIONS_NOT_REQUESTED,
+        Acls, Agreement, Caller, Decision, Mode, OPERATIONS_NOT_REQUESTED, Operation, Principal, Resource,
+        ResourceType,
     },
     controller::Failure,
     metadata::Image,
 };
 use norn_env::sync::Mutex;
 use norn_node::security::{audit::Denial, authorizer::Authorizer};
-use norn_protocol::{request::RequestHead, ErrorCode};
+use norn_protocol::{ErrorCode, request::RequestHead};
 
 use crate::api::Yielder;
 
@@ -361,11 +361,7 @@ impl Restricted {
             reason: self.decide(&image, need.operation, need.resource).into(),
             is_enforced,
         });
-        if is_enforced {
-            Err(need.resource.kind.denial())
-        } else {
-            Ok(())
-        }
+        if is_enforced { Err(need.resource.kind.denial()) } else { Ok(()) }
     }
 }
 

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use norn_coordinators::coordinator::{await_response, Coordinators};
+use norn_coordinators::coordinator::{Coordinators, await_response};
 use norn_core::{
     acl::{Operation, Resource},
     group::{Coordinator, Event, OffsetsResponse, Response, Slot},
@@ -13,13 +13,14 @@ use norn_env::{
     clock::{Duration, Instant},
     select,
 };
-use norn_protocol::{types::PartitionIndex, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionIndex};
 use tokio::sync::oneshot;
 
 use crate::{
     api::{
+        Access, Call, REQUEST_TIMEOUT, Yielder,
         common::{authorization::access::Denied, request::strings::shared_str},
-        error_code, Access, Call, Yielder, REQUEST_TIMEOUT,
+        error_code,
     },
     server::{self, Reply},
 };
@@ -61,7 +62,7 @@ pub(in crate::api) async fn ask_coordinator(
 pub(in crate::api) fn recheck(
     call: &Call,
     group_id: &Arc<str>,
-) -> impl FnOnce() -> Result<(), ErrorCode> + Send + 'static {
+) -> impl FnOnce() -> Result<(), ErrorCode> + Send + use<> {
     let access = call.access.lasting();
     let group_id = group_id.clone();
     move || {

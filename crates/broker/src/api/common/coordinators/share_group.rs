@@ -3,17 +3,17 @@
 use kafka_protocol::protocol::StrBytes;
 use norn_coordinators::coordinator::Coordinators;
 use norn_core::group::{
-    share::{Failures, ShareEvent, ShareResponse},
     Event, Refusal, Response, Slot,
+    share::{Failures, ShareEvent, ShareResponse},
 };
 use norn_env::clock::Duration;
 use norn_protocol::ErrorCode;
 
-use super::group::{ask_coordinator, COORDINATOR_TIMEOUT};
+use super::group::{COORDINATOR_TIMEOUT, ask_coordinator};
 use crate::{
     api::{
-        common::{admin::change::word, authorization::access},
         Call, Change, TopicCreator,
+        common::{admin::change::word, authorization::access},
     },
     server::{self, Reply},
 };

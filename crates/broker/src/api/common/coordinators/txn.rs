@@ -4,13 +4,13 @@ use kafka_protocol::messages::{self, TransactionalId};
 use norn_coordinators::transactions::TxnCoordinators;
 use norn_core::txn::{Producer, Request};
 use norn_protocol::{
-    types::{ProducerEpoch, ProducerId},
     ErrorCode,
+    types::{ProducerEpoch, ProducerId},
 };
 
 use super::group::COORDINATOR_TIMEOUT;
 use crate::{
-    api::{common::request::strings::shared_str, Call},
+    api::{Call, common::request::strings::shared_str},
     server::{Reply, Response},
 };
 

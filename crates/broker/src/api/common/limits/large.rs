@@ -1,7 +1,7 @@
 //! Handles requests with very many elements: rejects excessive ones, and keeps the others from delaying other clients.
 
 use std::{
-    future::{poll_fn, Future},
+    future::{Future, poll_fn},
     task::Poll,
 };
 

@@ -4,11 +4,11 @@ use std::future::Future;
 
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use norn_node::budgets::{Budgets, Reservation};
-use norn_protocol::{fetch::Part, response::Entries, ErrorCode};
+use norn_protocol::{ErrorCode, fetch::Part, response::Entries};
 use tracing::info;
 
 use crate::{
-    api::{common::request::strings::str_bytes, Responder, Yielder},
+    api::{Responder, Yielder, common::request::strings::str_bytes},
     server::Response,
 };
 
@@ -139,7 +139,7 @@ impl Messages {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::{describe_groups_response::DescribedGroup, ApiKey};
+    use kafka_protocol::messages::{ApiKey, describe_groups_response::DescribedGroup};
     use norn_config::Threads;
     use norn_node::budgets::MemoryPlan;
 

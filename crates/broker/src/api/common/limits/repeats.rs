@@ -2,7 +2,7 @@
 //!
 //! Each request type must declare here how it treats duplicates, or the table of handlers does not compile.
 
-use std::collections::{btree_map::Entry, BTreeMap};
+use std::collections::{BTreeMap, btree_map::Entry};
 
 use kafka_protocol::messages as m;
 

@@ -3,7 +3,7 @@
 
 use kafka_protocol::messages::BrokerId;
 use norn_core::metadata::{Image, Partition};
-use norn_protocol::{types::NodeId, ErrorCode};
+use norn_protocol::{ErrorCode, types::NodeId};
 
 #[derive(Clone, Copy)]
 pub(in crate::api) struct ListenerView<'a> {

@@ -8,11 +8,11 @@ use norn_core::{
 };
 use norn_partition::{
     partition::{Partition, PartitionTable, View},
-    remote::{is_remote, RemoteCache, RemoteLog},
+    remote::{RemoteCache, RemoteLog, is_remote},
 };
 use norn_protocol::{
-    types::{NodeId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{NodeId, PartitionIndex, TopicId},
 };
 
 use crate::api::Replicas;

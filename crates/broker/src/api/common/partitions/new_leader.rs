@@ -3,8 +3,8 @@
 use norn_core::metadata::Endpoint;
 use norn_node::controller::Controller;
 use norn_protocol::{
-    types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
     ErrorCode,
+    types::{LeaderEpoch, NodeId, PartitionIndex, TopicId},
 };
 
 use crate::api::Replicas;

@@ -295,7 +295,7 @@ impl<S: Kind> Entry<S> {
         let session = match &self.state {
             State::Idle(session) => session,
             State::InUse { returned, .. } => {
-                return Some((closing.unwrap_or_else(|| returned.clone()), now + IDLE_MAX))
+                return Some((closing.unwrap_or_else(|| returned.clone()), now + IDLE_MAX));
             }
         };
         if let Some(closing) = closing {

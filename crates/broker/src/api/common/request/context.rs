@@ -24,8 +24,8 @@ use tokio::sync::watch;
 
 use crate::{
     api::{
-        common::share::session::ShareSessions, fetch::sessions::FetchSessions, Loggers, Replicas,
-        TopicCreator,
+        Loggers, Replicas, TopicCreator, common::share::session::ShareSessions,
+        fetch::sessions::FetchSessions,
     },
     health::Problems,
     nodes::Meter,

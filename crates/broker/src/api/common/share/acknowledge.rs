@@ -9,8 +9,8 @@ use norn_env::{
     clock::{self, Duration, Instant},
     task,
 };
-use norn_protocol::types::PartitionId;
 use norn_protocol::ErrorCode;
+use norn_protocol::types::PartitionId;
 
 use super::{
     request::ShareRequest,
@@ -31,11 +31,7 @@ pub(in crate::api) fn parse<'a>(
     batches: impl Iterator<Item = (i64, i64, &'a [i8])>,
     is_renew_ack: bool,
 ) -> Result<Acks, AckError> {
-    if is_renew_ack {
-        Acks::parse_with_renewals(batches)
-    } else {
-        Acks::parse(batches)
-    }
+    if is_renew_ack { Acks::parse_with_renewals(batches) } else { Acks::parse(batches) }
 }
 
 pub(in crate::api) async fn acknowledge_all(

@@ -15,14 +15,14 @@ use norn_env::{
 };
 use norn_node::security::quotas::Account;
 use norn_partition::remote::WAITING_MAX;
-use norn_protocol::{fetch::Part, ErrorCode};
+use norn_protocol::{ErrorCode, fetch::Part};
 
 use super::{
     request::ShareRequest,
     results::PartitionResults,
     session::{Session, Slot},
 };
-use crate::api::{common::partitions::sessions::Lease, Yielder};
+use crate::api::{Yielder, common::partitions::sessions::Lease};
 
 /// The time for all reads of a request, in addition to its `max_wait_ms`.
 const READS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -128,12 +128,12 @@ impl<'a> LongPoll<'a> {
     }
 
     pub async fn run(mut self, session: &mut Session, quota: Option<&Account>) {
-        if let Some(account) = quota {
-            if self.has_space() {
-                let may_acquire = self.wait_for_quota(session, account).await;
-                if !may_acquire {
-                    return;
-                }
+        if let Some(account) = quota
+            && self.has_space()
+        {
+            let may_acquire = self.wait_for_quota(session, account).await;
+            if !may_acquire {
+                return;
             }
         }
 

@@ -11,12 +11,12 @@ use norn_core::{
 };
 use norn_partition::partition::Partition;
 use norn_protocol::{
-    types::{LeaderEpoch, PartitionId},
     ErrorCode,
+    types::{LeaderEpoch, PartitionId},
 };
 
 use super::{session::ShareSessions, sessions::SessionId};
-use crate::api::{common::partitions::lookup::PartitionLookup, Access, Call, Client, Replicas};
+use crate::api::{Access, Call, Client, Replicas, common::partitions::lookup::PartitionLookup};
 
 /// The longest member id. Clients choose a UUID.
 const MEMBER_ID_LEN_MAX: usize = 255;

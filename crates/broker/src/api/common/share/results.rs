@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_coordinators::share::Delivery;
 use norn_core::{metadata::Endpoint, share::AckError};
 use norn_protocol::{
+    ErrorCode,
     fetch::NodeEndpoint,
     types::{LeaderEpoch, NodeId, PartitionId, TopicId},
-    ErrorCode,
 };
 
 use super::request::ShareRequest;

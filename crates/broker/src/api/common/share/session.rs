@@ -16,7 +16,7 @@ use norn_env::{
     clock::{Duration, Instant},
 };
 use norn_partition::partition::ReadySet;
-use norn_protocol::{types::PartitionId, ErrorCode};
+use norn_protocol::{ErrorCode, types::PartitionId};
 
 use super::sessions::SessionId;
 use crate::api::common::partitions::sessions::{Kind, Sessions};

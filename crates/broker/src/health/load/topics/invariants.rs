@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{bytes, Totals, Traffic};
+use super::{Totals, Traffic, bytes};
 
 pub(super) fn check_totals(totals: &Totals, news: &BTreeMap<Arc<str>, Traffic>, series_max: usize) {
     assert!(totals.named.len() <= series_max, "the series stay within metrics.series.max");

@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use crate::assignor::Assignment;
-use crate::group::share::assignor::{assign, Subscriber};
+use crate::group::share::assignor::{Subscriber, assign};
 
 fn topic(number: usize) -> TopicId {
     TopicId(Uuid::from_u128(number as u128 + 1))

@@ -3,7 +3,7 @@
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
 use proptest::prelude::*;
 
-use super::rig::{alter, done, Rig, GROUP};
+use super::rig::{GROUP, Rig, alter, done};
 use crate::group::share::{PartitionKey, ShareEvent};
 use crate::group::{Event, LocalOffset};
 use crate::mirror::starts::{copy, local_offset};

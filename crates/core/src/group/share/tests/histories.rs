@@ -9,7 +9,7 @@ use norn_protocol::types::{ErrorCode, PartitionIndex};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::rig::{alter, delete_group, delete_offsets, heartbeat, Rig, GROUP};
+use super::rig::{GROUP, Rig, alter, delete_group, delete_offsets, heartbeat};
 use crate::assignor::Assignment;
 use crate::group::share::ShareResponse;
 use crate::group::{Response, Slot, Topics};

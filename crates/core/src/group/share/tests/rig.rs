@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use crate::Millis;
 use crate::group::share::*;
 use crate::group::{
     Action, AppendToken, Coordinator, Event, GroupConfig, HeartbeatReply, Job, JobId, Loader, Record,
     Refusal, Response, Slot, TopicChanges, Topics,
 };
 use crate::share_state::{self, Fence, Outcome, Request, ShareKey};
-use crate::Millis;
 
 pub const GROUP: &str = "g";
 
@@ -243,7 +243,11 @@ fn config() -> GroupConfig {
     GroupConfig { share: ShareConfig { members_max: 3, ..ShareConfig::default() }, ..GroupConfig::default() }
 }
 
-pub fn heartbeat(member: &str, member_epoch: i32, topics: Option<&[&str]>) -> impl FnOnce(Slot) -> Event {
+pub fn heartbeat(
+    member: &str,
+    member_epoch: i32,
+    topics: Option<&[&str]>,
+) -> impl FnOnce(Slot) -> Event + use<> {
     let request = Box::new(ShareHeartbeat {
         group_id: GROUP.into(),
         member_id: member.into(),

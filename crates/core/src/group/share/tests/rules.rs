@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use norn_protocol::types::{ErrorCode, PartitionIndex};
 
-use super::rig::{alter, delete_group, delete_offsets, done, heartbeat, Rig, GROUP};
+use super::rig::{GROUP, Rig, alter, delete_group, delete_offsets, done, heartbeat};
 use crate::group::share::{ShareRecord, ShareResponse, StoredPartitions};
 use crate::group::{HeartbeatReply, Response};
 use crate::share_state::{Fence, Request};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
 use uuid::Uuid;
 
-use super::{assigned_partitions, classic_assignment, classic_subscription, owned_partitions, CLASSIC_TOPIC};
+use super::{CLASSIC_TOPIC, assigned_partitions, classic_assignment, classic_subscription, owned_partitions};
 use crate::assignor::Assignment;
 use crate::group::*;
 

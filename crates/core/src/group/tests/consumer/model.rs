@@ -11,8 +11,8 @@ use norn_protocol::{ErrorCode, PartitionIndex};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-use super::client::{Client, Partitions, GROUP};
 use super::CLASSIC_TOPIC;
+use super::client::{Client, GROUP, Partitions};
 use crate::group::tests::world::World;
 use crate::group::*;
 

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use norn_protocol::{PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use crate::Millis;
 use crate::assignor::Assignment;
 use crate::group::*;
-use crate::Millis;
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
 const WALL: Millis = Millis(1_700_000_000_000);
@@ -79,8 +79,7 @@ fn assignments_are_kafkas_bytes() {
         assigned: Owned::from([((TOPIC, PartitionIndex(0)), 3), ((TOPIC, PartitionIndex(2)), 6)]),
         revoking: Owned::from([((TOPIC, PartitionIndex(1)), 4)]),
     };
-    let value =
-        "00000000000600000005010200000000000000000000000000000001030000000000000002010009030000000300000006\
+    let value = "00000000000600000005010200000000000000000000000000000001030000000000000002010009030000000300000006\
                  02000000000000000000000000000000010200000001010005020000000400";
     assert_golden(ConsumerRecord::Current("m".into(), Some(Arc::new(current))), "000800016700016d", value);
 }

@@ -17,7 +17,7 @@ use uuid::Uuid;
 
 use crate::assignor::{Assignment, Assignor};
 use crate::group::records::partitions_of;
-use crate::group::tests::script::{shorten, Args};
+use crate::group::tests::script::{Args, shorten};
 use crate::group::tests::world::World;
 use crate::group::*;
 use crate::metadata::MigrationPolicy;

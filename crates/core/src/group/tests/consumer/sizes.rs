@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_protocol::batch::{self, build_batch, BatchOptions};
 use norn_protocol::ErrorCode;
+use norn_protocol::batch::{self, BatchOptions, build_batch};
 
 use crate::group::share::{ShareEvent, ShareHeartbeat, ShareResponse};
 use crate::group::tests::world::World;
@@ -58,9 +58,11 @@ fn drain(world: &mut World) {
         let fits = build_batch(&records, BatchOptions::default()).expect("a batch").len() <= LIMIT;
         let token = *token;
         let actions = world.end_append(token, if fits { Ok(()) } else { Err(ErrorCode::MessageTooLarge) });
-        assert!(!actions
-            .iter()
-            .any(|action| matches!(action, Action::Note { note: Note::RolledBack { .. }, .. })));
+        assert!(
+            !actions
+                .iter()
+                .any(|action| matches!(action, Action::Note { note: Note::RolledBack { .. }, .. }))
+        );
     }
 }
 

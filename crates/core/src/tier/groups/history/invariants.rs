@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::TopicId;
 
-use super::{has_reached, Ends, History, SnapshotName};
+use super::{Ends, History, SnapshotName, has_reached};
 
 const CHECKED_SNAPSHOTS_MAX: usize = 32;
 

@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use super::{pattern, put, simulate, Host};
+use super::{Host, pattern, put, simulate};
 use crate::clock::{now, sleep};
 use crate::sim::disk::{DiskCtl, Latency, Throughput};
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::clock::{now, sleep, timeout_at};
 use crate::net::Listener;
 use crate::sim::net::{NetConfig, NetCtl};
-use crate::sim::{node, simulate, Options};
+use crate::sim::{Options, node, simulate};
 
 #[test]
 fn bytes_arrive_in_order_however_they_are_cut() {

@@ -17,7 +17,7 @@ use madsim::runtime::{Handle, NodeHandle};
 use super::NetConfig;
 use crate::clock::now;
 use crate::net::{Listener, ReadHalf, Stream, WriteHalf};
-use crate::sim::{node, Options};
+use crate::sim::{Options, node};
 
 const PORT: u16 = 9092;
 

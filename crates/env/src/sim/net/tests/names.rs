@@ -8,7 +8,7 @@ use madsim::runtime::Handle;
 
 use crate::clock::{now, sleep};
 use crate::net::{Listener, Stream};
-use crate::sim::{node, simulate, NetCtl, Options};
+use crate::sim::{NetCtl, Options, node, simulate};
 
 const SECOND: Duration = Duration::from_secs(1);
 

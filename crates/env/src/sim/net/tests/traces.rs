@@ -7,7 +7,7 @@ use super::*;
 use crate::clock::{now, sleep, timeout_at};
 use crate::net::{Listener, Stream};
 use crate::sim::net::NetCtl;
-use crate::sim::{node, simulate, trace, Options};
+use crate::sim::{Options, node, simulate, trace};
 
 /// A few clients and an echo server, under kills, cuts and resets.
 async fn eventful() -> (u64, u64) {

@@ -5,8 +5,8 @@ use crate::dir::inspect::read_ring_file;
 use crate::dir::journal::entry::tests::encode_group_commit;
 use crate::dir::journal::entry::{Change, Entry};
 use crate::dir::journal::replay_plan::plan;
-use crate::dir::log_state::tests::flushed;
 use crate::dir::log_state::RecoveryPoint;
+use crate::dir::log_state::tests::flushed;
 use norn_env::disk::{Disk, Open};
 use proptest::prelude::*;
 

@@ -13,13 +13,13 @@ use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProdu
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse};
 use kafka_protocol::protocol::Request;
-use norn_protocol::batch::{build_batch, Batch, BatchOptions, Record};
+use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
 use norn_protocol::client::{encode_request, topic_name};
-use norn_protocol::{response, ApiKey, LeaderEpoch, Offset};
+use norn_protocol::{ApiKey, LeaderEpoch, Offset, response};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::check::{self, Check};

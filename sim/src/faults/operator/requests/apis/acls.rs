@@ -7,7 +7,7 @@ use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
 
 use super::facts::AclFields;
-use super::{sorted, text, Api, Case, Draw, Expected, Needs, Object};
+use super::{Api, Case, Draw, Expected, Needs, Object, sorted, text};
 
 /// The codes that only filters have.
 const ANY: i8 = 1;

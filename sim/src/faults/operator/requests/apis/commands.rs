@@ -4,12 +4,12 @@
 use norn_core::metadata::{Image, MirrorOptions};
 use norn_core::nodes::{NodeState, NodesResponse};
 use norn_protocol::types::NodeId;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::draw::{UNKNOWN, UNKNOWN_NODE};
 use super::nodes::indispensable;
-use super::{sorted, Case, Draw, Expected, DESCRIPTION};
+use super::{Case, DESCRIPTION, Draw, Expected, sorted};
 
 /// The commands to choose from. A command that is listed several times is more likely.
 const DRAWN: &str = "list list list list plan_balance add remove remove remove cancel_removal check_acl \

@@ -5,7 +5,7 @@ use norn_clients::client::topic_name;
 use norn_protocol::ErrorCode;
 
 use super::draw::{SHARES_TOPIC, UNKNOWN};
-use super::{text, Api, Case, Draw, Expected};
+use super::{Api, Case, Draw, Expected, text};
 
 pub fn consumer_heartbeat(draw: &Draw) -> Option<ConsumerGroupHeartbeatRequest> {
     if !draw.setup.has_consumer_groups {

@@ -7,16 +7,16 @@ use bytes::Bytes;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
 use norn_core::assignor::Assignment;
-use norn_core::group::{partition_for, GroupType};
+use norn_core::group::{GroupType, partition_for};
 use norn_core::metadata::Image;
-use norn_protocol::types::{NodeId, TopicId};
 use norn_protocol::ErrorCode::*;
+use norn_protocol::types::{NodeId, TopicId};
 use uuid::Uuid;
 
 use super::draw::{OFFSETS_TOPIC, UNKNOWN};
-use super::membership::{subscription, PROTOCOL};
+use super::membership::{PROTOCOL, subscription};
 use super::witness::Group;
-use super::{partition_of, sorted, text, Api, Case, Draw, Expected, Needs, OwnGroup, DESCRIPTION};
+use super::{Api, Case, DESCRIPTION, Draw, Expected, Needs, OwnGroup, partition_of, sorted, text};
 
 const STATES: [&str; 6] =
     ["Empty", "Stable", "stable", "PreparingRebalance", "CompletingRebalance", "Reconciling"];

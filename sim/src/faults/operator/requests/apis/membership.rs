@@ -10,11 +10,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
-use norn_core::group::{partition_for, GroupType};
+use norn_core::group::{GroupType, partition_for};
 use norn_env::sim::world;
 
 use super::draw::{OFFSETS_TOPIC, SHARES_TOPIC};
-use super::{defects, text, Api, Case, Draw, Needs};
+use super::{Api, Case, Draw, Needs, defects, text};
 use crate::world::BrokerHost;
 
 /// The topic of the member and of the offsets.

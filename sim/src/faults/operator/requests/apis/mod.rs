@@ -26,7 +26,7 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 
 pub use self::membership::OwnGroup;
 pub use self::transactions::OpenTransaction;
-use super::case::{Case, Expected, DESCRIPTION, EFFECT};
+use super::case::{Case, DESCRIPTION, EFFECT, Expected};
 use super::draw::{self, Draw};
 use super::facts::{self, Object};
 use super::timing::TIMEOUT_MS;

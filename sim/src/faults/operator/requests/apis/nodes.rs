@@ -12,7 +12,7 @@ use norn_quorum::Members;
 use uuid::Uuid;
 
 use super::draw::{UNKNOWN, UNKNOWN_NODE};
-use super::{sorted, text, Api, Case, Draw, Expected, Needs, DESCRIPTION, TIMEOUT_MS};
+use super::{Api, Case, DESCRIPTION, Draw, Expected, Needs, TIMEOUT_MS, sorted, text};
 
 const METADATA_TOPIC: &str = "__cluster_metadata";
 const NORN_VERSION: &str = "norn.version";
@@ -90,11 +90,7 @@ impl Api for UnregisterBrokerRequest {
 pub fn indispensable(draw: &Draw) -> Vec<i32> {
     let mut topics = draw.setup.topics.iter().filter_map(|name| draw.image.topic_by_name(name));
     let needs_all = topics.any(|topic| topic.replication_factor() >= draw.setup.host_count);
-    if needs_all && draw.setup.keeps_nodes && draw.setup.keeps_topics {
-        draw.brokers.clone()
-    } else {
-        vec![]
-    }
+    if needs_all && draw.setup.keeps_nodes && draw.setup.keeps_topics { draw.brokers.clone() } else { vec![] }
 }
 
 impl Api for UpdateFeaturesRequest {

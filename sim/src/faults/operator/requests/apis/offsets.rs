@@ -23,7 +23,7 @@ use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
 
 use super::membership::TOPIC;
-use super::{partition_of, text, Api, Case, Draw, Expected, Needs, OwnGroup};
+use super::{Api, Case, Draw, Expected, Needs, OwnGroup, partition_of, text};
 
 /// The types of groups that commit offsets.
 const COMMITTING: [GroupType; 2] = [GroupType::Classic, GroupType::Consumer];
@@ -269,9 +269,11 @@ impl Api for DescribeShareGroupOffsetsRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;
         let all = (0..draw.partition_count(TOPIC)).collect();
-        let named = vec![DescribeShareGroupOffsetsRequestTopic::default()
-            .with_topic_name(topic_name(TOPIC))
-            .with_partitions(all)];
+        let named = vec![
+            DescribeShareGroupOffsetsRequestTopic::default()
+                .with_topic_name(topic_name(TOPIC))
+                .with_partitions(all),
+        ];
         let requested = DescribeShareGroupOffsetsRequestGroup::default()
             .with_group_id(group.group_id())
             .with_topics(draw.flag().then_some(named));

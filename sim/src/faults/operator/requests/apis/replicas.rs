@@ -10,12 +10,12 @@ use kafka_protocol::messages::list_partition_reassignments_request::ListPartitio
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
 use norn_core::metadata::{Image, Partition};
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
+use norn_protocol::types::NodeId;
 
 use super::{
-    are_legal_replicas, distinct, node_ids, partition_of, sorted, text, Api, Case, Draw, Expected, Needs,
-    DESCRIPTION, EFFECT, TIMEOUT_MS,
+    Api, Case, DESCRIPTION, Draw, EFFECT, Expected, Needs, TIMEOUT_MS, are_legal_replicas, distinct,
+    node_ids, partition_of, sorted, text,
 };
 
 /// The types of elections.

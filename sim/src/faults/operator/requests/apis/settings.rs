@@ -4,11 +4,11 @@ use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::*;
 use norn_core::metadata::{ConfigMap, Image};
-use norn_protocol::types::NodeId;
 use norn_protocol::ErrorCode::*;
+use norn_protocol::types::NodeId;
 
 use super::draw::{INTERNAL_TOPICS, UNKNOWN, UNKNOWN_NODE};
-use super::{distinct, has_repeats, is_legal_name, sorted, text, Api, Case, Draw, Expected, Needs, Object};
+use super::{Api, Case, Draw, Expected, Needs, Object, distinct, has_repeats, is_legal_name, sorted, text};
 use crate::faults::operator::requests::OWN_PREFIX;
 
 /// The types of resources.

@@ -12,16 +12,16 @@ use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
 use norn_core::metadata::Image;
-use norn_protocol::types::{NodeId, TopicId};
 use norn_protocol::ErrorCode::*;
+use norn_protocol::types::{NodeId, TopicId};
 use uuid::Uuid;
 
 use super::draw::{INTERNAL_TOPICS, UNKNOWN};
 use super::facts::PARTITIONS;
 use super::settings::{self, TOPIC};
 use super::{
-    are_legal_replicas, is_legal_name, node_ids, partition_of, sorted, text, Api, Case, Draw, Expected,
-    Needs, Object, TIMEOUT_MS,
+    Api, Case, Draw, Expected, Needs, Object, TIMEOUT_MS, are_legal_replicas, is_legal_name, node_ids,
+    partition_of, sorted, text,
 };
 
 /// Kafka's limit on the partitions that one request adds.

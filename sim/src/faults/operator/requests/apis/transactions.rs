@@ -16,7 +16,7 @@ use norn_protocol::ErrorCode::*;
 use super::draw::{TRANSACTIONS_TOPIC, UNKNOWN};
 use super::groups::{at_coordinator, require_coordinators};
 use super::witness::LastBatch;
-use super::{distinct, is_legal_name, partition_of, text, Api, Case, Draw, Expected, Needs, DESCRIPTION};
+use super::{Api, Case, DESCRIPTION, Draw, Expected, Needs, distinct, is_legal_name, partition_of, text};
 
 const STATES: [&str; 6] = ["Empty", "Ongoing", "Ongoing", "PrepareCommit", "CompleteCommit", "CompleteAbort"];
 /// Longer than any run, with any error of its clocks.

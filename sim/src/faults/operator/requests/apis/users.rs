@@ -15,7 +15,7 @@ use norn_protocol::ErrorCode::*;
 
 use super::draw::UNKNOWN;
 use super::facts::Facts;
-use super::{has_repeats, sorted, text, Api, Case, Draw, Expected, Needs, Object};
+use super::{Api, Case, Draw, Expected, Needs, Object, has_repeats, sorted, text};
 
 const MECHANISMS: [i8; 2] = [1, 2];
 const USER: &str = "user";
