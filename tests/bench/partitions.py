@@ -139,7 +139,7 @@ class Node:
         self.port = int(address.rpartition(":")[2])
         self.client = Client(self.port)
 
-    def __enter__(self) -> "Node":
+    def __enter__(self) -> Node:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -80,7 +80,7 @@ class S3Server:
             with contextlib.suppress(FileNotFoundError):
                 return sorted(str(path.parent.relative_to(self.bucket)) for path in self.bucket.glob("*/*/*/*.records/xl.meta"))
 
-    def __enter__(self) -> "S3Server":
+    def __enter__(self) -> S3Server:
         self.start()
         return self
 

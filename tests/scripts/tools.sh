@@ -5,9 +5,9 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 stamp=.venv/requirements.sum
-want=$(sha256sum tests/requirements.txt | cut -d' ' -f1)
+want=$(cat .python-version tests/requirements.txt | sha256sum | cut -d' ' -f1)
 if [ "$(cat $stamp 2>/dev/null)" != "$want" ]; then
-  python3 -m venv .venv
+  python3 -m venv --clear .venv
   .venv/bin/pip install --quiet --disable-pip-version-check -r tests/requirements.txt
   echo "$want" > $stamp
 fi
@@ -30,5 +30,7 @@ sim/chart.sh
 
 jar=tests/java/target/norn-java-tests.jar
 if [ ! -e "$jar" ] || [ -n "$(find tests/java/pom.xml tests/java/src -newer "$jar" -print -quit)" ]; then
+  # Maven would leave earlier versions of the libraries on the class path.
+  rm -rf tests/java/target/libs
   mvn -q -B -f tests/java/pom.xml package
 fi

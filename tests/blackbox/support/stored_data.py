@@ -198,7 +198,6 @@ class Fixture:
 
     def __init__(self, name, directory):
         with tarfile.open(FIXTURES / f"{name}.tar.xz") as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)
             archive.extractall(directory)
         self.expected = json.loads((directory / "expected.json").read_text())
         self.brokers = [node_of(directory / name, node) for name, node in self.expected["nodes"].items()]

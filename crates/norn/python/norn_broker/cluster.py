@@ -68,26 +68,26 @@ class Report:
 class Fault:
     """A snapshot of one fault. Its methods return newer snapshots."""
 
-    cluster: "Cluster" = field(repr=False)
+    cluster: Cluster = field(repr=False)
     id: int
     kind: FaultKind
     state: FaultState
     effect: str | None
     error: str | None
 
-    def wait(self, timeout_s: int = 30) -> "Fault":
+    def wait(self, timeout_s: int = 30) -> Fault:
         """Waits until the fault has struck. Raises `NornError` if it does not."""
         return self._await("GET", "struck", timeout_s, expected=("struck", "healed"))
 
-    def wait_healed(self, timeout_s: int = 60) -> "Fault":
+    def wait_healed(self, timeout_s: int = 60) -> Fault:
         """Waits until the fault has struck and healed. Raises `NornError` if it does not."""
         return self._await("GET", "healed", timeout_s, expected=("healed",))
 
-    def cancel(self, timeout_s: int = 120) -> "Fault":
+    def cancel(self, timeout_s: int = 120) -> Fault:
         """Disarms the fault or ends it early, and waits until it is over."""
         return self._await("DELETE", "healed", timeout_s, expected=("healed", "failed", "cancelled"))
 
-    def _await(self, method: str, until: FaultState, timeout_s: int, expected: tuple[FaultState, ...]) -> "Fault":
+    def _await(self, method: str, until: FaultState, timeout_s: int, expected: tuple[FaultState, ...]) -> Fault:
         fault = _fault(self.cluster, self.cluster.request(method, f"/faults/{self.id}?wait={timeout_s}&until={until}"))
         if fault.state not in expected:
             reason = fault.error or f"its state is {fault.state} after a wait of up to {timeout_s} s"
@@ -95,7 +95,7 @@ class Fault:
         return fault
 
 
-def _fault(cluster: "Cluster", body: dict[str, Any]) -> Fault:
+def _fault(cluster: Cluster, body: dict[str, Any]) -> Fault:
     return Fault(cluster, body["id"], body["fault"], body["state"], body["effect"], body["error"])
 
 

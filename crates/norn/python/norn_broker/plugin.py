@@ -104,7 +104,7 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
     """Checks the report within the call phase. In the fixture's teardown, a finding would be an error of a test that has passed."""
     outcome = yield
     check = item.stash.get(CHECK, None)
