@@ -86,7 +86,7 @@ def slow_syncs(ms: int, folder: Path) -> Iterator[Callable[[bool], object]]:
     """Slows down the syncs of the processes that start within the block. Gives a function that switches the delay off and on."""
     library, control, before = folder / "slow_disk.so", folder / "delay", dict(os.environ)
     if ms:
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/cluster/slow_disk.c"], check=True)
+        subprocess.run(["cc", "-std=c23", "-shared", "-fPIC", "-o", library, ROOT / "tests/cluster/slow_disk.c"], check=True)
         control.write_text(str(-ms))
         os.environ.update(LD_PRELOAD=str(library), NORN_TEST_SLOW_DISK=str(control))
     try:

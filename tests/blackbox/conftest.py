@@ -36,7 +36,7 @@ def without_stacks():
 def preload(tmp_path_factory):
     """The environment of a process that can have the faults of faulty_host.c."""
     library = tmp_path_factory.mktemp("preload") / "faulty_host.so"
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, ROOT / "tests/blackbox/support/faulty_host.c", "-ldl"], check=True)
+    subprocess.run(["cc", "-std=c23", "-shared", "-fPIC", "-o", library, ROOT / "tests/blackbox/support/faulty_host.c", "-ldl"], check=True)
     return {"LD_PRELOAD": str(library)}
 
 

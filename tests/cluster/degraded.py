@@ -102,7 +102,7 @@ def cluster(hosts, data, has_proxy=False):
     # New clusters, until the last node is not the controller.
     while True:
         with folder(data) as path, ExitStack() as ends:
-            subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", Path(path) / "slow_disk.so", ROOT / "tests/cluster/slow_disk.c"], check=True)
+            subprocess.run(["cc", "-std=c23", "-O2", "-shared", "-fPIC", "-o", Path(path) / "slow_disk.so", ROOT / "tests/cluster/slow_disk.c"], check=True)
             proxy = ends.enter_context(closing(Proxy((network.SWITCH, PROXY_PORT), (hosts[-1].ip, PEER_PORT))))
             nodes = [Node(node_id, host, addresses, Path(path)) for node_id, host in enumerate(hosts, 1)]
             for node in nodes:

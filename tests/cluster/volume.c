@@ -5,6 +5,7 @@
 // Reads and writes share both limits, and complete in order. There is no volatile cache and no jitter.
 // The program prints a line once the file is mounted, and exits when it is unmounted.
 
+#define _GNU_SOURCE
 #define FUSE_USE_VERSION 34
 #include <errno.h>
 #include <fuse3/fuse_lowlevel.h>
@@ -28,7 +29,7 @@ struct reply {
     fuse_req_t request;
     double due_s;
     size_t length;
-    // The bytes that a read returns; NULL for a write.
+    // The bytes that a read returns; nullptr for a write.
     const char *read;
 };
 
@@ -73,7 +74,7 @@ static void *send_replies(void *unused) {
         while (sem_wait(&queued)) {}
         struct reply reply = replies[head % QUEUE_LENGTH];
         struct timespec due = {(time_t)reply.due_s, (long)(fmod(reply.due_s, 1) * 1e9)};
-        if (reply.due_s > now_s()) clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &due, NULL);
+        if (reply.due_s > now_s()) clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &due, nullptr);
 
         if (reply.read) {
             fuse_reply_buf(reply.request, reply.read, reply.length);
@@ -106,7 +107,7 @@ static void on_write(fuse_req_t request, fuse_ino_t inode, const char *bytes, si
         return;
     }
     memcpy(data + offset, bytes, length);
-    reply_later(request, offset, length, NULL);
+    reply_later(request, offset, length, nullptr);
 }
 
 int main(int count, char **arguments) {
@@ -119,7 +120,7 @@ int main(int count, char **arguments) {
     bytes_per_s = atof(arguments[4]) * (1 << 20);
     latency_s = atof(arguments[5]) / 1e6;
 
-    data = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    data = mmap(nullptr, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (data == MAP_FAILED) {
         perror("volume: mmap");
         return 1;
@@ -130,13 +131,13 @@ int main(int count, char **arguments) {
 
     struct fuse_lowlevel_ops operations = {.init = on_init, .getattr = on_getattr, .read = on_read, .write = on_write};
     struct fuse_args no_options = FUSE_ARGS_INIT(1, arguments);
-    struct fuse_session *session = fuse_session_new(&no_options, &operations, sizeof operations, NULL);
+    struct fuse_session *session = fuse_session_new(&no_options, &operations, sizeof operations, nullptr);
     if (!session || fuse_session_mount(session, arguments[1])) return 1;
     puts("mounted");
     fflush(stdout);
 
     pthread_t replier;
     sem_init(&queued, 0, 0);
-    pthread_create(&replier, NULL, send_replies, NULL);
+    pthread_create(&replier, nullptr, send_replies, NULL);
     return fuse_session_loop(session) != 0;
 }

@@ -118,7 +118,7 @@ def mounted(folder: Path, file_system: str, gib: int, limits: Limits | None = No
 def emulated(image: Path, gib: int, limits: Limits) -> Iterator[None]:
     """Lets volume.c serve the file `image`."""
     program = image.with_name("volume")
-    run("cc", "-O2", "-o", program, Path(__file__).with_suffix(".c"), "-lfuse3", "-lm", "-pthread")
+    run("cc", "-std=c23", "-O2", "-o", program, Path(__file__).with_suffix(".c"), "-lfuse3", "-lm", "-pthread")
 
     # The volume must not wait for a core behind its users. In a session of its own, it outlives Ctrl-C until they have ended.
     arguments = [image, gib, limits.operations_per_s, limits.mib_per_s, limits.latency_us]

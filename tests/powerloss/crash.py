@@ -15,7 +15,7 @@ SECTOR = 512
 def build_recorder(directory):
     """Compiles the preload library into this directory, and returns its path."""
     library, source = directory / "recorder.so", pathlib.Path(__file__).with_name("recorder.c")
-    subprocess.run(["gcc", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source, "-ldl", "-lpthread"], check=True)
+    subprocess.run(["gcc", "-std=c23", "-O2", "-Wall", "-shared", "-fPIC", "-o", library, source, "-ldl", "-lpthread"], check=True)
     return library
 
 

@@ -159,7 +159,7 @@ def test_a_leader_replaces_its_corrupt_snapshot_and_does_not_send_it(tmp_path):
 
 def test_with_syncs_of_a_second_the_controller_is_replaced_and_commits(tmp_path, monkeypatch):
     library, delay = tmp_path / "slow_disk.so", tmp_path / "delay"
-    subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "tests/cluster/slow_disk.c"], check=True)
+    subprocess.run(["cc", "-std=c23", "-O2", "-shared", "-fPIC", "-o", library, ROOT / "tests/cluster/slow_disk.c"], check=True)
     monkeypatch.setenv("LD_PRELOAD", str(library))
     monkeypatch.setenv("NORN_TEST_SLOW_DISK", str(delay))
     with Cluster(3, tmp_path, profile=PRODUCTION) as cluster:

@@ -20,7 +20,7 @@ def node(tmp_path):
     root = tmp_path.resolve()
     library = root / "ignored_case.so"
     flags = ["-w", "-shared", "-fPIC", "-fno-delete-null-pointer-checks", f'-DROOT="{root}"']
-    subprocess.run(["cc", *flags, "-o", library, ROOT / "tests/blackbox/support/ignored_case.c", "-ldl"], check=True)
+    subprocess.run(["cc", "-std=c23", *flags, "-o", library, ROOT / "tests/blackbox/support/ignored_case.c", "-ldl"], check=True)
     with Broker(root, env={"LD_PRELOAD": str(library)}) as running:
         yield running
 

@@ -31,10 +31,10 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-#define NEXT(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define NEXT(name) ((typeof(&name))dlsym(RTLD_NEXT, #name))
 
 int getaddrinfo(const char *name, const char *service, const struct addrinfo *hints, struct addrinfo **found) {
-    const char *suffix = name ? strrchr(name, '.') : NULL, *ms = getenv("NORN_TEST_LOOKUP_MS");
+    const char *suffix = name ? strrchr(name, '.') : nullptr, *ms = getenv("NORN_TEST_LOOKUP_MS");
     if (!suffix || strcmp(suffix, ".test")) return NEXT(getaddrinfo)(name, service, hints, found);
     if (ms) usleep(1000 * atoi(ms));
     if (getenv("NORN_TEST_DEAD_FIRST") && !NEXT(getaddrinfo)("127.0.0.2", service, hints, found)) {
@@ -46,7 +46,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 // Whether the path contains the text of the file that this variable names.
 static int is_selected(const char *variable, const char *path) {
     const char *name = getenv(variable);
-    FILE *file = name ? fopen(name, "re") : NULL;
+    FILE *file = name ? fopen(name, "re") : nullptr;
     if (!file) return 0;
     char text[4096];
     int found = fgets(text, sizeof text, file) && strstr(path, text);
@@ -84,7 +84,7 @@ ssize_t preadv2(int fd, const struct iovec *slices, int count, off_t at, int fla
 
 DIR *opendir(const char *path) {
     const char *listings = getenv("NORN_TEST_LISTINGS");
-    FILE *file = listings ? fopen(listings, "ae") : NULL;
+    FILE *file = listings ? fopen(listings, "ae") : nullptr;
     if (file) {
         fprintf(file, "%s\n", path);
         fclose(file);

@@ -10,7 +10,7 @@
 #include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
-#define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
+#define REAL(name) ((typeof(&name))dlsym(RTLD_NEXT, #name))
 #define AS_STORED(path) as_stored(path, (char[PATH_MAX]){0})
 
 /* Each name finds an entry that differs from it only in case, and a new entry keeps its case. */
