@@ -181,7 +181,7 @@ blackbox-full: build build-sim build-drive build-old tools ## run the black-box 
 	  NORN_TEST_LEVEL_8_BINARY=$(CURDIR)/target/old-$(LEVEL_8_COMMIT)/debug/norn; \
 	$(PYTEST) -n 3 --dist worksteal -m "not timed" --ignore tests/page tests && $(PYTEST) -m timed --ignore tests/page tests
 
-COPY_JARS := mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+COPY_JARS := mvn -q -B org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
 kafka-libs: ## download the jars of Apache Kafka into target/kafka (needs Maven)
 	$(COPY_JARS) -f tests/kafka/pom.xml -DoutputDirectory=$(CURDIR)/target/kafka
 

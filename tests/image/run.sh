@@ -14,7 +14,7 @@ if ! cmp -s {tests/image,"$tools"}/requirements.txt; then
 fi
 if ! cmp -s {tests/image/java,"$tools"}/pom.xml; then
   rm -rf "$tools/java"
-  mvn -q -B -f tests/image/java/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies -DoutputDirectory="$tools/java"
+  mvn -q -B -f tests/image/java/pom.xml org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies -DoutputDirectory="$tools/java"
   cp tests/image/java/pom.xml "$tools"
 fi
 # Without optimisation, the dependencies compile sooner.
