@@ -6,7 +6,7 @@
 set -euo pipefail
 (($#)) || { echo 'usage: deploy/release/zig.sh COMMAND...' >&2; exit 2; }
 ZIG=0.17.1
-ZIGBUILD=0.24.1
+ZIGBUILD=0.25.1
 
 # cargo-zigbuild prefers the zig of Python's package to one in PATH.
 zig=$(python3 -m ziglang version 2> /dev/null || zig version 2> /dev/null || true)
