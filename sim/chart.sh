@@ -9,7 +9,7 @@ if [[ -f $chart/echarts.min.js ]] && cmp -s $page/package-lock.json $chart/packa
   exit
 fi
 fail() { echo "The simulator's pages need a chart library, but $1." >&2; exit 1; }
-command -v npm > /dev/null || fail 'npm is missing: install Node.js with npm (Debian: npm)'
+command -v npm > /dev/null || fail 'npm is missing: install Node.js with npm'
 
 # The files are moved into place when they are complete, since another run may install or read them meanwhile.
 mkdir -p $chart

@@ -37,6 +37,9 @@ jobs:
         shard: [1, 2, 3, 4, 5, 6, 7, 8]
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - uses: actions/download-artifact@v7
         with:
           name: norn-sim
@@ -90,6 +93,9 @@ jobs:
     timeout-minutes: 15
     steps:
       - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
       - uses: actions/download-artifact@v7
         with:
           pattern: sweep-*
@@ -224,7 +230,7 @@ jobs:
         run: |
           sudo apt-get update -qq
           sudo apt-get install -y -qq --no-install-recommends xfsprogs e2fsprogs libfuse3-dev
-          sudo CI=1 NORN_TEST_FULL=1 NORN_TEST_BINARY="$PWD/target/debug/norn" \
+          sudo env PATH="$PATH" CI=1 NORN_TEST_FULL=1 NORN_TEST_BINARY="$PWD/target/debug/norn" \
             .venv/bin/python -m pytest -q -p no:cacheprovider -m root tests/blackbox tests/powerloss
   fuzz:
     runs-on: ubuntu-24.04

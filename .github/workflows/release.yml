@@ -27,7 +27,7 @@ jobs:
       - run: rustup toolchain install 1.100.1 --profile minimal && rustup default 1.100.1
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make dist
         env:
           CARGO_PROFILE_RELEASE_DEBUG: line-tables-only

@@ -11,8 +11,8 @@ need() { # WHAT COMMAND...
 can_install() {
   command -v apt-get && { [ "$(id -u)" = 0 ] || command -v sudo; }
 }
-has_jdk() {
-  [[ $(javac -version 2>&1) =~ javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 17))
+has_version() { # LEAST COMMAND...
+  [[ $("${@:2}") =~ [0-9]+(\.[0-9]+)* ]] && printf '%s\n' "$1" "${BASH_REMATCH[0]}" | sort -C -V
 }
 
 for_test() {
@@ -24,15 +24,16 @@ for_test_ci() {
   need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
   need 'rustfmt (rustup component add rustfmt)' rustfmt --version
   need 'clippy (rustup component add clippy)' clippy-driver --version
-  need 'gcc (Debian: build-essential)' gcc --version
+  need 'GCC 16 or later' has_version 16 gcc -dumpfullversion
   need 'git' git --version
   need 'patch' patch --version
   need 'dpkg-deb (Debian: dpkg)' dpkg-deb --version
   need 'openssl' openssl version
-  need 'Python 3.11 or later with venv (Debian: python3-venv)' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 11))'
-  need 'a JDK, 17 or later (Debian: default-jdk-headless)' has_jdk
-  need 'Maven (Debian: maven)' command -v mvn
-  need 'Node.js with npm (Debian: npm)' command -v npm
+  need 'Python 3.14 or later with venv' python3 -c 'import ensurepip, sys; sys.exit(sys.version_info < (3, 14))'
+  need 'a JDK, 25 or later' has_version 25 javac -version
+  need 'Maven 3.10 or later' has_version 3.10 mvn --version
+  need 'Node.js 26 or later' has_version 26 node --version
+  need 'npm' command -v npm
   if ! can_install &> /dev/null; then
     for program in kcat chromium chromedriver tc nft; do
       PATH=$PATH:/usr/sbin need "$program (it would be installed with apt-get and sudo)" command -v "$program"
