@@ -23,16 +23,6 @@ use crate::mirror::plan::TopicUpdate;
 use crate::mirror::settings::staying_brokers;
 use crate::mirror::topics::TopicChange;
 
-pub(super) fn change_topic(
-    config: &ControllerConfig,
-    draft: &mut Draft<'_>,
-    meter: &mut Meter<'_>,
-    mirror: &str,
-    change: TopicChange,
-) -> Result<(), Failure> {
-    update_topic(config, draft, meter, mirror, change.into())
-}
-
 /// Each update succeeds or fails by itself.
 pub(super) fn update_topics(
     config: &ControllerConfig,

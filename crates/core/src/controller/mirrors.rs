@@ -13,7 +13,7 @@ use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::mirror_notes::{self, NoteChange};
-use super::mirror_topics::{self, change_topic};
+use super::mirror_topics;
 use super::mutations::Meter;
 use super::{ControllerConfig, bounds};
 use crate::acl::{ACLS_MAX, Acl, Permission};
@@ -77,7 +77,7 @@ pub enum MirrorRequest {
 pub enum MirrorStep {
     /// Starts the next supervisor epoch, with this node as the supervisor.
     Claim(NodeId),
-    /// Each change succeeds or fails by itself.
+    /// The encoding of `Updates` that version 0.6 uses if no update has more than its change.
     Topics(Vec<TopicChange>),
     Acls {
         added: Vec<Acl>,
@@ -87,7 +87,7 @@ pub enum MirrorStep {
     Promote(Vec<Promotion>),
     /// Raises leader epochs. A partition that no longer needs a higher epoch is left unchanged.
     RaiseEpochs(Vec<EpochRaise>),
-    /// Like `Topics`, with the replication factors and the origins of the settings.
+    /// Each update succeeds or fails by itself.
     Updates(Vec<TopicUpdate>),
 }
 
@@ -146,8 +146,8 @@ pub(super) fn decide(
                 }
                 MirrorStep::Claim(_) => return Err(MirrorError::Fenced.into()),
                 MirrorStep::Topics(changes) => {
-                    let apply = |change| change_topic(config, draft, meter, &mirror.name, change);
-                    return Ok(Response::Items(changes.into_iter().map(apply).collect()));
+                    let updates = changes.into_iter().map(TopicUpdate::from).collect();
+                    return Ok(mirror_topics::update_topics(config, draft, meter, &mirror.name, updates));
                 }
                 MirrorStep::Updates(updates) => {
                     return Ok(mirror_topics::update_topics(config, draft, meter, &mirror.name, updates));
