@@ -225,7 +225,7 @@ fn start_replication(
         identity: Identity {
             node: controller.node(),
             broker_epoch: controller.broker_epoch(),
-            incarnation: Some(controller.incarnation()),
+            incarnation: controller.incarnation(),
             cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
         },
         links,

@@ -30,18 +30,12 @@ pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Serialize, Deserialize)]
 pub(super) enum Call {
     /// Sent to each broker before a mirror is created, to test its access to the source.
-    Probe {
-        name: String,
-        options: MirrorOptions,
-        #[serde(default)]
-        exclusions: Exclusions,
-    },
+    Probe { name: String, options: MirrorOptions, exclusions: Exclusions },
     /// Sent to the supervisor, to get its report and optionally to request a planned promotion.
     Report {
         mirror: Uuid,
         order: Option<Order>,
         /// A random id that is the same in all duplicates of a call with an order.
-        #[serde(default)]
         call_id: Option<u64>,
     },
     /// Sent to the leader of these partitions, to get their copy progress.

@@ -56,8 +56,7 @@ pub(super) async fn create(
     definition::check_excluding(image, &mirror, &exclusions, replace)?;
 
     let lost = losses::incompatibilities(image, &name, &BTreeSet::new());
-    let incompatibilities: Incompatibilities =
-        probed.incompatibilities.into_iter().flatten().chain(lost).collect();
+    let incompatibilities: Incompatibilities = probed.incompatibilities.into_iter().chain(lost).collect();
     let accepted = acceptance::resolve(image, &name, &incompatibilities, &accept)?;
     let described = describe(image, &mirror, &probed.report, &Copies::new());
     let mut status = MirrorStatus { acls: probed.acls, exclusions: exclusions.clone(), ..described };

@@ -31,7 +31,6 @@ pub(super) struct Order {
     pub topics: Vec<String>,
     pub dry_run: bool,
     /// The incompatibilities to accept, by name or as `KIND:*`.
-    #[serde(default)]
     pub accept: Vec<String>,
 }
 

@@ -40,9 +40,8 @@ pub(super) struct Probed {
     pub cluster_id: String,
     pub report: Report,
     pub acls: usize,
-    /// The incompatibilities. The encoding of version 0.6 permits `None`, which no broker sends.
     #[serde(rename = "differences")]
-    pub incompatibilities: Option<Vec<Incompatibility>>,
+    pub incompatibilities: Vec<Incompatibility>,
 }
 
 pub(super) async fn run(
@@ -126,12 +125,7 @@ async fn probe(
         warnings: shortened(findings.warnings()),
         ..Report::default()
     };
-    Ok(Probed {
-        cluster_id: view.cluster_id,
-        report,
-        acls,
-        incompatibilities: Some(findings.incompatibilities()),
-    })
+    Ok(Probed { cluster_id: view.cluster_id, report, acls, incompatibilities: findings.incompatibilities() })
 }
 
 /// Explicitly requests the alternatives of the topic pattern for which the source lists no topic.

@@ -38,7 +38,7 @@ struct IdentityFields {
     /// The number of connections minus one. If a broker has only one connection, both fields are thus 0 and are not encoded.
     #[prost(uint32, tag = "6")]
     last_connection: u32,
-    /// The id of the process; empty from a node before version 0.4.
+    /// The id of the process.
     #[prost(bytes = "vec", tag = "7")]
     incarnation: Vec<u8>,
 }
@@ -138,7 +138,7 @@ impl Identity {
             cluster_id: self.cluster_id.clone(),
             connection_id: connection_id.index as u32,
             last_connection: connection_id.count as u32 - 1,
-            incarnation: self.incarnation.map(|id| id.as_bytes().to_vec()).unwrap_or_default(),
+            incarnation: self.incarnation.as_bytes().to_vec(),
         }
         .encode_to_vec()
         .into()
@@ -169,7 +169,8 @@ impl Identity {
 
         let node = NodeId(fields.node);
         let broker_epoch = BrokerEpoch(fields.broker_epoch);
-        let incarnation = Uuid::from_slice(&fields.incarnation).ok();
+        let incarnation =
+            Uuid::from_slice(&fields.incarnation).map_err(|error| invalid(error.to_string()))?;
         Ok((
             Identity { node, broker_epoch, incarnation, cluster_id: fields.cluster_id },
             ConnectionId { index, count: last + 1 },
@@ -412,10 +413,13 @@ mod tests {
         let own = Identity {
             node: NodeId(2),
             broker_epoch: BrokerEpoch(3),
-            incarnation: None,
+            incarnation: Uuid::from_bytes(*b"0123456789abcdef"),
             cluster_id: "c".into(),
         };
-        assert_eq!(&own.encode(ConnectionId::ONLY)[..], b"\x08\x01\x10\x02\x18\x03\x22\x01c");
+        assert_eq!(
+            &own.encode(ConnectionId::ONLY)[..],
+            b"\x08\x01\x10\x02\x18\x03\x22\x01c\x3a\x100123456789abcdef"
+        );
         let read = |index, count| {
             own.decode(&own.encode(ConnectionId { index, count })).ok().map(|(_, connection)| connection)
         };

@@ -81,8 +81,8 @@ fn continues(batch: &BatchHeader, first: Offset, end: Offset) -> bool {
 pub struct Identity {
     pub node: NodeId,
     pub broker_epoch: BrokerEpoch,
-    /// The id of the process; `None` from a node before version 0.4, which is refused.
-    pub incarnation: Option<Uuid>,
+    /// The id of the process.
+    pub incarnation: Uuid,
     pub cluster_id: String,
 }
 
@@ -106,9 +106,9 @@ impl Identity {
     /// Whether the image has the registration of the process with this identity. A copy of the cluster gives the same epochs to
     /// other processes.
     fn is_registered(&self, image: &Image) -> bool {
-        image.broker(self.node).is_some_and(|broker| {
-            broker.epoch == self.broker_epoch && self.incarnation == Some(broker.incarnation)
-        })
+        image
+            .broker(self.node)
+            .is_some_and(|broker| broker.epoch == self.broker_epoch && self.incarnation == broker.incarnation)
     }
 }
 
@@ -122,7 +122,7 @@ impl Connections {
         let is_decided = |image: &Arc<Image>| image.broker(node).is_some_and(|broker| broker.epoch >= epoch);
         let checking =
             async { images.wait_for(is_decided).await.is_ok_and(|image| peer.is_registered(&image)) };
-        let awaited = peer.incarnation.map_or(Awaited::Anything, |id| Awaited::Admission(id.into_bytes()));
+        let awaited = Awaited::Admission(peer.incarnation.into_bytes());
         let checking = Work::new("find a peer's registration", awaited).timeout_at(deadline, checking);
         let registered = task::wait(|| format!("the registration of node {node}"), checking).await;
         if registered.is_err() {

@@ -65,7 +65,7 @@ impl Receiver {
         let (leader, connection_id) = identity.decode(&source.next_by(clock::now() + SILENCE_MAX).await?)?;
         if let Err(error) = self.connections.check_registered(&leader, clock::now() + CONNECT_TIMEOUT).await {
             // If the process has completed the peer handshake with this one, it is merely ahead of the image, or about to exit.
-            if leader.incarnation.is_some_and(|incarnation| !peers.knows(leader.node.0 as u64, incarnation)) {
+            if !peers.knows(leader.node.0 as u64, leader.incarnation) {
                 peers.unknown_peers.refused(
                     leader.node,
                     "it tried to replicate records, but is not registered in this cluster",

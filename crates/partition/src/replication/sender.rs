@@ -416,7 +416,7 @@ mod tests {
             identity: Identity {
                 node: NodeId(1),
                 broker_epoch: BrokerEpoch(1),
-                incarnation: None,
+                incarnation: uuid::Uuid::nil(),
                 cluster_id: String::new(),
             },
             links: Default::default(),

@@ -48,7 +48,7 @@ fn frames_keep_their_encoding() {
     let identity = Identity {
         node: NodeId(2),
         broker_epoch: BrokerEpoch(3),
-        incarnation: Some(Uuid::from_u128(4)),
+        incarnation: Uuid::from_u128(4),
         cluster_id: "norns".to_owned(),
     };
     let frame = identity.encode(ConnectionId { index: 1, count: 3 });
