@@ -124,7 +124,7 @@ async fn log(disk: Disk, flush: FlushMode) -> (PartitionLog, (LogDir, Handle<Dir
     let (dir, task) = LogDir::open(disk, DirConfig { node_id: 1, cluster_id: None, journal }).await.unwrap();
     let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(1)) };
     let config = LogConfig { flush, ..LogConfig::default() };
-    let (log, _) = dir.open_log(id, config, &mut |_| {}).await.unwrap();
+    let (log, _) = dir.open_log(id, config, false, &mut |_| {}).await.unwrap();
     (log, (dir, task))
 }
 

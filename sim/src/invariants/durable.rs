@@ -310,7 +310,7 @@ mod tests {
             for partition in 0..4 {
                 let id = LogId { topic: "t".into(), partition, topic_id: TOPIC };
                 let config = LogConfig { flush: FlushMode::Sync, ..LogConfig::default() };
-                logs.push(dir.open_log(id, config, &mut |_| {}).await.unwrap().0);
+                logs.push(dir.open_log(id, config, false, &mut |_| {}).await.unwrap().0);
             }
             for _ in 0..appends {
                 for log in &mut logs {

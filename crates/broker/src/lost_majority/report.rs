@@ -140,8 +140,7 @@ async fn read_end(dir: &LogDir, id: &LogId, image: &Image) -> Result<LogEnd, Log
     let partition = image.topic(id.topic_id).and_then(|topic| topic.partition(PartitionIndex(id.partition)));
     let is_replicated = partition.is_none_or(|partition| partition.replicas.len() > 1);
     let mut ignore = |_: Visit<'_>| {};
-    let (log, recovered) =
-        dir.open_replica(id.clone(), LogConfig::default(), is_replicated, &mut ignore).await?;
+    let (log, recovered) = dir.open_log(id.clone(), LogConfig::default(), is_replicated, &mut ignore).await?;
 
     let has_records = log.start() < log.end();
     let last = if has_records { log.epochs().iter().rfind(|epoch| epoch.start < log.end()) } else { None };

@@ -120,7 +120,7 @@ mod tests {
             let id = |n| LogId { topic: "t".into(), partition: n, topic_id: TopicId::NONE };
             let mut logs = vec![];
             for n in 0..2 {
-                logs.push(dir.open_log(id(n), LogConfig::default(), &mut |_| {}).await.unwrap().0);
+                logs.push(dir.open_log(id(n), LogConfig::default(), false, &mut |_| {}).await.unwrap().0);
             }
             dir.close_log(logs.remove(0)).await.unwrap();
             drop(logs);
@@ -139,14 +139,14 @@ mod tests {
             let ours = TopicId(Uuid::from_u128(1));
             let other = TopicId(Uuid::from_u128(2));
             let (dir, task) = open(root.path()).await;
-            let (log, _) = dir.open_log(id(ours), LogConfig::default(), &mut |_| {}).await.unwrap();
+            let (log, _) = dir.open_log(id(ours), LogConfig::default(), false, &mut |_| {}).await.unwrap();
             dir.close_log(log).await.unwrap();
             assert_eq!(dir.close().await.unwrap(), Closed { has_marker: true, open: vec![] });
             drop(task);
 
             let (dir, task) = open(root.path()).await;
             assert!(dir.closed.contains("t-0"));
-            assert!(dir.open_log(id(other), LogConfig::default(), &mut |_| {}).await.is_err());
+            assert!(dir.open_log(id(other), LogConfig::default(), false, &mut |_| {}).await.is_err());
             assert!(dir.close().await.unwrap().has_marker);
             drop(task);
             let (dir, _task) = open(root.path()).await;

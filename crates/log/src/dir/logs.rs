@@ -27,19 +27,8 @@ pub struct MovedLog {
 
 impl LogDir {
     /// Opens a log, or creates it; see [`PartitionLog::open`]. Records below the flushed offset that the journal has
-    /// recorded are not scanned.
+    /// recorded are not scanned. [`OpenLog::is_replicated`] explains the flag.
     pub async fn open_log(
-        &self,
-        id: LogId,
-        config: LogConfig,
-        visit: Visitor<'_>,
-    ) -> Result<(PartitionLog, Recovered), LogError> {
-        let is_replicated = false;
-        self.open_replica(id, config, is_replicated, visit).await
-    }
-
-    /// Like [`LogDir::open_log`], for a log that may be [replicated](OpenLog::is_replicated).
-    pub async fn open_replica(
         &self,
         id: LogId,
         config: LogConfig,

@@ -188,7 +188,7 @@ mod tests {
 
     async fn partition(dir: &LogDir, topic_id: TopicId, index: i32) -> Arc<Partition> {
         let id = LogId { topic: "t".into(), partition: index, topic_id };
-        let (log, _) = dir.open_log(id.clone(), LogConfig::default(), &mut |_| {}).await.unwrap();
+        let (log, _) = dir.open_log(id.clone(), LogConfig::default(), false, &mut |_| {}).await.unwrap();
         let config = norn_core::metadata::TopicConfig::default();
         let rules = norn_core::record_rules::RecordRules::of(&config);
         let published = Arc::new(PublishedView::new(View::before_start(&log, rules)));

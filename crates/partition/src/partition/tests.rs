@@ -156,7 +156,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
     let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(Uuid::from_u128(1)) };
     let controller = controller(&dir, id.topic_id).await;
     let config = Arc::new(config());
-    let (mut log, _) = dir.open_log(id.clone(), log_config(&config), &mut |_| {}).await.unwrap();
+    let (mut log, _) = dir.open_log(id.clone(), log_config(&config), false, &mut |_| {}).await.unwrap();
     for _ in 0..batches {
         let at = log.end();
         log.append(&[(batch(), at)], LeaderEpoch(0), None).await.unwrap();

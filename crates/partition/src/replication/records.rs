@@ -124,7 +124,7 @@ mod tests {
         norn_env::testing::run(move || async move {
             let (dir, _task) = LogDir::open(Disk::open(&path).unwrap(), DirConfig::default()).await.unwrap();
             let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId::NONE };
-            let (mut log, _) = dir.open_log(id, LogConfig::default(), &mut |_| {}).await.unwrap();
+            let (mut log, _) = dir.open_log(id, LogConfig::default(), false, &mut |_| {}).await.unwrap();
             let batch = || {
                 let bytes = build_batch(&[Record::default()], BatchOptions::default()).unwrap();
                 Batch::split_all(bytes).unwrap().remove(0)

@@ -446,7 +446,7 @@ mod tests {
             let (dir, _task) =
                 LogDir::open(Disk::open(root.path()).unwrap(), DirConfig::default()).await.unwrap();
             let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId::NONE };
-            let (mut log, _) = dir.open_log(id, LogConfig::default(), &mut |_| {}).await.unwrap();
+            let (mut log, _) = dir.open_log(id, LogConfig::default(), false, &mut |_| {}).await.unwrap();
             for offset in 0..2 {
                 let record = Record { value: Some(Bytes::from(vec![7; RECORD_BYTES])), ..Record::default() };
                 let bytes = build_batch(&[record], BatchOptions::default()).unwrap();

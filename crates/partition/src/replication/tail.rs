@@ -238,7 +238,7 @@ mod tests {
     async fn write(root: &Path, lengths: &[usize]) -> (Vec<WrittenBatch>, Bytes) {
         let (dir, _task) = LogDir::open(Disk::open(root).unwrap(), DirConfig::default()).await.unwrap();
         let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId::NONE };
-        let (mut log, _) = dir.open_log(id, LogConfig::default(), &mut |_| {}).await.unwrap();
+        let (mut log, _) = dir.open_log(id, LogConfig::default(), false, &mut |_| {}).await.unwrap();
         let batch = |(len, offset): (&usize, i64)| {
             let record = Record { value: Some(vec![7; *len].into()), ..Record::default() };
             let bytes = build_batch(&[record], BatchOptions::default()).unwrap();

@@ -46,7 +46,7 @@ async fn open_dir() -> (LogDir, Handle<DirExit>) {
 
 async fn open_log(dir: &LogDir) -> PartitionLog {
     let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(1)) };
-    let (log, _) = dir.open_log(id, LogConfig::default(), &mut |_| {}).await.unwrap();
+    let (log, _) = dir.open_log(id, LogConfig::default(), false, &mut |_| {}).await.unwrap();
     log
 }
 

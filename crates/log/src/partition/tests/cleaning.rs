@@ -379,7 +379,7 @@ fn the_journal_restores_nothing_into_cleaned_segments_and_the_format_rises_with_
         for round in 0..4 {
             let (mut dir, task) = LogDir::open(Disk::open(&root).unwrap(), config.clone()).await.unwrap();
             assert_eq!(dir.meta().format_version, if round == 0 { 2 } else { 3 });
-            let (mut log, recovered) = dir.open_log(id.clone(), small(), &mut |_| {}).await.unwrap();
+            let (mut log, recovered) = dir.open_log(id.clone(), small(), false, &mut |_| {}).await.unwrap();
             let kept: Vec<_> = (0..log.end().0).filter(|offset| offset % 5 == 0).collect();
             assert_eq!((log.end().0, recovered.corrupt), (if round == 0 { 0 } else { 36 }, vec![]));
             assert_eq!((offsets_from(&log, 0, 500).await, log.cleaning().notes == notes), (kept, round > 0));

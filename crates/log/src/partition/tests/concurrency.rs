@@ -63,7 +63,7 @@ async fn open_all(
     for (partition, end) in ends.iter().enumerate() {
         let topic_id = TopicId(uuid::Uuid::from_u128(7));
         let id = LogId { topic: "t".into(), partition: partition as i32, topic_id };
-        let (log, report) = dir.open_log(id, small(), &mut |_: Visit<'_>| {}).await.unwrap();
+        let (log, report) = dir.open_log(id, small(), false, &mut |_: Visit<'_>| {}).await.unwrap();
         assert_eq!((log.end().0, report.corrupt.len()), (*end, 0));
         assert_eq!(offsets_from(&log, 0, 3000).await, (0..*end).collect::<Vec<_>>());
         logs.push(log);

@@ -25,7 +25,7 @@ async fn open_dir(root: &Path) -> (LogDir, Handle<DirExit>) {
 
 async fn start(root: &Path) -> (LogDir, Handle<DirExit>, PartitionLog, Recovered) {
     let (dir, task) = open_dir(root).await;
-    let (log, report) = dir.open_log(id(), whole(), &mut |_: Visit<'_>| {}).await.unwrap();
+    let (log, report) = dir.open_log(id(), whole(), false, &mut |_: Visit<'_>| {}).await.unwrap();
     (dir, task, log, report)
 }
 
@@ -60,10 +60,10 @@ async fn flip(root: &Path, batch: i64) {
 async fn start_and_identify(root: &Path) -> (LogDir, Handle<DirExit>, PartitionLog, Recovered) {
     write_raw(root, METADATA_FILE, b"corrupt".to_vec()).await;
     let (dir, task) = open_dir(root).await;
-    let opened = dir.open_log(id(), whole(), &mut |_: Visit<'_>| {}).await;
+    let opened = dir.open_log(id(), whole(), false, &mut |_: Visit<'_>| {}).await;
     assert!(matches!(opened, Err(LogError::Unidentified { .. })));
     dir.identify(&id()).await.unwrap();
-    let (log, report) = dir.open_log(id(), whole(), &mut |_: Visit<'_>| {}).await.unwrap();
+    let (log, report) = dir.open_log(id(), whole(), false, &mut |_: Visit<'_>| {}).await.unwrap();
     (dir, task, log, report)
 }
 

@@ -84,7 +84,7 @@ impl World {
     }
 
     async fn open(&mut self, at: usize) -> PartitionLog {
-        let (log, report) = self.dir.open_log(id(at), small(), &mut |_: Visit<'_>| {}).await.unwrap();
+        let (log, report) = self.dir.open_log(id(at), small(), false, &mut |_: Visit<'_>| {}).await.unwrap();
         assert!(!report.epochs_from_records && report.corrupt.is_empty(), "log {at}: {report:?}");
         let model = &mut self.models[at];
         model.epochs.truncate_from_end(log.end());
@@ -193,7 +193,7 @@ fn an_epoch_that_the_journal_has_lost_is_read_from_the_records() {
         }
         (world.dir, world.task) = open_dir(&world.root).await;
 
-        let (log, report) = world.dir.open_log(id(0), small(), &mut |_: Visit<'_>| {}).await.unwrap();
+        let (log, report) = world.dir.open_log(id(0), small(), false, &mut |_: Visit<'_>| {}).await.unwrap();
         assert!(report.epochs_from_records);
         assert_eq!(log.epochs().len(), 2);
     });
@@ -213,7 +213,7 @@ fn records_of_a_missing_segment_are_corrupt_and_their_offsets_not_used_again() {
         let segment = format!("t-0/{}", segment_name(0));
         Disk::open(&world.root).unwrap().remove(&segment).await.unwrap();
         (world.dir, world.task) = open_dir(&world.root).await;
-        let (log, report) = world.dir.open_log(id(0), small(), &mut |_: Visit<'_>| {}).await.unwrap();
+        let (log, report) = world.dir.open_log(id(0), small(), false, &mut |_: Visit<'_>| {}).await.unwrap();
         assert_eq!((report.high_watermark, log.end(), report.corrupt.len()), (Offset(2), Offset(2), 1));
     });
 }

@@ -29,10 +29,10 @@ async fn open_dir(root: &Path) -> (LogDir, Handle<DirExit>) {
 }
 
 async fn open_replica(dir: &LogDir) -> Result<(PartitionLog, Recovered), LogError> {
-    match dir.open_replica(id(), small(), true, &mut |_| {}).await {
+    match dir.open_log(id(), small(), true, &mut |_| {}).await {
         Err(LogError::Unidentified { .. }) => {
             dir.identify(&id()).await?;
-            dir.open_replica(id(), small(), true, &mut |_| {}).await
+            dir.open_log(id(), small(), true, &mut |_| {}).await
         }
         opened => opened,
     }
@@ -219,7 +219,7 @@ async fn kill(task: Handle<DirExit>) {
 /// Appends ten batches, records their high watermark, and ends without closing anything. Returns the name of their segment.
 async fn killed_after_writes(root: &Path, config: LogConfig) -> String {
     let (dir, task) = open_dir(root).await;
-    let (mut log, _) = dir.open_replica(id(), config, true, &mut |_| {}).await.unwrap();
+    let (mut log, _) = dir.open_log(id(), config, true, &mut |_| {}).await.unwrap();
     for _ in 0..10 {
         append(&mut log, 2, 60, 0).await;
     }
@@ -251,7 +251,7 @@ fn records_that_were_written_without_a_sync_are_missed_after_a_kill() {
 /// Leaves a journal without its spare file, as if that had held a truncation, and a segment that has lost `lost_bytes` with the power.
 async fn lose_journal_file_and_power(root: &Path, lost_bytes: i64) {
     let (dir, task) = open_dir(root).await;
-    let (mut log, _) = dir.open_replica(id(), LogConfig::default(), true, &mut |_| {}).await.unwrap();
+    let (mut log, _) = dir.open_log(id(), LogConfig::default(), true, &mut |_| {}).await.unwrap();
     for _ in 0..10 {
         append_synced(&mut log, 2, 60, 0).await;
     }
@@ -296,7 +296,7 @@ fn a_log_without_other_replicas_keeps_what_a_corrupt_journal_has_restored() {
         lose_journal_file_and_power(&root, 300).await;
         for is_replicated in [false, true] {
             let (dir, task) = open_dir(&root).await;
-            let (log, _) = dir.open_replica(id(), small(), is_replicated, &mut |_| {}).await.unwrap();
+            let (log, _) = dir.open_log(id(), small(), is_replicated, &mut |_| {}).await.unwrap();
             assert_eq!(log.end(), Offset(20));
             drop((log, dir));
             kill(task).await;

@@ -57,7 +57,7 @@ impl Replica {
         let (dir, directory) = LogDir::open(Disk::open(root).unwrap(), config).await.unwrap();
         let id = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(7)) };
         let config = LogConfig { segment_bytes: 600, ..LogConfig::default() };
-        let (log, _) = dir.open_log(id, config, &mut |_| {}).await.unwrap();
+        let (log, _) = dir.open_log(id, config, false, &mut |_| {}).await.unwrap();
         Replica { log, _dir: dir, directory, steps_left, segments: vec![] }
     }
 

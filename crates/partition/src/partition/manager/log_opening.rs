@@ -229,7 +229,7 @@ async fn try_open(
     let mut producers = ProducerTable::new();
     let mut hidden = BTreeSet::new();
     let mut visit = |found: Visit<'_>| visit_producers(&mut producers, &mut hidden, found, now, id);
-    let opening = dir.open_replica(id.clone(), log_config(config), replica.is_replicated, &mut visit);
+    let opening = dir.open_log(id.clone(), log_config(config), replica.is_replicated, &mut visit);
     let (log, recovered) = task::wait(|| format!("the log of {id} to open"), opening).await?;
     if recovered.truncated_bytes > 0 {
         norn_env::sometimes!("torn tail truncated");

@@ -75,7 +75,7 @@ mod tests {
 
     async fn partition(dir: &LogDir, index: i32, rules: Option<Rules>) -> Arc<Partition> {
         let id = LogId { topic: "t".into(), partition: index, topic_id: TopicId(Uuid::from_u128(1)) };
-        let (log, _) = dir.open_log(id.clone(), LogConfig::default(), &mut |_| {}).await.unwrap();
+        let (log, _) = dir.open_log(id.clone(), LogConfig::default(), false, &mut |_| {}).await.unwrap();
         let mut view = View::before_start(&log, RecordRules::of(&TopicConfig::default()));
         view.compaction.rules = rules;
         Arc::new(Partition::new(&id, 0, Arc::default(), Arc::default(), Arc::new(PublishedView::new(view))))
