@@ -86,7 +86,7 @@ mod unsupported;
 mod update_features;
 mod write_txn_markers;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiKey;
@@ -267,8 +267,7 @@ pub(crate) async fn dispatch(
     client: &Arc<Client>,
     ctx: &Context,
 ) -> Dispatched {
-    let can_serve = *ctx.can_serve.borrow();
-    if !can_serve && !is_needed_for_upgrade(&frame) {
+    if !ctx.is_started.load(Ordering::Acquire) && !is_needed_for_upgrade(&frame) {
         return Reply::Close(format!("this node is {AWAITING_UPGRADE}")).into();
     }
     if norn_protocol::private::is_request(&frame) {

@@ -10,7 +10,10 @@
 //!
 //! A dedicated controller takes the same steps, without listeners and partitions.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use futures::{FutureExt, future::BoxFuture};
 use norn_config::Config;
@@ -205,8 +208,11 @@ async fn begin_serving(ctx: &Context, membership: &Membership, progress: &Progre
     norn_env::observe!(norn_node::observation::Observation::Listening(ctx.controller.broker_epoch()));
     membership.can_serve.send_replace(true);
     progress.step_or_stop(StartStep::Unfence, wait_until_unfenced(&ctx.controller, &ctx.replicas)).await;
-    // Readiness is published before connections are accepted, so a client that is served also finds the broker ready.
-    progress.step.send_replace(StartStep::Done);
+    // Both change under the step's lock, so a client that is served finds the broker ready, and a ready broker serves.
+    progress.step.send_modify(|step| {
+        *step = StartStep::Done;
+        ctx.is_started.store(true, Ordering::Release);
+    });
     norn_env::sometimes!("broker started");
     let node = ctx.controller.node();
     info!(%node, cluster = ctx.cluster_id, "broker started in {:?}", clock::now() - began);
@@ -407,7 +413,7 @@ fn context(
         authorizer,
         audit,
         loggers: None,
-        can_serve: membership.can_serve.subscribe(),
+        is_started: AtomicBool::new(false),
         controller,
         shared_status: partitions.shared_status.clone(),
         metrics: partitions.metrics.clone(),

@@ -1,6 +1,6 @@
 //! The components that serve clients. No handler sees all of them: the table in [`api`](crate::api) passes each one those it uses.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicBool};
 
 use norn_config::Config;
 use norn_coordinators::{
@@ -20,7 +20,6 @@ use norn_node::{
 };
 use norn_partition::data_dirs::{DataDirs, DirStalls};
 use norn_tier::TierAdmin;
-use tokio::sync::watch;
 
 use crate::{
     api::{
@@ -61,8 +60,8 @@ pub(crate) struct Context {
     pub loggers: Option<Loggers>,
     /// The memory for requests and responses.
     pub budgets: Budgets,
-    /// True once the partitions are open. Only a node that has waited for an upgrade accepts connections earlier.
-    pub can_serve: watch::Receiver<bool>,
+    /// True once startup is done. Only a node that has waited for an upgrade accepts connections earlier.
+    pub is_started: AtomicBool,
 
     // The remaining fields are used only by acceptors and connections.
     pub logins: Logins,
