@@ -106,6 +106,12 @@ impl Promotion {
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PromotionKind {
+    Planned,
+    Forced,
+}
+
 fn leader_epochs(topic: &Topic) -> Vec<LeaderEpoch> {
     topic.partitions().map(|(_, partition)| partition.leader_epoch).collect()
 }
@@ -132,10 +138,7 @@ pub(super) fn decide(
         MirrorRequest::Delete { name } => delete(draft, name)?,
         MirrorRequest::Inherit { topics, defaults } => mirror_topics::inherit(draft, &topics, &defaults)?,
         MirrorRequest::Halt { topic, reason } => halt(draft, topic, &reason),
-        MirrorRequest::Force { topics } => {
-            let is_forced = true;
-            promote(draft, topics, is_forced)?;
-        }
+        MirrorRequest::Force { topics } => promote(draft, topics, PromotionKind::Forced)?,
         MirrorRequest::Supervised { mirror, epoch, step } => {
             let found =
                 draft.image().mirrors().find(|known| known.id == mirror && known.epoch == epoch).cloned();
@@ -156,10 +159,7 @@ pub(super) fn decide(
                 MirrorStep::Acls { .. } if mirror.was_promoted => {}
                 MirrorStep::Acls { added, removed } => replace_acls(draft, &mirror.name, added, removed)?,
                 MirrorStep::RaiseEpochs(raises) => raise_epochs(draft, raises),
-                MirrorStep::Promote(topics) => {
-                    let is_forced = false;
-                    promote(draft, topics, is_forced)?;
-                }
+                MirrorStep::Promote(topics) => promote(draft, topics, PromotionKind::Planned)?,
             }
         }
     }
@@ -314,7 +314,12 @@ fn raise_epochs(draft: &mut Draft<'_>, raises: Vec<EpochRaise>) {
 
 /// Promotes topics. A single batch turns them into ordinary topics and raises their leader epochs, which fences the mirror's
 /// in-flight fetches.
-fn promote(draft: &mut Draft<'_>, topics: Vec<Promotion>, is_forced: bool) -> Result<(), ControllerError> {
+fn promote(
+    draft: &mut Draft<'_>,
+    topics: Vec<Promotion>,
+    kind: PromotionKind,
+) -> Result<(), ControllerError> {
+    let is_forced = kind == PromotionKind::Forced;
     let image = draft.image();
     let mut records = vec![];
     let mut seen = BTreeSet::new();

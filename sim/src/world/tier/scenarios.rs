@@ -20,7 +20,7 @@ use norn_env::sim::disk::DiskCopy;
 use norn_env::sim::{DiskCtl, ObjectsCtl, Stream};
 
 use super::drill::lone_broker;
-use super::site::{Deletion, Site, until};
+use super::site::{Deletion, RestoreKind, Site, until};
 use super::times::Times;
 use crate::report::Finding;
 use crate::tape::{DELETE_DELAY, STORE_URL, StoreScenario, Tape};
@@ -181,8 +181,7 @@ impl Stage {
         old.stop(self.is_killed).await?;
 
         let mut new = self.start(None).await?;
-        let takes_over = true;
-        new.restore(&origin, takes_over).await?;
+        new.restore(&origin, RestoreKind::TakeOver).await?;
         new.batches = old.batches.clone();
         old.start().await?;
         withstand(&mut new, old).await?;
@@ -193,8 +192,7 @@ impl Stage {
         let origin = site.prefix()?;
         site.delete().await?;
         clock::sleep(self.pause).await;
-        let takes_over = false;
-        site.restore(&origin, takes_over).await?;
+        site.restore(&origin, RestoreKind::Plain).await?;
         site.write_and_verify().await?;
         site.erase(&origin).await
     }

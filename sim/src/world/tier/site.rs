@@ -43,6 +43,12 @@ pub(super) enum Deletion {
     Topic,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreKind {
+    Plain,
+    TakeOver,
+}
+
 pub(super) struct Site {
     pub host: BrokerHost,
     /// The batches that this cluster must serve.
@@ -295,7 +301,8 @@ impl Site {
         until("a purge", || folders.iter().all(|folder| self.store.names(folder).is_empty())).await
     }
 
-    pub async fn restore(&mut self, from: &Prefix, takes_over: bool) -> Result<(), String> {
+    pub async fn restore(&mut self, from: &Prefix, kind: RestoreKind) -> Result<(), String> {
+        let takes_over = kind == RestoreKind::TakeOver;
         let restore = Restore { takes_over, ..Restore::new(source(from), TOPIC.to_owned()) };
         self.command(json!(Command::RestoreTopic(restore))).await?;
         until("a restore", || tier_of(&self.newest).is_some()).await?;
