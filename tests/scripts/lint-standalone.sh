@@ -6,10 +6,12 @@ cd "$(dirname "$0")/../.."
 
 messages=$(cat)
 library() {
-  grep -m 1 -oE "[^\"]*/deps/lib$1-[0-9a-f]+\.rmeta" <<< "$messages" || { echo "cargo has not built $1" >&2; return 1; }
+  grep -m 1 -oE "[^\"]*/out/lib$1-[0-9a-f]+\.rmeta" <<< "$messages" || { echo "cargo has not built $1" >&2; return 1; }
 }
 properties=$(library norn_properties)
 libfuzzer=$(library libfuzzer_sys)
+# Cargo gives each library a directory of its own.
+mapfile -t directories < <(grep -oE '[^"]*/out/lib[^"/]+' <<< "$messages" | sed 's|^|-Ldependency=|; s|/[^/]*$||' | sort -u)
 
 edition=$(sed -n 's/^edition = "\(.*\)"$/\1/p' Cargo.toml)
 mapfile -t denied < <(sed -n '/^\[workspace.lints.clippy\]/,/^\[/s/^\([a-z_]*\) = "deny".*/-Dclippy::\1/p' Cargo.toml)
@@ -22,6 +24,6 @@ lint sim/build.rs
   diff -u --label fuzz/Cargo.toml --label fuzz/fuzz_targets - <(printf '%s\n' fuzz/fuzz_targets/*.rs | sort)
 for target in fuzz/fuzz_targets/*.rs; do
   # Fuzz targets never run in the simulator, and `fuzz_target!` creates a file.
-  lint "$target" -A clippy::disallowed_methods -L "dependency=${properties%/*}" \
+  lint "$target" -A clippy::disallowed_methods "${directories[@]}" \
     --extern "norn_properties=$properties" --extern "libfuzzer_sys=$libfuzzer"
 done

@@ -256,22 +256,26 @@ fn copy_dependencies(to: &Path) -> Result<()> {
         return Ok(());
     }
 
-    let from = target.join(profile);
-    for part in [".fingerprint", "build", "deps"].into_iter().filter(|part| from.join(part).is_dir()) {
-        for name in files_below(&from, &from.join(part))? {
-            let entry = name.iter().nth(1).unwrap_or_default().to_string_lossy();
-            let source = from.join(&name);
-            let target = to.join(&name);
-            // The simulator's build script describes its own tree, and no executable is needed.
-            if entry.starts_with("norn-sim-") || (part == "deps" && entry.starts_with("norn")) {
-                continue;
-            }
-            make_parent(&target)?;
-            // A link suffices for the output of a registry's crate, which never changes: its name contains a hash of its inputs.
-            let is_final = part != ".fingerprint" && !entry.starts_with("libnorn");
-            if !is_final || fs::hard_link(&source, &target).is_err() {
-                copy_with_time(&source, &target)?;
-            }
+    let from = target.join(profile).join("build");
+    if !from.is_dir() {
+        return Ok(());
+    }
+    // Cargo keeps the files of each unit in PACKAGE/HASH/fingerprint, `out` and `run`.
+    for name in files_below(&from, &from)? {
+        let part = |index| name.iter().nth(index).unwrap_or_default().to_string_lossy();
+        let is_ours = part(0).starts_with("norn");
+        let is_output = part(2) == "out";
+        // The simulator's build script describes its own tree, and no executable is needed.
+        if part(0) == "norn-sim" || (is_ours && is_output && !part(3).starts_with("lib")) {
+            continue;
+        }
+
+        let source = from.join(&name);
+        let target = to.join("build").join(&name);
+        make_parent(&target)?;
+        // A link suffices for the output of a registry's crate, which never changes: its path contains a hash of its inputs.
+        if is_ours || !is_output || fs::hard_link(&source, &target).is_err() {
+            copy_with_time(&source, &target)?;
         }
     }
     Ok(())
