@@ -1,7 +1,6 @@
 //! One stream to one broker, with or without TLS. It sends one request at a time, in the newest version that both sides support.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;

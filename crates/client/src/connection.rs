@@ -1,7 +1,6 @@
 //! A connection to one broker. If the broker's id is known, a wait for it ends when the other brokers no longer list it.
 
 use std::borrow::Borrow;
-use std::future::Future;
 use std::marker::PhantomData;
 use std::sync::Arc;
 

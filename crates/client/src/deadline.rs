@@ -3,8 +3,6 @@
 //! An attempt may open connections and send several requests. Its deadline is attached to its future, and shortens each of those
 //! waits. Cancelling the attempt instead would lose the responses of healthy brokers, and the identity of the unresponsive one.
 
-use std::future::Future;
-
 use norn_env::clock::{self, Duration, Instant};
 
 /// How long a broker may take to respond. This is longer than the timeouts in the commands' requests.

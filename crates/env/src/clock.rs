@@ -57,7 +57,6 @@
 //!
 //! Any fault explains an overdue task until `sim/src/rules/lag/jobs.rs` lists what the job depends on.
 
-use std::future::Future;
 pub use std::time::{Duration, Instant};
 
 use crate::stall::{Awaited, Kind, Work};

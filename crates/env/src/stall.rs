@@ -5,7 +5,6 @@
 //!
 //! The module doc of [`crate::clock`] says when to use each of these types.
 
-use std::future::Future;
 use std::panic::Location;
 
 use crate::clock::{self, Duration, Elapsed, Instant};

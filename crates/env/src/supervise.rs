@@ -2,7 +2,6 @@
 //! the trace in simulation.
 
 use std::borrow::Cow;
-use std::future::Future;
 use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll};

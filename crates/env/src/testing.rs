@@ -3,8 +3,6 @@
 #[cfg(not(madsim))]
 mod slot;
 
-use std::future::Future;
-
 /// Runs `main` on the runtime of this build: tokio's with two threads, or the simulated world of seed 1. Tests for
 /// both builds use this instead of `#[tokio::test]`, which has no world in a simulation.
 ///

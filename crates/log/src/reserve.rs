@@ -1,7 +1,6 @@
 //! A data directory's reserve: a file that only occupies space. It is deleted when the disk is full, so that the metadata log and
 //! a clean shutdown can still be written.
 
-use std::future::Future;
 use std::io;
 
 use norn_env::clock::{self, Duration};

@@ -1,7 +1,5 @@
 //! A component of the broker: a task that runs until it gets a shutdown signal, and then ends in order.
 
-use std::future::Future;
-
 use norn_env::task::{self, Handle, Shutdown, ShutdownTrigger, Stopped};
 
 pub struct Component<T> {

@@ -1,6 +1,5 @@
 //! Parses the command line, and runs the commands.
 
-use std::future::Future;
 use std::path::PathBuf;
 use std::process::ExitCode;
 

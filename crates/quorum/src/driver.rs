@@ -10,7 +10,6 @@
 //! pending callers get `Stopped` then.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::Future;
 use std::pin::Pin;
 
 use bytes::Bytes;

@@ -1,6 +1,5 @@
 //! The handle of a running quorum: to propose, to read, to watch its status and to close it.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 

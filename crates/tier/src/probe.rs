@@ -1,8 +1,6 @@
 //! Proves that all live brokers reach the same store, before a topic becomes tiered. One broker writes a marker with a random id, and
 //! each reads it back. The metadata then keeps that id, and each broker tries the other operations.
 
-use std::future::Future;
-
 use bytes::Bytes;
 use futures::future::{join_all, join3};
 use norn_core::{

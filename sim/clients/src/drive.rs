@@ -16,7 +16,6 @@
 //! - Segments are larger than any batch, because Kafka otherwise answers RECORD_LIST_TOO_LARGE.
 
 use std::fs::File;
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;

@@ -1,7 +1,6 @@
 //! Tests of disks after failed syncs, where the operating system still returns bytes that it will not write; and of
 //! overlapping faults.
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -6,7 +6,6 @@
 //! - `changes-end`: while a broker is down, its partition moves, and another node joins and leaves (KAFKA-19975).
 //! - `removal-lasts`: the removed nodes are started with their data, and do not serve.
 
-use std::future::Future;
 use std::time::Duration;
 
 use norn_clients::workload::tools::{ALL_THROTTLED, KAFKA_RATES, Tools};

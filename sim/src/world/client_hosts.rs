@@ -1,7 +1,6 @@
 //! Runs each client of the workload on a simulated host of its own.
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

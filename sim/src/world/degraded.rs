@@ -4,7 +4,6 @@
 //! The world is fixed and has little jitter, since these tests compare latencies. With much jitter a quorum of two is slower than the
 //! faster two of three, whatever the brokers do.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

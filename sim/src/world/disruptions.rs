@@ -311,7 +311,7 @@ pub fn watch(
     tape: &Tape,
     hosts: Arc<Vec<BrokerHost>>,
     fault_log: Arc<Mutex<FaultLog>>,
-) -> impl std::future::Future<Output = ()> + Send + use<> {
+) -> impl Future<Output = ()> + Send + use<> {
     let is_source = hosts.iter().any(|host| host.spec.is_source());
     let disruptions = fault_log.lock().disruptions.clone();
     let mut sampler = Sampler::new(tape, hosts, &mut disruptions.0.lock());

@@ -1,7 +1,6 @@
 //! Decides when a run ends. After a failure, each later phase may last until its time limit, which is many times the length of a
 //! passing run. `shrink` needs only the first finding of its hundreds of runs.
 
-use std::future::Future;
 use std::time::Duration;
 
 use norn_env::sim::world;

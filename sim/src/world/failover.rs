@@ -18,7 +18,6 @@
 //! - Clusters with fewer than three replicas or three voters.
 //! - Voters that miss the exit of their leader's process, and wait for its timeout, pass nearly all seeds.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 

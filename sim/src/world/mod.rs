@@ -44,7 +44,6 @@ mod stored;
 pub mod tier;
 
 use std::any::Any;
-use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;

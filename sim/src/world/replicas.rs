@@ -4,7 +4,7 @@
 //! Each replica cleans its own log. Below the highest cleaned offset, only the leader epochs and the records that two have must agree.
 
 use std::collections::BTreeSet;
-use std::future::{Future, ready};
+use std::future::ready;
 use std::time::{Duration, Instant};
 
 use norn_env::clock;

@@ -15,7 +15,6 @@ mod partition;
 mod ready_checks;
 
 use std::{
-    future::Future,
     pin::pin,
     task::{Context, Poll, Waker},
 };

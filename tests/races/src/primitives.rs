@@ -8,7 +8,6 @@ pub use std::*;
 
 pub mod sync {
     use std::{
-        future::Future,
         pin::Pin,
         task::{Context, Poll},
     };

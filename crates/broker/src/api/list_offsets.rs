@@ -1,7 +1,7 @@
 //! ListOffsets (key 2): the earliest and the latest offset, the first at or after a timestamp, that of the largest
 //! timestamp (KIP-734), and the bounds of tiered storage (KIP-405, 1005, 1023).
 
-use std::{collections::BTreeSet, future::Future, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::join_all;
 use kafka_protocol::messages::{

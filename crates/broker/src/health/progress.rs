@@ -1,6 +1,6 @@
 //! Tracks the progress of a broker's startup, for `/readyz` and the log.
 
-use std::{fmt, future::Future, pin::pin};
+use std::{fmt, pin::pin};
 
 use norn_env::{
     clock::{self, Duration},

@@ -1,6 +1,6 @@
 //! Receives the requests of one connection: waits for their bytes, for their turn within a quota, and for the memory of large ones.
 
-use std::{future::Future, pin::pin, time::Duration};
+use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
 use norn_env::{

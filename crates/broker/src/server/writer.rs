@@ -1,7 +1,7 @@
 //! Writes responses to the socket of one connection. A peer that reads nothing is disconnected when it is idle, or much sooner if
 //! it keeps memory from other clients.
 
-use std::{future::Future, io, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use norn_env::{budget::Budget, clock, disk::File, net::WriteHalf, select, task};

@@ -1,6 +1,6 @@
 //! Clients before Kafka 0.11: the limits of their fetches, the memory for conversions, and records that they cannot get.
 
-use std::{collections::BTreeSet, future::Future, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use bytes::Bytes;
 use norn_env::{

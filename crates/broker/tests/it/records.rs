@@ -50,7 +50,7 @@ async fn lookup(client: &mut Client, topic: &str, timestamp: i64) -> (i64, i64) 
 }
 
 /// Runs `test` with a client of a broker with these settings.
-fn with_node<F: std::future::Future<Output = ()> + Send + 'static>(
+fn with_node<F: Future<Output = ()> + Send + 'static>(
     settings: &'static [(&str, &str)],
     test: impl FnOnce(Client) -> F + Send + 'static,
 ) {

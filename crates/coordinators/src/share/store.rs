@@ -1,6 +1,6 @@
 //! Reads and writes the state of a share-partition at its share coordinator, one call at a time.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
 use norn_core::{

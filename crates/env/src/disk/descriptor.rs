@@ -1,6 +1,5 @@
 //! A file with its descriptor. [`File`](super::File) documents the operations.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 

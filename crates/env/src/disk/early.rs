@@ -3,7 +3,6 @@
 //! Each file has at most one such early fsync. The next [`sync_data`](super::File::sync_data) returns its outcome. All later ones
 //! return its error too, since the operating system reports an error only once.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 

@@ -1,7 +1,6 @@
 //! The handle of a file, which keeps its descriptor or borrows one from the disk's cache.
 
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;

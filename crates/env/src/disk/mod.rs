@@ -9,7 +9,6 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, OpenOptions, TryLockError};
-use std::future::Future;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;

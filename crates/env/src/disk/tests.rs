@@ -1,7 +1,6 @@
 //! Compares both back ends to a model of a file system, and tests what only the production back end can show.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 
 use bytes::Bytes;
 use proptest::prelude::*;

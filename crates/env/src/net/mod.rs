@@ -4,7 +4,7 @@
 //! has space. Connecting has a deadline; callers of handshakes, reads and writes set their own.
 
 use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;

@@ -4,7 +4,7 @@
 //! [`Encrypter`] writes, so a peer that does not read never stops the reading side. An idle connection has no large buffer.
 
 use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::pin;
 use std::sync::Arc;

@@ -14,7 +14,7 @@ mod responses;
 #[cfg(test)]
 mod tests;
 
-use std::{fmt, future::Future, ops::Range, sync::Arc};
+use std::{fmt, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 

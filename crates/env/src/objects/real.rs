@@ -4,7 +4,6 @@
 
 use std::{
     fs,
-    future::Future,
     io::{self, ErrorKind, Read, Seek, SeekFrom},
     ops::Range,
     path::PathBuf,

@@ -4,7 +4,6 @@
 //! deadlines itself, and sets a timer only for an instant before all existing ones. `Sleep::reset` also allows less
 //! than the millisecond that madsim's own sleeps take.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant};

@@ -1,6 +1,5 @@
 //! Runs a world in a plain test.
 
-use std::future::Future;
 use std::time::Duration;
 
 use madsim::runtime::Runtime;

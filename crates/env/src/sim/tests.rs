@@ -19,9 +19,7 @@ fn us(us: u64) -> Duration {
     Duration::from_micros(us)
 }
 
-fn in_world<T: Send + 'static, F: std::future::Future<Output = T>>(
-    f: impl FnOnce() -> F + Send + 'static,
-) -> T {
+fn in_world<T: Send + 'static, F: Future<Output = T>>(f: impl FnOnce() -> F + Send + 'static) -> T {
     simulate(1, Options::default(), f)
 }
 

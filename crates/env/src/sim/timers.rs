@@ -1,6 +1,6 @@
 //! Sleeps: one queue of deadlines for the whole world. A dropped sleep leaves the queue.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};

@@ -1,6 +1,5 @@
 //! The future that names what a task waits for.
 
-use std::future::Future;
 use std::panic::Location;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};

@@ -390,7 +390,7 @@ impl Reader {
 
 async fn answered<T>(
     mirror: &str,
-    call: impl std::future::Future<Output = Result<T, ClientError>>,
+    call: impl Future<Output = Result<T, ClientError>>,
 ) -> Result<T, RoundError> {
     let call = until(clock::now() + SOURCE_TIMEOUT, call);
     task::idle(|| format!("the source of mirror {mirror}"), call)

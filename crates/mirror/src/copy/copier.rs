@@ -9,7 +9,6 @@ mod invariants;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    future::Future,
     sync::Arc,
 };
 

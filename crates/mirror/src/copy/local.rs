@@ -1,6 +1,6 @@
 //! The operations of a copier on a partition that this broker leads.
 
-use std::{fmt, future::Future, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use norn_core::mirror::{Position, Run, source_epoch};
 use norn_env::{

@@ -3,7 +3,7 @@
 //! An item is sent at once if no other is in flight. Otherwise it joins the next batch, which waits for the response to the
 //! previous one. The callers poll their batch, so no task is needed, and each partition bounds its own items.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use futures::{
     FutureExt,

@@ -2,10 +2,7 @@
 //!
 //! Any client can cause such a wait, with a denied request or a login. Their reads must not fill the quorum's queue.
 
-use std::{
-    future::Future,
-    sync::atomic::{AtomicU64, Ordering::SeqCst},
-};
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use norn_env::{
     budget::Budget,

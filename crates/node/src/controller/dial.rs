@@ -6,7 +6,7 @@
 //! The state machine fences a broker after two refusals in a row, but never learns of a reset between them. So after a reset,
 //! a dial reports a refusal only if it has seen two in a row itself.
 
-use std::{future::Future, io};
+use std::io;
 
 use norn_core::controller::SessionEvent;
 use norn_env::{

@@ -1,7 +1,7 @@
 //! Batches the ISR changes of many partitions into one request. When a broker leaves or returns, the leaders of all its
 //! partitions request changes at once.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use norn_core::{
     controller::{IsrChange, Request, Response},

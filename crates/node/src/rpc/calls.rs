@@ -1,6 +1,6 @@
 //! The single interface for calling a node, which may be this node, and for serving calls.
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use futures::FutureExt;
 use norn_env::{

@@ -3,7 +3,6 @@
 use std::{
     collections::BTreeMap,
     error::Error,
-    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},

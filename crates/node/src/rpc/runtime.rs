@@ -1,7 +1,6 @@
 //! The runtime that `hyper` needs, tasks and timers, implemented on `norn_env`.
 
 use std::{
-    future::Future,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},

@@ -13,7 +13,6 @@ mod invariants;
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
-    future::Future,
     sync::Arc,
 };
 

@@ -1,7 +1,5 @@
 //! Retries requests: briefly while a broker starts, and for longer during a failover.
 
-use std::future::Future;
-
 use norn_client::until;
 use norn_env::clock::{self, Duration, Instant};
 

@@ -2,7 +2,6 @@
 //! page and `/debug/waits` for an operator. It starts before the broker, so that a port conflict is detected before any data
 //! changes, and a slow startup can be observed.
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;

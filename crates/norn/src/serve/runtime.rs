@@ -1,6 +1,5 @@
 //! Runs the tokio runtime for a node, from startup until the process exits.
 
-use std::future::Future;
 use std::io;
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,5 @@
 //! SIGTERM and SIGINT: the first signal starts a clean shutdown, a later one ends the process immediately. SIGHUP is ignored.
 
-use std::future::Future;
 use std::io;
 
 use norn_env::clock::{self, Duration};

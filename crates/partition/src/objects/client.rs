@@ -4,8 +4,6 @@
 //! requests try first. The candidate replaces the previous keys once the store has accepted it. The files are read as part of
 //! requests, so a broker that does not use the store never reads them.
 
-use std::future::Future;
-
 use norn_config::TierSettings;
 use norn_env::{
     clock::{self, Duration, Instant},

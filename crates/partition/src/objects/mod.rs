@@ -7,7 +7,7 @@ mod client;
 mod key_files;
 mod repeater;
 
-use std::{future::Future, ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use futures::{TryStreamExt, stream::FuturesUnordered};

@@ -1,7 +1,7 @@
 //! Runs the attempts of one request, as [`Attempts`] decides.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
 };

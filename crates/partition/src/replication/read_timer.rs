@@ -3,8 +3,6 @@
 //! A sender serves all partitions of one data directory on one connection, in order. While its read hangs, the follower gets no
 //! message of any of them, and seems to lag. Its removal would leave the broker with the hanging disk as the only possible leader.
 
-use std::future::Future;
-
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 

@@ -1,7 +1,5 @@
 //! Runs the steps of a command concurrently, so that the command does not pay the store's latency once per partition.
 
-use std::future::Future;
-
 use futures::{StreamExt, stream::FuturesUnordered};
 
 /// The maximum number of partitions whose manifests one command holds in memory at a time.

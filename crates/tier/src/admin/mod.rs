@@ -18,7 +18,7 @@ mod status;
 mod stored;
 mod verify;
 
-use std::{future::Future, sync::Arc};
+use std::sync::Arc;
 
 use norn_core::{
     controller::Failure,

@@ -1,6 +1,5 @@
 //! `secure-cluster`: an operator secures a running cluster with two rolling restarts, as the manual says.
 
-use std::future::Future;
 use std::time::Duration;
 
 use norn_env::clock;

@@ -1,6 +1,5 @@
 //! The checks of disks and logs, with real logs on a simulated disk.
 
-use std::future::Future;
 use std::path::Path;
 use std::sync::Arc;
 

@@ -44,7 +44,6 @@ mod source;
 mod status;
 mod writer;
 
-use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

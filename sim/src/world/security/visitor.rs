@@ -1,7 +1,6 @@
 //! A host outside the cluster. It connects to a broker's ports with credentials that must be rejected, or stalls in a handshake.
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 

@@ -1,7 +1,6 @@
 //! A single-broker cluster with one tiered partition, and the steps that the scenarios perform on it.
 
 use std::collections::BTreeMap;
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 use std::time::Duration;

@@ -15,7 +15,6 @@ mod subscription;
 mod tiered;
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::sync::Arc;
 
 use futures::future::OptionFuture;

@@ -4,7 +4,6 @@ pub mod old_client;
 
 use std::{
     collections::VecDeque,
-    future::Future,
     net::SocketAddr,
     path::{Path, PathBuf},
     time::Duration,

@@ -83,10 +83,7 @@ impl ConsumerRecord {
             Self::Member(_, Some(metadata)) => metadata.bytes(),
             Self::Target(_, Some(target)) => {
                 let topic_overhead: usize = 20;
-                target
-                    .values()
-                    .map(|partitions| topic_overhead + std::mem::size_of::<i32>() * partitions.len())
-                    .sum()
+                target.values().map(|partitions| topic_overhead + size_of::<i32>() * partitions.len()).sum()
             }
             Self::Current(_, Some(current)) => current.bytes(),
             Self::Pattern(_, Some(resolved)) => resolved.topics.iter().map(|name| name.len() + 2).sum(),

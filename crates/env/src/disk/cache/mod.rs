@@ -21,7 +21,6 @@ mod table;
 #[cfg(test)]
 mod tests;
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

@@ -1,7 +1,7 @@
 //! Sequences of operations that production runs as one job of a disk thread. Such a job runs to its end even if its caller is
 //! cancelled. Only an error or the death of the process can stop it between two operations.
 
-use std::future::{Future, poll_fn};
+use std::future::poll_fn;
 use std::io;
 
 use bytes::Bytes;

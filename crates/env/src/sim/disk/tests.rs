@@ -4,7 +4,6 @@ mod power_loss;
 mod throughput;
 
 use std::collections::BTreeSet;
-use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::time::{Duration, Instant};

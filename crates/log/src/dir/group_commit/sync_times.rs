@@ -1,6 +1,5 @@
 //! The metrics of one disk's group commits: how long their syncs take, and which method they use.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;

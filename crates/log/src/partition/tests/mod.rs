@@ -15,7 +15,6 @@ mod recovery;
 mod repair;
 mod truncation;
 
-use std::future::Future;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;

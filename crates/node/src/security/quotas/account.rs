@@ -1,10 +1,6 @@
 //! Charges one request of a client with quotas, and keeps the throttle time for its response.
 
-use std::{
-    future::{Future, poll_fn},
-    pin::pin,
-    sync::Arc,
-};
+use std::{future::poll_fn, pin::pin, sync::Arc};
 
 use norn_core::{
     controller::{Request, Response},

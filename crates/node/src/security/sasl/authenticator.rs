@@ -1,6 +1,6 @@
 //! Drives one connection's SASL state machine: runs its credential checks, delays its failures, and reports its logins.
 
-use std::{future::Future, net::SocketAddr, sync::Arc};
+use std::{net::SocketAddr, sync::Arc};
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};

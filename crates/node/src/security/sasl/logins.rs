@@ -1,7 +1,7 @@
 //! The login state that the connections of each listener share: its settings, its users, and the limits on unauthenticated
 //! connections.
 
-use std::{collections::BTreeMap, future::Future, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use norn_config::{
     Config,

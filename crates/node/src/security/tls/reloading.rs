@@ -4,7 +4,6 @@
 //! all later handshakes, both incoming and outgoing. An invalid set is reported, and the previous one stays in use. Open
 //! connections stay open unless [`ReloadingTls::until_refused`] completes.
 
-use std::future::Future;
 use std::sync::Arc;
 
 use norn_config::{

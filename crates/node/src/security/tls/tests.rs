@@ -73,7 +73,7 @@ fn config_of<'a>(settings: impl Iterator<Item = &'a str>) -> Config {
     Config::from_layers(settings.map(layer).collect()).unwrap().0
 }
 
-fn with_authority<F: std::future::Future<Output = ()>>(test: impl FnOnce(Authority) -> F + Send + 'static) {
+fn with_authority<F: Future<Output = ()>>(test: impl FnOnce(Authority) -> F + Send + 'static) {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().to_owned();
     run(|| async move { test(Authority::new(&path)).await });

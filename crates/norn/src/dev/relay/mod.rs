@@ -11,7 +11,6 @@ mod requests;
 mod responses;
 mod transactions;
 
-use std::future::Future;
 use std::io;
 
 use futures::future::join;

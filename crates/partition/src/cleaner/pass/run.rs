@@ -2,7 +2,7 @@
 //!
 //! This order makes it safe to interrupt a pass at any point: a record is removed only after all older records with its key.
 
-use std::{collections::BTreeSet, future::Future, ops::Range, sync::Arc};
+use std::{collections::BTreeSet, ops::Range, sync::Arc};
 
 use norn_core::{
     cleaner::{Filter, KeyMap, Mapper, Plan, Work},

@@ -1,7 +1,7 @@
 //! Waits for the events of a partition that do not need its log, and routes each to the components that it concerns.
 
 use std::{
-    future::{Future, poll_fn},
+    future::poll_fn,
     pin::pin,
     task::{Context, Poll},
 };

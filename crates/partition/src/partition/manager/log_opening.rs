@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    future::Future,
     pin::Pin,
     task::{Context, Poll},
 };

@@ -1,7 +1,5 @@
 //! Deletes records at the start of the log: when they expire, or on a DeleteRecords request.
 
-use std::future::Future;
-
 use norn_core::Millis;
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;

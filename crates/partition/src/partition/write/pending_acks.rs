@@ -3,10 +3,7 @@
 //! Each request has two phases. First the log writes its records; if that fails, the request is rejected. Then the replica
 //! decides when its records are acknowledged, and identifies the request by a [`Slot`].
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    future::Future,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use norn_core::{
     producer::ProduceError,

@@ -1,7 +1,5 @@
 //! Applies quotas to a request: charges its handling time and its response, and sets the throttle time in the response.
 
-use std::future::Future;
-
 use kafka_protocol::messages::ApiKey;
 use norn_core::quota::QuotaKind;
 use norn_node::security::quotas::Account;

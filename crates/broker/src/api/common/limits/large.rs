@@ -1,9 +1,6 @@
 //! Handles requests with very many elements: rejects excessive ones, and keeps the others from delaying other clients.
 
-use std::{
-    future::{Future, poll_fn},
-    task::Poll,
-};
+use std::{future::poll_fn, task::Poll};
 
 use futures::FutureExt;
 use kafka_protocol::messages::ApiKey;

@@ -1,7 +1,5 @@
 //! Builds a response within a memory budget, for APIs whose response entries are much larger than the names in the request.
 
-use std::future::Future;
-
 use kafka_protocol::protocol::{Encodable, StrBytes};
 use norn_node::budgets::{Budgets, Reservation};
 use norn_protocol::{ErrorCode, fetch::Part, response::Entries};

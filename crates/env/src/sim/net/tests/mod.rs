@@ -6,7 +6,6 @@ mod names;
 mod traces;
 
 use std::collections::VecDeque;
-use std::future::Future;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::time::Duration;
