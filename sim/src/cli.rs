@@ -181,7 +181,7 @@ fn exit(done: Result<Verdict>) -> ExitCode {
 }
 
 /// Returns a function that adds the file's path to an I/O error.
-pub fn in_file(path: &Path) -> impl Fn(std::io::Error) -> anyhow::Error + '_ {
+pub fn in_file(path: &Path) -> impl Fn(std::io::Error) -> anyhow::Error {
     move |error| anyhow!("{}: {error}", path.display())
 }
 

@@ -99,7 +99,7 @@ impl From<CorruptRange> for ReadError {
 
 impl ReadError {
     /// Converts the error of a read from `path`. The file of a range to send may also report that its bytes have changed.
-    pub fn io(path: &str) -> impl FnOnce(io::Error) -> ReadError + '_ {
+    pub fn io(path: &str) -> impl FnOnce(io::Error) -> ReadError {
         move |error| error.downcast().unwrap_or_else(|source| ReadError::Io { path: path.to_owned(), source })
     }
 }

@@ -108,12 +108,12 @@ impl Members {
     }
 
     /// Returns the members' Raft ids in ascending order.
-    pub fn raft_ids(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn raft_ids(&self) -> impl Iterator<Item = u64> {
         self.by_raft_id.keys().copied()
     }
 
     /// Returns the voters' Raft ids in ascending order.
-    pub fn voters(&self) -> impl Iterator<Item = u64> + '_ {
+    pub fn voters(&self) -> impl Iterator<Item = u64> {
         self.voters.iter().copied()
     }
 
@@ -145,7 +145,7 @@ impl Members {
 
     /// Returns a node's Raft ids in ascending order. A node has two while its new data directory waits to replace the old one as
     /// a voter.
-    pub fn of_node(&self, node: u64) -> impl Iterator<Item = u64> + '_ {
+    pub fn of_node(&self, node: u64) -> impl Iterator<Item = u64> {
         self.by_raft_id.iter().filter(move |(_, member)| member.node == node).map(|(raft_id, _)| *raft_id)
     }
 
@@ -246,7 +246,7 @@ impl Members {
 
     /// The voters whose nodes have another data directory now, each with the learner that could vote in its place. Kafka's
     /// `controller.quorum.auto.join.enable` (KIP-1186) replaces a voter in the same way.
-    pub fn replacements(&self) -> impl Iterator<Item = Replacement> + '_ {
+    pub fn replacements(&self) -> impl Iterator<Item = Replacement> {
         self.voters().filter_map(move |removed| {
             let node = self.node_id(removed)?;
             let added = self.of_node(node).find(|raft_id| !self.is_voter(*raft_id))?;

@@ -69,7 +69,7 @@ impl<S: StateMachine> MetadataLog<S> {
     }
 
     /// Returns the index and term of each entry, beginning with the last one that was trimmed.
-    pub fn entries(&self) -> impl Iterator<Item = (u64, u64)> + '_ {
+    pub fn entries(&self) -> impl Iterator<Item = (u64, u64)> {
         let kept = self.replayed.entries.iter().map(|entry| (entry.index, entry.term));
         std::iter::once(self.replayed.base).chain(kept)
     }

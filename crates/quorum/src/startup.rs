@@ -75,7 +75,7 @@ pub(crate) fn replay_record(
 }
 
 /// The error for records in `dir` that contradict each other.
-pub(crate) fn replay_error(dir: &str) -> impl Fn(ReplayError) -> QuorumError + '_ {
+pub(crate) fn replay_error(dir: &str) -> impl Fn(ReplayError) -> QuorumError {
     |ReplayError { index, what }| QuorumError::Replay { dir: dir.to_owned(), index, what }
 }
 

@@ -171,7 +171,7 @@ async fn read_below(view: &View, offset: Offset, limit: Offset, bytes_max: u64) 
     Ok(batches.slice(..len))
 }
 
-fn headers(batches: &[u8]) -> impl Iterator<Item = BatchHeader> + '_ {
+fn headers(batches: &[u8]) -> impl Iterator<Item = BatchHeader> {
     BatchIter::new(batches).map_while(Result::ok).map(|(header, _)| header)
 }
 

@@ -129,7 +129,7 @@ impl Case {
     }
 
     /// This run's tape with other schedules. Any change of the broker shifts the tape's own schedule, which may then miss a race.
-    fn other_schedules(&self) -> impl Iterator<Item = Self> + '_ {
+    fn other_schedules(&self) -> impl Iterator<Item = Self> {
         (1..SCHEDULES_MAX).map(|salt| self.reseeded(Reseed { at_ms: 0, salt }))
     }
 

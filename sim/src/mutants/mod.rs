@@ -238,7 +238,7 @@ fn prepare<'a>(
 }
 
 /// Returns the runs of the control sweep, followed by later seeds, starting at `first_seed`.
-fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> + '_ {
+fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> {
     let last = controls.iter().map(|report| report.seed).max().unwrap_or_default();
     let controls = controls.iter().filter(move |report| report.seed >= first_seed);
     controls.map(Report::id).chain((first_seed.max(last + 1)..=u64::MAX).map(RunId::from))

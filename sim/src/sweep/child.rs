@@ -175,7 +175,7 @@ impl Job {
     }
 
     /// The arguments that select the run, except for the seed.
-    pub(super) fn all_args(&self) -> impl Iterator<Item = String> + '_ {
+    pub(super) fn all_args(&self) -> impl Iterator<Item = String> {
         let fork = self.fork.iter().flat_map(|fork| ["--fork".to_owned(), fork.to_string()]);
         self.args.iter().cloned().chain(fork)
     }

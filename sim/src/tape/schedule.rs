@@ -53,7 +53,7 @@ fn stays_ms(rng: &Stream) -> u64 {
 }
 
 /// The disks that can be replaced in a cluster, by broker and directory.
-fn replaceable(world: &World) -> impl Iterator<Item = (usize, usize)> + '_ {
+fn replaceable(world: &World) -> impl Iterator<Item = (usize, usize)> {
     let brokers = if world.brokers.len() > 1 { &world.brokers[..] } else { &[] };
     brokers
         .iter()

@@ -46,7 +46,7 @@ pub mod sync {
             Self::default()
         }
 
-        pub fn notified(&self) -> impl Future<Output = ()> + '_ {
+        pub fn notified(&self) -> impl Future<Output = ()> {
             // The future sees each `notify_waiters` after its creation, so the creation is a step too.
             let _step = self.step.lock();
             Stepped::new(self.inner.notified(), &self.step)

@@ -80,7 +80,7 @@ fn resolve(page: &str, path: &str) -> String {
 }
 
 /// The anchors that GitHub gives the headings of a page: in lower case, without punctuation, with dashes for blanks.
-fn anchors(text: &str) -> impl Iterator<Item = String> + '_ {
+fn anchors(text: &str) -> impl Iterator<Item = String> {
     text.lines().filter(|line| line.starts_with('#')).map(|line| {
         let title = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         title.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()

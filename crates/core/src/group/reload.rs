@@ -93,7 +93,7 @@ impl ClassicGroup {
         same("a stable group", id, self.stored(), loaded.stored())
     }
 
-    fn stored(&self) -> impl PartialEq + std::fmt::Debug + '_ {
+    fn stored(&self) -> impl PartialEq + std::fmt::Debug {
         let ClassicGroup {
             protocol_type,
             protocol,

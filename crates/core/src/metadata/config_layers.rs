@@ -81,7 +81,7 @@ impl ConfigLayers<'_> {
 }
 
 /// The names under which a broker may have the setting: its synonyms, or else its own name.
-fn broker_names(def: &ConfigDef) -> impl Iterator<Item = (&'static str, i64)> + '_ {
+fn broker_names(def: &ConfigDef) -> impl Iterator<Item = (&'static str, i64)> {
     let own = def.synonyms.is_empty().then_some((def.name, 1));
     own.into_iter().chain(def.synonyms.iter().map(|synonym| (synonym.name, synonym.factor)))
 }

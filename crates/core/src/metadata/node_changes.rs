@@ -43,7 +43,7 @@ pub struct NodeChanges {
 
 impl NodeChanges {
     /// The nodes whose removal has begun and is not complete.
-    pub fn leaving(&self) -> impl Iterator<Item = (NodeId, Departure)> + '_ {
+    pub fn leaving(&self) -> impl Iterator<Item = (NodeId, Departure)> {
         let all = self.departures.iter().map(|(node, departure)| (*node, *departure));
         all.filter(|(_, departure)| *departure != Departure::Removed)
     }

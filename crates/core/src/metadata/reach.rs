@@ -86,7 +86,7 @@ impl Image {
     }
 
     /// Returns the brokers that are not being removed, and whose known access to the object store is below `needed`.
-    pub(crate) fn brokers_below(&self, needed: StoreReach) -> impl Iterator<Item = NodeId> + '_ {
+    pub(crate) fn brokers_below(&self, needed: StoreReach) -> impl Iterator<Item = NodeId> {
         let nodes = self.brokers().map(|broker| broker.node);
         nodes.filter(move |node| !self.is_leaving(*node) && self.store_reach(*node) < needed)
     }

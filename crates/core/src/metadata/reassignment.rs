@@ -83,12 +83,12 @@ impl Partition {
     }
 
     /// The replicas that the move adds.
-    pub fn adding(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn adding(&self) -> impl Iterator<Item = NodeId> {
         self.target().iter().copied().filter(|node| !self.original().contains(node))
     }
 
     /// The replicas that the end of the move removes.
-    pub fn removing(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn removing(&self) -> impl Iterator<Item = NodeId> {
         self.replicas.iter().copied().filter(|node| !self.target().contains(node))
     }
 

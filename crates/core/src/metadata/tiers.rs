@@ -202,7 +202,7 @@ impl Image {
     }
 
     /// The topics that have an [`Image::tier_purged_ms`].
-    pub fn purged_tiers(&self) -> impl Iterator<Item = TopicId> + '_ {
+    pub fn purged_tiers(&self) -> impl Iterator<Item = TopicId> {
         self.tiers.purged_ms.keys().copied()
     }
 
@@ -223,7 +223,7 @@ impl Image {
     }
 
     /// The deleted topics that may still have objects in the store.
-    pub fn deleted_tiers(&self) -> impl Iterator<Item = TopicId> + '_ {
+    pub fn deleted_tiers(&self) -> impl Iterator<Item = TopicId> {
         self.tiers.deleted.iter().copied()
     }
 

@@ -89,7 +89,7 @@ impl Topic {
     }
 
     /// All tiers, by index.
-    pub fn tiers(&self) -> impl Iterator<Item = (PartitionIndex, Tier)> + '_ {
+    pub fn tiers(&self) -> impl Iterator<Item = (PartitionIndex, Tier)> {
         self.partitions.keys().filter_map(|index| Some((*index, self.tier(*index)?)))
     }
 

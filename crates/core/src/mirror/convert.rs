@@ -56,7 +56,7 @@ pub struct Run {
 
 impl Run {
     /// The batches, which share the run's memory.
-    pub fn batches(&self) -> impl Iterator<Item = Batch> + '_ {
+    pub fn batches(&self) -> impl Iterator<Item = Batch> {
         let batches = BatchIter::new(&self.bytes).map_while(Result::ok);
         batches.map(|(header, bytes)| Batch { header, bytes: self.bytes.slice_ref(bytes) })
     }

@@ -92,7 +92,7 @@ impl<'a> Loads<'a> {
     }
 
     /// The brokers that may get replicas.
-    pub fn available(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn available(&self) -> impl Iterator<Item = NodeId> {
         self.brokers.iter().filter(|(_, load)| load.host.role == Role::Available).map(|(node, _)| *node)
     }
 

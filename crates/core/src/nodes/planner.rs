@@ -28,7 +28,7 @@ pub struct PlannedMove {
 
 impl PlannedMove {
     /// The brokers that have to copy the partition.
-    pub fn added(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn added(&self) -> impl Iterator<Item = NodeId> {
         self.to.iter().copied().filter(|node| !self.from.contains(node))
     }
 }

@@ -180,7 +180,7 @@ impl StoredProducers {
 }
 
 /// The first offsets of the table's batches, except for producers that are known to be transactional.
-fn digestible(table: &ProducerTable) -> impl Iterator<Item = Offset> + '_ {
+fn digestible(table: &ProducerTable) -> impl Iterator<Item = Offset> {
     let entries = table.producers.values().filter(|entry| entry.last_marker.is_none());
     entries.flat_map(|entry| &entry.batches).map(|span| span.first_offset)
 }

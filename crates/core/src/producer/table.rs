@@ -116,7 +116,7 @@ impl ProducerTable {
     }
 
     /// The recorded producers, in rising order.
-    pub fn ids(&self) -> impl Iterator<Item = ProducerId> + '_ {
+    pub fn ids(&self) -> impl Iterator<Item = ProducerId> {
         self.producers.keys().copied()
     }
 

@@ -72,7 +72,7 @@ impl Transactions {
     }
 
     /// The corrupt ranges that hide the outcome of records before them.
-    pub fn in_doubt(&self) -> impl Iterator<Item = Unread> + '_ {
+    pub fn in_doubt(&self) -> impl Iterator<Item = Unread> {
         self.unread.iter().copied().filter(|unread| unread.from < unread.at)
     }
 

@@ -92,7 +92,7 @@ impl Rates {
     }
 
     /// The quotas that are set, by kind.
-    pub fn iter(&self) -> impl Iterator<Item = (QuotaKind, Rate)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (QuotaKind, Rate)> {
         QuotaKind::ALL.into_iter().filter_map(|kind| Some((kind, self.get(kind)?)))
     }
 }

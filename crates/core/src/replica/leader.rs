@@ -124,11 +124,11 @@ impl Leader {
         members.filter(|node| self.followers.get(node).is_some_and(is_behind)).collect()
     }
 
-    pub fn flushed_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
+    pub fn flushed_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone {
         self.followers.values().map(|follower| (follower.node, follower.flushed))
     }
 
-    pub fn cleaned_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + '_ {
+    pub fn cleaned_offsets(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> {
         self.followers.values().map(|follower| (follower.node, follower.cleaned))
     }
 

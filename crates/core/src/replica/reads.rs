@@ -54,7 +54,7 @@ impl Replica {
     }
 
     /// The members of the ISR that replicate from this one now. Empty unless it leads.
-    pub fn read_replicas(&self) -> impl Iterator<Item = ReadReplica> + '_ {
+    pub fn read_replicas(&self) -> impl Iterator<Item = ReadReplica> {
         let followers =
             self.leader().into_iter().flat_map(|leader| leader.successors(&self.shared).followers.values());
         followers

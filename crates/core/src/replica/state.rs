@@ -184,7 +184,7 @@ impl Replica {
     }
 
     /// The followers that lack records, with their flushed offsets. Empty unless this replica leads.
-    pub fn followers_behind(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone + '_ {
+    pub fn followers_behind(&self) -> impl Iterator<Item = (NodeId, Option<Offset>)> + Clone {
         let all = self.leader().into_iter().flat_map(Leader::flushed_offsets);
         all.filter(|(_, flushed)| *flushed < Some(self.shared.log.end))
     }

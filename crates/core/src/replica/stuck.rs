@@ -49,7 +49,7 @@ impl StuckFollowers {
     }
 
     /// The followers that are stuck.
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> {
         self.0.iter().filter(|known| known.stuck_at.is_none()).map(|known| known.node)
     }
 

@@ -262,7 +262,7 @@ impl Successors<'_> {
     }
 
     /// The other members of the maximal ISR.
-    fn members(&self) -> impl Iterator<Item = NodeId> + '_ {
+    fn members(&self) -> impl Iterator<Item = NodeId> {
         self.isr_requests.maximal_isr(self.shared).filter(|node| *node != self.shared.node)
     }
 

@@ -103,12 +103,12 @@ impl Acks {
     }
 
     /// The ranges whose locks end.
-    pub fn iter(&self) -> impl Iterator<Item = (Offsets, AckType)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (Offsets, AckType)> {
         self.0.iter().filter_map(|(offsets, kind)| Some((offsets.clone(), (*kind)?)))
     }
 
     /// The ranges whose locks are renewed.
-    pub(super) fn renewals(&self) -> impl Iterator<Item = Offsets> + '_ {
+    pub(super) fn renewals(&self) -> impl Iterator<Item = Offsets> {
         self.0.iter().filter(|(_, kind)| kind.is_none()).map(|(offsets, _)| offsets.clone())
     }
 

@@ -33,12 +33,12 @@ impl<T: Copy + PartialEq> Runs<T> {
         self.runs.keys().next().copied()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Offsets, T)> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = (Offsets, T)> {
         self.runs.iter().map(|(first, (end, value))| (*first..*end, *value))
     }
 
     /// The parts of runs that lie within `offsets`, in order.
-    pub fn within(&self, offsets: Offsets) -> impl Iterator<Item = (Offsets, T)> + '_ {
+    pub fn within(&self, offsets: Offsets) -> impl Iterator<Item = (Offsets, T)> {
         let Range { start, end } = offsets;
         let from = self.runs.range(..=start).next_back().map_or(start, |(first, _)| *first);
         let runs = self.runs.range(from..).take_while(move |(first, _)| **first < end);

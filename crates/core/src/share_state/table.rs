@@ -75,7 +75,7 @@ impl Table {
         self.len
     }
 
-    pub fn topics(&self) -> impl Iterator<Item = TopicId> + '_ {
+    pub fn topics(&self) -> impl Iterator<Item = TopicId> {
         self.by_topic.keys().copied()
     }
 

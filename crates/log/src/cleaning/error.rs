@@ -21,7 +21,7 @@ pub enum RewriteError {
 }
 
 impl RewriteError {
-    pub(super) fn io(path: &str) -> impl FnOnce(io::Error) -> RewriteError + '_ {
+    pub(super) fn io(path: &str) -> impl FnOnce(io::Error) -> RewriteError {
         move |source| match source.kind() {
             _ if is_full(&source) => RewriteError::Full,
             // The directory of a deleted log is renamed.

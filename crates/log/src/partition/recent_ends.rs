@@ -28,7 +28,7 @@ impl RecentEnds {
     }
 
     /// The ends at or above `offset`.
-    pub fn since(&self, offset: Offset) -> impl Iterator<Item = (Offset, FilePosition)> + '_ {
+    pub fn since(&self, offset: Offset) -> impl Iterator<Item = (Offset, FilePosition)> {
         // Callers ask for one of the last ends. A binary search would read memory that is cold.
         let before = self.0.iter().rposition(|(end, _)| *end < offset);
         self.0.range(before.map_or(0, |before| before + 1)..).copied()

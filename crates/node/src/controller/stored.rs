@@ -48,7 +48,7 @@ impl StoredMetadata {
     }
 
     /// The entries that are still in the log, by index. The first may be older than the latest snapshot.
-    pub fn batches(&self) -> impl Iterator<Item = Result<StoredBatch, StoredMetadataError>> + '_ {
+    pub fn batches(&self) -> impl Iterator<Item = Result<StoredBatch, StoredMetadataError>> {
         self.log.entries.iter().map(|entry| {
             let StoredEntry { index, term, .. } = *entry;
             Ok(StoredBatch {

@@ -200,7 +200,7 @@ pub(super) struct Side<'a> {
 }
 
 /// Returns the addresses that this membership stores for a node.
-fn addresses_of(members: &Members, node: u64) -> impl Iterator<Item = Endpoint> + '_ {
+fn addresses_of(members: &Members, node: u64) -> impl Iterator<Item = Endpoint> {
     members.of_node(node).filter_map(move |raft_id| stored(members, members.get(raft_id)?))
 }
 

@@ -135,7 +135,7 @@ fn lines(all: impl IntoIterator<Item = String>) -> String {
     all.into_iter().map(|line| printable(&line) + "\n").collect()
 }
 
-fn missing(topic: &TopicStatus) -> impl Iterator<Item = String> + '_ {
+fn missing(topic: &TopicStatus) -> impl Iterator<Item = String> {
     topic.behind.iter().map(|Behind { partition, copied, source_end }| {
         format!(
             "not copied at the last check: {}-{partition}, offsets {copied} to {} of the source",

@@ -198,7 +198,7 @@ impl<V: Clone> Table<V> {
     }
 
     /// The entries of a kind that end above `offset`.
-    fn above(&self, source: Source, kind: Kind, offset: Offset) -> impl Iterator<Item = Key> + '_ {
+    fn above(&self, source: Source, kind: Kind, offset: Offset) -> impl Iterator<Item = Key> {
         let ending_at = |next| Key { source, kind, next, first: Offset(i64::MAX) };
         self.entries
             .range((Excluded(ending_at(offset)), Included(ending_at(Offset(i64::MAX)))))

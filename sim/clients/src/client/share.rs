@@ -46,7 +46,7 @@ pub fn decode_shared(mut bytes: Bytes) -> SharedBatches {
 
 /// Groups acknowledgements of consecutive offsets into batches. A batch has either one type for all its offsets, or one type per
 /// offset.
-pub fn ack_batches(types: &[(i64, AckType)]) -> impl Iterator<Item = (RangeInclusive<i64>, Vec<i8>)> + '_ {
+pub fn ack_batches(types: &[(i64, AckType)]) -> impl Iterator<Item = (RangeInclusive<i64>, Vec<i8>)> {
     types.chunk_by(|(one, _), (next, _)| one + 1 == *next).map(|run| {
         let is_uniform = run.iter().all(|(_, kind)| *kind == run[0].1);
         let codes = run.iter().map(|(_, kind)| *kind as i8).take(if is_uniform { 1 } else { run.len() });

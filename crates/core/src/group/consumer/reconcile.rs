@@ -89,6 +89,6 @@ pub(super) fn contains(assignment: &Assignment, id: &PartitionId) -> bool {
     assignment.get(topic).is_some_and(|partitions| partitions.contains(partition))
 }
 
-pub(super) fn partitions(assignment: &Assignment) -> impl Iterator<Item = PartitionId> + '_ {
+pub(super) fn partitions(assignment: &Assignment) -> impl Iterator<Item = PartitionId> {
     assignment.iter().flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
 }

@@ -409,7 +409,7 @@ fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionKe
     (0..count).map(move |index| (topic_id, PartitionIndex(index as i32)))
 }
 
-fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionKey> + '_ {
+fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionKey> {
     partitions
         .iter()
         .flat_map(|(topic_id, of_topic)| of_topic.iter().map(move |partition| (*topic_id, *partition)))

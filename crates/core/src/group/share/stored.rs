@@ -32,7 +32,7 @@ pub struct StoredPartitions {
 
 impl StoredPartitions {
     /// The partitions of a topic whose state is in use, or about to be.
-    pub fn partitions(&self, topic_id: TopicId) -> impl Iterator<Item = PartitionIndex> + '_ {
+    pub fn partitions(&self, topic_id: TopicId) -> impl Iterator<Item = PartitionIndex> {
         [&self.initialized, &self.initializing]
             .into_iter()
             .filter_map(move |list| list.get(&topic_id))

@@ -235,7 +235,7 @@ impl<D: Clone> Table<D> {
         self.change(oldest, |slot| slot.descriptor.take())?
     }
 
-    fn oldest(&self, list: List) -> impl Iterator<Item = Id> + '_ {
+    fn oldest(&self, list: List) -> impl Iterator<Item = Id> {
         self.lists[list as usize].values().copied()
     }
 

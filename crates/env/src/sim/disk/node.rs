@@ -244,7 +244,7 @@ pub(super) fn length(bufs: &[Bytes]) -> u64 {
 }
 
 /// The first `count` bytes of the buffers, each with its position in the file.
-pub(super) fn prefix(pos: u64, bufs: &[Bytes], count: u64) -> impl Iterator<Item = (u64, Bytes)> + '_ {
+pub(super) fn prefix(pos: u64, bufs: &[Bytes], count: u64) -> impl Iterator<Item = (u64, Bytes)> {
     let mut done = 0;
     bufs.iter().map_while(move |buf| {
         let part = buf.slice(..buf.len().min((count - done) as usize));

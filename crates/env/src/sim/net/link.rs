@@ -70,7 +70,7 @@ impl Links {
     }
 
     /// The cut links, with the time at which each was cut.
-    pub(super) fn cuts(&self) -> impl Iterator<Item = ((u64, u64), Instant)> + '_ {
+    pub(super) fn cuts(&self) -> impl Iterator<Item = ((u64, u64), Instant)> {
         self.0.iter().filter_map(|(route, link)| Some((*route, link.cut_since?)))
     }
 

@@ -76,7 +76,7 @@ impl SyncTimes {
     }
 
     /// Each bucket's upper bound, `None` for the last one, with the number of syncs in it alone.
-    pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> + '_ {
+    pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> {
         let bounds = BOUNDS_US.into_iter().map(|us| (us < u64::MAX).then(|| Duration::from_micros(us)));
         bounds.zip(self.0.buckets.iter().map(|count| count.load(Relaxed)))
     }

@@ -117,7 +117,7 @@ impl Unrecorded {
     }
 
     /// The logs to record, beginning with the one that has waited longest.
-    pub fn next_logs(&self) -> impl Iterator<Item = LogIndex> + '_ {
+    pub fn next_logs(&self) -> impl Iterator<Item = LogIndex> {
         self.logs.iter().copied()
     }
 

@@ -185,7 +185,7 @@ impl Log {
     }
 
     /// The offsets in a range whose records consumers of both isolation levels get.
-    pub fn visible_in(&self, offsets: Range<i64>) -> impl Iterator<Item = i64> + '_ {
+    pub fn visible_in(&self, offsets: Range<i64>) -> impl Iterator<Item = i64> {
         let first = self.records.partition_point(|stored| stored.offset < offsets.start);
         let within = self.records[first..].iter().take_while(move |stored| stored.offset < offsets.end);
         within.filter(|stored| stored.visibility == Visibility::Visible).map(|stored| stored.offset)

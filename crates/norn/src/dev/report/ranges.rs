@@ -42,7 +42,7 @@ impl Ranges {
         self.last_from(offset).is_some_and(|range| offset < range.end)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = Range<i64>> + '_ {
+    pub fn iter(&self) -> impl Iterator<Item = Range<i64>> {
         self.0.iter().map(|(start, end)| *start..*end)
     }
 

@@ -27,7 +27,7 @@ impl Paces {
     }
 
     /// The delays that throttles add to links.
-    pub fn delays(&self, now: Instant) -> impl Iterator<Item = (NodeId, Duration)> + '_ {
+    pub fn delays(&self, now: Instant) -> impl Iterator<Item = (NodeId, Duration)> {
         let held = self.followers.iter().filter(move |(_, pace)| pace.is_held(now));
         held.map(|(node, _)| (*node, THROTTLED_DELAY))
     }
