@@ -149,10 +149,8 @@ impl Mover {
             }
         });
         self.blocked = blocked.map(|(id, _)| (id, self.blocked.get(&id).copied().unwrap_or(now))).collect();
-        let is_overdue = |since: &Instant| now >= *since + BLOCKED_MAX;
-        let overdue = self.blocked.iter().filter(|(_, since)| is_overdue(since)).map(|(id, _)| *id).collect();
-        self.blocked.retain(|_, since| !is_overdue(since));
-        overdue
+        let overdue = self.blocked.extract_if(.., |_, since| now >= *since + BLOCKED_MAX);
+        overdue.map(|(id, _)| id).collect()
     }
 }
 

@@ -253,9 +253,8 @@ impl Entry {
         if self.completion_due.take_if(|due| *due <= ctx.now).is_some() {
             ctx.append(vec![self.record(self.state.clone())], None);
         }
-        while let Some(late) = self.waiting.front().filter(|waiting| waiting.deadline <= ctx.now) {
+        while let Some(late) = self.waiting.pop_front_if(|waiting| waiting.deadline <= ctx.now) {
             ctx.reply(late.slot, Err(ErrorCode::ConcurrentTransactions));
-            self.waiting.pop_front();
         }
     }
 

@@ -22,8 +22,7 @@ impl DirtyRanges {
             _ => {
                 let empty = DirtyRange { segment, file: file.clone(), position, len: 0, bytes: Vec::new() };
                 self.ranges.reserve_exact(1);
-                self.ranges.push(empty);
-                self.ranges.last_mut().expect("just pushed")
+                self.ranges.push_mut(empty)
             }
         };
         assert_eq!(range.position + range.len, position, "a segment is written without gaps");

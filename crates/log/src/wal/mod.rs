@@ -168,8 +168,7 @@ impl Wal {
         if self.stopped {
             return Err(WalError::Stopped);
         }
-        while self.sealed.front().is_some_and(|oldest| oldest.max_index <= index) {
-            let Some(oldest) = self.sealed.pop_front() else { break };
+        while let Some(oldest) = self.sealed.pop_front_if(|oldest| oldest.max_index <= index) {
             let path = path(&self.dir, oldest.first_sequence);
             self.stopped = true;
             self.disk.remove(&path).await.map_err(WalError::disk("removing", &path))?;

@@ -52,8 +52,7 @@ impl<T> ChunkQueue<T> {
         }
 
         // A deferred load has waited in the common queue already.
-        if self.deferred.front().is_some_and(|(key, _)| table.reserve(*key, now)) {
-            let (_, load) = self.deferred.pop_front()?;
+        if let Some((_, load)) = self.deferred.pop_front_if(|(key, _)| table.reserve(*key, now)) {
             self.ready.push_front((None, load));
         } else if self.scanned_at.is_none_or(|at| at + SCAN_INTERVAL <= now) {
             self.scanned_at = Some(now);

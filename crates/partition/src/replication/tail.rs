@@ -167,10 +167,7 @@ impl Tail {
     /// Drops the chunks before `unsent`. `None` means that no follower needs any, for example after the leader's epoch has
     /// ended.
     pub fn trim(&mut self, unsent: Option<Offset>) {
-        while let Some(chunk) = self.0.front() {
-            if unsent.is_some_and(|unsent| chunk.start >= unsent) {
-                break;
-            }
+        while self.0.front().is_some_and(|chunk| unsent.is_none_or(|unsent| chunk.start < unsent)) {
             self.0.pop_front();
         }
         if self.0.is_empty() {

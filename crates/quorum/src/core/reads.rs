@@ -62,13 +62,9 @@ impl Reads {
     /// Fails the reads that have timed out.
     pub fn expire(&mut self, now: u64, actions: &mut Vec<Action>) {
         let mut expire = |readers: &mut Vec<(Token, u64)>| {
-            readers.retain(|(token, deadline)| {
-                let is_pending = *deadline > now;
-                if !is_pending {
-                    actions.push(Action::RespondToRead(*token, Err(ReadError::DeadlineExceeded)));
-                }
-                is_pending
-            });
+            for (token, _) in readers.extract_if(.., |(_, deadline)| *deadline <= now) {
+                actions.push(Action::RespondToRead(token, Err(ReadError::DeadlineExceeded)));
+            }
         };
         expire(&mut self.gathering);
         for request in self.requests.values_mut() {
@@ -106,14 +102,12 @@ impl Reads {
 
     /// Answers the reads that waited for the state machine to apply this index.
     pub fn applied(&mut self, applied: u64, actions: &mut Vec<Action>) {
-        self.requests.retain(|_, request| {
-            let is_pending = request.index.is_none_or(|index| index > applied);
-            if !is_pending {
-                let readers = request.readers.drain(..);
-                actions.extend(readers.map(|(token, _)| Action::RespondToRead(token, Ok(applied))));
+        let is_applied = |index: u64| index <= applied;
+        for (_, request) in self.requests.extract_if(.., |_, request| request.index.is_some_and(is_applied)) {
+            for (token, _) in request.readers {
+                actions.push(Action::RespondToRead(token, Ok(applied)));
             }
-            is_pending
-        });
+        }
     }
 }
 

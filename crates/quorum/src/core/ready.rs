@@ -83,11 +83,8 @@ impl InFlight {
         if number > 0 {
             self.ticks_waiting = 0;
         }
-        while let Some(next) = self.readies.front() {
-            if next.number > number && next.bytes.is_some() {
-                break;
-            }
-            let Some(next) = self.readies.pop_front() else { break };
+        while let Some(next) = self.readies.pop_front_if(|next| next.number <= number || next.bytes.is_none())
+        {
             number = number.max(next.number);
             self.bytes -= next.bytes.unwrap_or(0);
             messages.extend(next.messages);

@@ -64,8 +64,8 @@ impl State {
         if !end.open || (!end.held && has_data) {
             return self.respond_with_reset(id, side);
         }
-        while pipe.flight.front().is_some_and(|(at, _)| *at <= self.now) {
-            match pipe.flight.pop_front().expect("seen above").1 {
+        while let Some((_, item)) = pipe.flight.pop_front_if(|(at, _)| *at <= self.now) {
+            match item {
                 Item::Data(bytes) => {
                     let len = bytes.len() as u64;
                     let digest = trace::digest(&bytes);

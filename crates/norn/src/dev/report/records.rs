@@ -207,14 +207,11 @@ fn take_predecessor<'a>(failed: &mut Failed<'a>, sent: &Sent<'a>) -> Option<Sent
     let key = preferences.into_iter().find_map(|keys| failed.range(keys).next().map(|(key, _)| *key))?;
 
     let queue = failed.get_mut(&key)?;
-    if !sent.can_repeat(queue.front()?) {
-        return None;
-    }
-    let predecessor = queue.pop_front();
+    let predecessor = queue.pop_front_if(|oldest| sent.can_repeat(oldest))?;
     if queue.is_empty() {
         failed.remove(&key);
     }
-    predecessor
+    Some(predecessor)
 }
 
 /// If a content has several records, only a timestamp can identify a record's retries. The record must keep its
