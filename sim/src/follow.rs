@@ -54,7 +54,7 @@ impl FromStr for Thing {
             }
             "request" => {
                 let (client, at_s) = name.split_once('/').ok_or_else(wrong)?;
-                let client = client.strip_prefix("client-").unwrap_or(client);
+                let client = client.trim_prefix("client-");
                 let (client, at_s) = client.parse().ok().zip(at_s.parse::<f64>().ok()).ok_or_else(wrong)?;
                 Ok(Thing::Request { client, at_us: (at_s * 1e6).round() as u64 })
             }

@@ -126,7 +126,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
 
 /// The neighbouring points between which the share of failures grows most; `None` if it grows nowhere.
 fn steepest(points: &[Point]) -> Option<(Point, Point)> {
-    let pairs = points.windows(2).map(|pair| (pair[0], pair[1]));
+    let pairs = points.array_windows().map(|&[before, after]| (before, after));
     let growing = pairs.filter(|(before, after)| after.failed > before.failed);
     growing.max_by_key(|(before, after)| after.failed - before.failed)
 }

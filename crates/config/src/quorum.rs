@@ -264,7 +264,7 @@ fn parse_voter(voter: &str) -> Option<(i32, Endpoint)> {
 
 fn parse_address(address: &str) -> Option<Endpoint> {
     let (host, port) = address.rsplit_once(':')?;
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    let host = host.strip_circumfix('[', ']').unwrap_or(host);
     let port = port.parse().ok().filter(|port| *port > 0)?;
     if host.is_empty() || host.contains('@') {
         return None;

@@ -450,7 +450,7 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let all = describe(&Config::default(), &Overrides::default(), 3);
     // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 48 more, 42 of which exist only in Norn.
     assert_eq!(all.len(), 340 + 48, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
-    assert!(all.windows(2).all(|pair| pair[0].name < pair[1].name));
+    assert!(all.array_windows().all(|[one, next]| one.name < next.name));
 }
 
 #[test]

@@ -68,8 +68,7 @@ pub fn is_utf16(content: &[u8]) -> bool {
 /// A line of a stream that was split at LF, without a final CR or a byte order mark. Any line may have a mark, since a stream may be
 /// several files in a row.
 pub fn trim_line(line: &[u8]) -> &[u8] {
-    let line = line.strip_prefix(UTF8_MARK).unwrap_or(line);
-    line.strip_suffix(b"\r").unwrap_or(line)
+    line.trim_prefix(UTF8_MARK).trim_suffix(b"\r")
 }
 
 #[cfg(test)]

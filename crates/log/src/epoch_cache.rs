@@ -254,8 +254,8 @@ mod tests {
             for (epoch, start) in steps {
                 cache.assign(LeaderEpoch(epoch), Offset(start));
             }
-            for pair in cache.entries().windows(2) {
-                prop_assert!(pair[0].epoch < pair[1].epoch && pair[0].start < pair[1].start);
+            for [one, next] in cache.entries().array_windows() {
+                prop_assert!(one.epoch < next.epoch && one.start < next.start);
             }
             prop_assert_eq!(EpochCache::decode(&cache.encode()), Some(cache));
         }

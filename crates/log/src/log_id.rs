@@ -66,10 +66,7 @@ impl LogId {
     pub fn unused_dir_name(&self, why: RenameReason, uuid: [u8; 16]) -> String {
         let uuid = u128::from_be_bytes(uuid);
         let tail = format!("-{}.{uuid:032x}{}", self.partition, why.suffix());
-        let mut topic_len = self.topic.len().min(FILE_NAME_MAX - tail.len());
-        while !self.topic.is_char_boundary(topic_len) {
-            topic_len -= 1;
-        }
+        let topic_len = self.topic.floor_char_boundary(FILE_NAME_MAX - tail.len());
         format!("{}{tail}", &self.topic[..topic_len])
     }
 

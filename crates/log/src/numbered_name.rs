@@ -7,7 +7,7 @@ pub fn format(prefix: &str, number: u64, suffix: &str) -> String {
 
 /// The number in a file's name; `None` if the name has another form.
 pub fn parse(prefix: &str, name: &str, suffix: &str) -> Option<u64> {
-    let digits = name.strip_prefix(prefix)?.strip_suffix(suffix)?;
+    let digits = name.strip_circumfix(prefix, suffix)?;
     let is_number = digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().ok())?
 }

@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn the_table_is_sorted_by_key_without_repeats() {
-        assert!(TABLE.windows(2).all(|pair| (pair[0].key as i16) < (pair[1].key as i16)));
+        assert!(TABLE.array_windows().all(|[one, next]| (one.key as i16) < (next.key as i16)));
     }
 
     #[test]

@@ -398,7 +398,7 @@ mod tests {
         let mut pairs = BTreeSet::new();
         let mut met = BTreeSet::new();
         for tape @ Tape { clients, world, .. } in &(0..3_000).map(Tape::draw).collect::<Vec<_>>() {
-            pairs.extend(tape.faults.windows(2).filter_map(|pair| class(&pair[0]).zip(class(&pair[1]))));
+            pairs.extend(tape.faults.array_windows().filter_map(|[one, next]| class(one).zip(class(next))));
             let has = [
                 clients.transactions.is_some(),
                 !clients.share_groups().is_empty(),

@@ -73,7 +73,7 @@ fn continues(line: &str) -> bool {
 fn entry(line: usize, logical: &str) -> Result<Entry, SyntaxError> {
     let (key, rest) = logical.split_at(key_end(logical));
     let value = rest.trim_start_matches(is_blank);
-    let value = value.strip_prefix(['=', ':']).unwrap_or(value).trim_start_matches(is_blank);
+    let value = value.trim_prefix(['=', ':']).trim_start_matches(is_blank);
     let key = unescape(key).map_err(|reason| SyntaxError { line, reason })?;
     let value = unescape(value).map_err(|reason| {
         if is_secret(&key) || mentions_secret(logical) {

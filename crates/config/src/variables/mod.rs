@@ -159,7 +159,7 @@ fn setting_of(var: &str) -> Option<String> {
     if let Some((_, known)) = OF_IMAGES.iter().find(|(own, _)| *own == name) {
         return Some((*known).to_owned());
     }
-    if let Some(listener) = name.strip_prefix("tls.").and_then(|rest| rest.strip_suffix(".client.auth")) {
+    if let Some(listener) = name.strip_circumfix("tls.", ".client.auth") {
         return Some(format!("listener.name.{listener}.ssl.client.auth"));
     }
 

@@ -87,7 +87,7 @@ impl Progress {
             && self.batches.len() <= BATCHES_MAX
             && self.batches.first().is_none_or(|batch| batch.first >= start)
             && self.batches.iter().all(|batch| batch.first <= batch.last && batch.delivery_count >= 0)
-            && self.batches.windows(2).all(|pair| pair[0].last < pair[1].first)
+            && self.batches.array_windows().all(|[one, next]| one.last < next.first)
     }
 }
 

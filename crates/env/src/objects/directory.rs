@@ -57,7 +57,7 @@ pub(super) fn list(root: &Path, folder: &str, after: &str, limit: usize) -> io::
 
 pub(super) fn folders(root: &Path, folder: &str) -> io::Result<Vec<String>> {
     let names = entries(root, folder)?.into_iter();
-    Ok(names.filter_map(|(name, _)| Some(name.strip_prefix(folder)?.strip_suffix('/')?.to_owned())).collect())
+    Ok(names.filter_map(|(name, _)| Some(name.strip_circumfix(folder, '/')?.to_owned())).collect())
 }
 
 /// Creates the missing directories of a path, so that they survive a power loss.

@@ -100,7 +100,7 @@ impl Meta {
                     had_metadata_log = value.parse().map_err(|_| invalid("true or false"))?;
                 }
                 "norn.format.version" => {
-                    let version = value.strip_suffix(MIGRATING).unwrap_or(value);
+                    let version = value.trim_suffix(MIGRATING);
                     format_version = Some(version.parse().map_err(|_| invalid("a number"))?);
                 }
                 _ => {}

@@ -228,7 +228,7 @@ impl Segment {
     }
 
     pub(crate) fn index_path(&self) -> String {
-        let stem = self.file.path().strip_suffix(LOG_SUFFIX).unwrap_or(self.file.path());
+        let stem = self.file.path().trim_suffix(LOG_SUFFIX);
         format!("{stem}{INDEX_SUFFIX}")
     }
 

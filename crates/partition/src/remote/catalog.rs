@@ -147,15 +147,15 @@ mod tests {
         let prefix = Prefix { cluster: "a".into(), topic_id: TopicId::NONE, partition: 0 };
         let id = ObjectId { sequence, ..ObjectId::default() };
         let mut manifest = Manifest { id, ..Manifest::new(prefix, Offset(bounds[0])) };
-        for pair in bounds.windows(2) {
+        for &[first, next] in bounds.array_windows() {
             let entry = ObjectEntry {
-                id: ObjectId { nonce: pair[0] as u64, ..id },
+                id: ObjectId { nonce: first as u64, ..id },
                 origin: 0,
-                first: Offset(pair[0]),
-                next: Offset(pair[1]),
+                first: Offset(first),
+                next: Offset(next),
                 bytes: 100,
                 footer_bytes: 100,
-                max_timestamp: pair[1],
+                max_timestamp: next,
                 copied_ms: 0,
             };
             manifest.add(entry, &[EpochStart { epoch: LeaderEpoch(1), start: entry.first }]);

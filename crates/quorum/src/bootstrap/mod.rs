@@ -260,7 +260,7 @@ impl ClusterBootstrap {
         // A node that predates a recovery may have answered, and shut down since.
         let latest = logs.iter().map(|members| members.recovery()).max();
         logs.retain(|members| Some(members.recovery()) == latest);
-        if logs.windows(2).all(|pair| pair[0].initial_voters() == pair[1].initial_voters()) {
+        if logs.array_windows().all(|[one, next]| one.initial_voters() == next.initial_voters()) {
             logs
         } else {
             vec![]

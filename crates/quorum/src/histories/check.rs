@@ -69,7 +69,7 @@ impl Check {
                 return Err(format!("state-machine safety: node {node} applies another command at {index}"));
             }
         }
-        let rising = applied.windows(2).skip(from.saturating_sub(1)).all(|pair| pair[0].0 < pair[1].0);
+        let rising = applied.array_windows().skip(from.saturating_sub(1)).all(|[one, next]| one.0 < next.0);
         if !rising {
             return Err(format!("state-machine safety: node {node} applies out of order"));
         }

@@ -33,7 +33,7 @@ pub(super) fn rewrite_records(data: &mut PartitionData, percent: usize) {
     }
 
     // A truncation could hide a corrupt base offset.
-    if batches.windows(2).any(|pair| pair[0].header.next_offset() != pair[1].header.base_offset) {
+    if batches.array_windows().any(|[one, next]| one.header.next_offset() != next.header.base_offset) {
         return;
     }
     let Some(first) = batches.first() else { return };

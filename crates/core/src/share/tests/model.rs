@@ -178,7 +178,7 @@ impl World {
         if acquisition.ranges.iter().any(|(_, count)| *count == self.settings.share_delivery_count_limit) {
             assert!(acquired == 1 && !is_busy, "a last delivery shares the fate of no other record");
         }
-        assert!(acquisition.ranges.windows(2).all(|pair| pair[0].0.end <= pair[1].0.start));
+        assert!(acquisition.ranges.array_windows().all(|[one, next]| one.0.end <= next.0.start));
         for (offsets, deliveries) in acquisition.ranges {
             for at in each(&offsets) {
                 let mut sent = acquisition.spans.iter().map(|index| &spans[*index]);

@@ -35,8 +35,8 @@ fn object(offsets: Range<i64>) -> ObjectEntry {
 /// The manifest of the old cluster, with an object between each two of these offsets.
 fn old(bounds: &[i64]) -> Manifest {
     let mut manifest = Manifest::new(prefix("old"), Offset(bounds[0]));
-    for pair in bounds.windows(2) {
-        manifest.add(object(pair[0]..pair[1]), &[]);
+    for &[first, next] in bounds.array_windows() {
+        manifest.add(object(first..next), &[]);
     }
     manifest
 }

@@ -18,7 +18,7 @@ pub(super) struct Initial {
 pub(super) fn parse(message: &[u8]) -> Result<Initial, &'static str> {
     let message = std::str::from_utf8(message).map_err(|_| "it is not UTF-8")?;
     let (acts_as, rest) = gs2_header(message)?;
-    let pairs = rest.strip_prefix('\x01').and_then(|rest| rest.strip_suffix("\x01\x01"));
+    let pairs = rest.strip_circumfix('\x01', "\x01\x01");
     let mut token = None;
     for pair in pairs.ok_or("its separators are missing")?.split('\x01') {
         let (key, value) = pair.split_once('=').ok_or("an extension has no value")?;

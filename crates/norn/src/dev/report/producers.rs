@@ -86,9 +86,7 @@ fn loss(check: &Check<'_>, attempt: &Attempt) -> Violation {
 /// Finds the retries that have written a record again.
 fn find_duplicates(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Violations) {
     for record in records(content) {
-        for pair in visible_copies(record).windows(2) {
-            let failed = pair[0];
-            let retry = pair[1];
+        for &[failed, retry] in visible_copies(record).array_windows() {
             let attempt = failed.attempt;
             let mut evidence = check.incidents.behind_failure(attempt);
             let mut is_proven = retry.is_unambiguous;
@@ -133,13 +131,13 @@ fn find_repetitions(
     firsts.sort_by_key(|sent| sent.attempt.sent_at);
     firsts.dedup_by_key(|sent| sent.visible_at());
 
-    let follows_failure = |pair: &[&Sent<'_>]| {
-        let client = pair[1].attempt.client.as_str();
-        let between = Window { since: pair[0].attempt.sent_at, until: pair[1].attempt.sent_at };
+    let follows_failure = |[one, next]: &[&Sent<'_>; 2]| {
+        let client = next.attempt.client.as_str();
+        let between = Window { since: one.attempt.sent_at, until: next.attempt.sent_at };
         let has_failure = failures.range((client, between.since)..=(client, between.until)).next().is_some();
         between.since < between.until && (has_failure || check.incidents.any_in(between))
     };
-    if !firsts.windows(2).all(follows_failure) {
+    if !firsts.array_windows().all(follows_failure) {
         return;
     }
     for repeated in firsts.iter().skip(1) {

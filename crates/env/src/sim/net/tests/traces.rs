@@ -108,5 +108,5 @@ fn the_first_event_that_differs_can_be_captured() {
     let captured = run(1);
     assert!(!captured.is_empty() && captured.len() <= 50);
     assert_eq!(captured, run(1));
-    assert!(captured.windows(2).all(|w| w[0].0 + 1 == w[1].0 && w[0].1 <= w[1].1));
+    assert!(captured.array_windows().all(|[one, next]| one.0 + 1 == next.0 && one.1 <= next.1));
 }

@@ -67,7 +67,7 @@ fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {
 }
 
 fn has_repeats<T: Ord>(items: impl Iterator<Item = T>) -> bool {
-    sorted(items).windows(2).any(|pair| pair[0] == pair[1])
+    sorted(items).array_windows().any(|[one, next]| one == next)
 }
 
 /// The first of each set of equal items, in their order. Many APIs give one answer for whatever a request names twice.
