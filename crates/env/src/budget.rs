@@ -2,6 +2,7 @@
 //! [`Permit`], which is passed along with the bytes until they are freed.
 
 use std::borrow::Cow;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
@@ -106,7 +107,7 @@ impl Budget {
         if let Some(permit) = self.try_acquire(amount) {
             return permit;
         }
-        let _waiter = Waiter::new(&self.0);
+        let _waiter = count_waiter(&self.0);
         let within = self.within(amount);
         let acquired =
             task::wait(|| format!("{amount} of {}", self.0.name), self.0.free.acquire_many(within)).await;
@@ -194,22 +195,14 @@ impl Drop for Permit {
     }
 }
 
-/// A guard that counts a task as waiting for a permit.
-struct Waiter<'a>(&'a Shared);
-
-impl<'a> Waiter<'a> {
-    fn new(shared: &'a Shared) -> Self {
-        shared.waits.fetch_add(1, Relaxed);
-        shared.waiting.fetch_add(1, Relaxed);
-        shared.contended.notify_waiters();
-        Waiter(shared)
-    }
-}
-
-impl Drop for Waiter<'_> {
-    fn drop(&mut self) {
-        self.0.waiting.fetch_sub(1, Relaxed);
-    }
+/// Counts a task as waiting for a permit until the returned guard is dropped.
+fn count_waiter(shared: &Shared) -> impl Sized {
+    shared.waits.fetch_add(1, Relaxed);
+    shared.waiting.fetch_add(1, Relaxed);
+    shared.contended.notify_waiters();
+    DropGuard::new((), move |()| {
+        shared.waiting.fetch_sub(1, Relaxed);
+    })
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Reads and writes the state of a share-partition at its share coordinator, one call at a time.
 
+use std::mem::DropGuard;
 use std::sync::Arc;
 
 use futures::{FutureExt, future::BoxFuture};
@@ -208,24 +209,15 @@ async fn until_answered<T, F: Future<Output = Result<T, StateError>>>(
             response => return response,
         }
         if clock::now() >= began + ATTEMPT_TIMEOUT {
-            stalled.get_or_insert_with(|| Stalled::report(led));
+            stalled.get_or_insert_with(|| report_stall(led));
         }
         retries.pause(RETRY_PAUSE).await;
     }
 }
 
-/// Reports a share-partition as a health issue of the node until this guard is dropped.
-struct Stalled<'a>(&'a Led);
-
-impl<'a> Stalled<'a> {
-    fn report(led: &'a Led) -> Self {
-        led.context.shared_status.set_stalled_share(led.name(), true);
-        Stalled(led)
-    }
-}
-
-impl Drop for Stalled<'_> {
-    fn drop(&mut self) {
-        self.0.context.shared_status.set_stalled_share(self.0.name(), false);
-    }
+/// Reports a share-partition as a health issue of the node until the returned guard is dropped.
+fn report_stall(led: &Led) -> impl Sized {
+    let status = &led.context.shared_status;
+    status.set_stalled_share(led.name(), true);
+    DropGuard::new((), move |()| status.set_stalled_share(led.name(), false))
 }

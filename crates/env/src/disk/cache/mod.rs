@@ -22,6 +22,7 @@ mod table;
 mod tests;
 
 use std::io;
+use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -194,7 +195,8 @@ impl Cache {
     }
 
     async fn write_back(&self, id: Id, descriptor: Descriptor, changes: u64) {
-        let _ends = Guard { cache: self, id, end: Table::end_write_back };
+        // The write-back also ends if this future is dropped.
+        let _ends = DropGuard::new(id, |id| self.advance(|table| table.end_write_back(id)));
         crate::sometimes!("file synced so that it can be closed");
         self.write_back_count.fetch_add(1, Relaxed);
         let synced = descriptor.sync_data().await;
@@ -208,19 +210,6 @@ impl Cache {
             self.failure_count.fetch_add(1, Relaxed);
             self.write_back_failed.notify_one();
         }
-    }
-}
-
-/// Ends a change or a write-back, also if its future is dropped.
-struct Guard<'a> {
-    cache: &'a Cache,
-    id: Id,
-    end: fn(&mut Table<Descriptor>, Id),
-}
-
-impl Drop for Guard<'_> {
-    fn drop(&mut self) {
-        self.cache.advance(|table| (self.end)(table, self.id));
     }
 }
 
@@ -297,7 +286,7 @@ impl CachedFile {
             Box::pin(cache.make_space(id)).await;
         }
 
-        let guard = Guard { cache, id, end: Table::end_change };
+        let guard = DropGuard::new(id, move |id| cache.advance(|table| table.end_change(id)));
         let open = {
             let mut table = cache.table();
             let is_lost = table.get(id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack));
