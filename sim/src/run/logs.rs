@@ -58,11 +58,9 @@ impl Visit for Logged {
             "topic" => self.topic = Some(value.to_owned()),
             "partition" => self.partition = value.parse().ok(),
             "file" => self.file = Some(value.to_owned()),
-            "log" => {
-                if let Some((topic, partition)) = LogId::parse_dir_name(value) {
-                    self.topic = Some(topic.to_owned());
-                    self.partition = Some(partition);
-                }
+            "log" if let Some((topic, partition)) = LogId::parse_dir_name(value) => {
+                self.topic = Some(topic.to_owned());
+                self.partition = Some(partition);
             }
             _ => {}
         }

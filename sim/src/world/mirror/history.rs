@@ -86,10 +86,8 @@ impl MirrorHistory {
             Observation::Replica(log, observation) if log.topic.starts_with(PREFIX) => {
                 let original = self.originals.entry(log.partition_id()).or_default();
                 match observation {
-                    ReplicaObservation::State(state) => {
-                        if let Some(epoch) = state.leads_in {
-                            original.leads(host, epoch, state.last, state.high_watermark.0);
-                        }
+                    ReplicaObservation::State(state) if let Some(epoch) = state.leads_in => {
+                        original.leads(host, epoch, state.last, state.high_watermark.0);
                     }
                     ReplicaObservation::LogStart(start) => original.starts_at(host, start.0),
                     _ => {}

@@ -210,10 +210,10 @@ fn assert_actions(step: &Step) {
                     "an append has its timeout"
                 );
             }
-            Action::Note { group, note: Note::RolledBack { .. } } => {
-                if let Some(Group::Consumer(group)) = groups.get(group) {
-                    group.assert_rolled_back();
-                }
+            Action::Note { group, note: Note::RolledBack { .. } }
+                if let Some(Group::Consumer(group)) = groups.get(group) =>
+            {
+                group.assert_rolled_back();
             }
             _ => {}
         }
