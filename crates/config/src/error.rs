@@ -44,26 +44,15 @@ impl fmt::Display for Hint<'_> {
 }
 
 /// A problem that does not prevent startup.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::Display)]
 pub enum Warning {
     /// Norn does not support this setting of Kafka 4, so the value has no effect.
+    #[strum(to_string = "{at}: {name} = {value:?} has no effect: {reason}")]
     Ignored { at: Source, name: String, value: String, reason: String },
     /// The same source sets a setting twice. The later value is used.
+    #[strum(to_string = "{used}: {name} was already set at {first}; the later value is used")]
     Repeated { name: String, first: Source, used: Source },
     /// The value has an effect that the operator may not expect.
+    #[strum(to_string = "{at}: {name} = {value:?}: {note}")]
     Note { at: Source, name: String, value: String, note: String },
-}
-
-impl fmt::Display for Warning {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Warning::Ignored { at, name, value, reason } => {
-                write!(f, "{at}: {name} = {value:?} has no effect: {reason}")
-            }
-            Warning::Repeated { name, first, used } => {
-                write!(f, "{used}: {name} was already set at {first}; the later value is used")
-            }
-            Warning::Note { at, name, value, note } => write!(f, "{at}: {name} = {value:?}: {note}"),
-        }
-    }
 }

@@ -72,7 +72,8 @@ pub struct Listener {
 }
 
 /// How a listener encrypts and authenticates.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString)]
+#[strum(serialize_all = "SCREAMING_SNAKE_CASE", ascii_case_insensitive)]
 pub enum SecurityProtocol {
     Plaintext,
     Ssl,
@@ -81,20 +82,9 @@ pub enum SecurityProtocol {
 }
 
 impl SecurityProtocol {
-    /// Returns Kafka's name for the protocol.
-    pub fn name(self) -> &'static str {
-        match self {
-            SecurityProtocol::Plaintext => "PLAINTEXT",
-            SecurityProtocol::Ssl => "SSL",
-            SecurityProtocol::SaslPlaintext => "SASL_PLAINTEXT",
-            SecurityProtocol::SaslSsl => "SASL_SSL",
-        }
-    }
-
     /// Returns the protocol with this name, in any case.
     pub fn parse(name: &str) -> Option<SecurityProtocol> {
-        let all = [Self::Plaintext, Self::Ssl, Self::SaslPlaintext, Self::SaslSsl];
-        all.into_iter().find(|protocol| protocol.name().eq_ignore_ascii_case(name.trim()))
+        name.trim().parse().ok()
     }
 
     pub fn has_tls(self) -> bool {
@@ -103,12 +93,6 @@ impl SecurityProtocol {
 
     pub fn has_sasl(self) -> bool {
         matches!(self, SecurityProtocol::SaslPlaintext | SecurityProtocol::SaslSsl)
-    }
-}
-
-impl fmt::Display for SecurityProtocol {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
     }
 }
 

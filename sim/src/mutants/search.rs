@@ -7,7 +7,6 @@
 //! reach the mutant.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use super::history::{Outcome, Trial};
 use super::patch::Mutant;
@@ -20,29 +19,22 @@ const UNFOUND_WEIGHT: f64 = 12.0;
 const UNCOUNTED_WEIGHT: f64 = 3.0;
 
 /// The state of a search.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, strum::Display)]
 pub enum Status {
+    #[strum(to_string = "found")]
     Found,
     /// The search was stopped before its budget was spent.
+    #[strum(to_string = "undecided")]
     Undecided,
     /// No run of the budget has detected the mutant.
+    #[strum(to_string = "SURVIVED")]
     Survived,
     /// The mutant fails without faults too.
+    #[strum(to_string = "BLUNT: it fails without faults too")]
     Blunt,
     /// Every run must detect the mutant, and this one did not.
+    #[strum(to_string = "MISSED by {0}")]
     Missed(RunId),
-}
-
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Found => write!(f, "found"),
-            Self::Undecided => write!(f, "undecided"),
-            Self::Survived => write!(f, "SURVIVED"),
-            Self::Blunt => write!(f, "BLUNT: it fails without faults too"),
-            Self::Missed(run) => write!(f, "MISSED by {run}"),
-        }
-    }
 }
 
 /// The search for one mutant.

@@ -10,7 +10,6 @@
 //! makes the original replicas the target, so it never needs an unclean election.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use norn_protocol::types::{LeaderEpoch, NodeId};
 use uuid::Uuid;
@@ -26,38 +25,25 @@ pub struct Reassignment {
 }
 
 /// The condition that a reassignment is waiting for.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug, strum::Display)]
 pub enum MoveWait {
+    #[strum(to_string = "the partition has no leader")]
     Leader,
     /// The broker of an added replica is fenced or shuts down, or the replica's data directory has failed.
+    #[strum(to_string = "broker {0} is down, or its data directory has failed")]
     Broker(NodeId),
     /// An added replica is not in sync yet.
+    #[strum(to_string = "broker {0} is still copying the records")]
     Copy(NodeId),
     /// Too few target replicas are in sync for the old replicas to be removed.
-    InSync {
-        present: usize,
-        needed: usize,
-    },
+    #[strum(
+        to_string = "{present} replicas of the target are in sync, and {needed} must be: start the brokers of the others, or \
+        remove them with `norn node remove`"
+    )]
+    InSync { present: usize, needed: usize },
     /// The leader is not in the target, and waits until the other replicas have all records that it has acknowledged.
+    #[strum(to_string = "the leader is handing over its leadership")]
     Handover,
-}
-
-impl fmt::Display for MoveWait {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MoveWait::Leader => f.write_str("the partition has no leader"),
-            MoveWait::Broker(node) => write!(f, "broker {node} is down, or its data directory has failed"),
-            MoveWait::Copy(node) => write!(f, "broker {node} is still copying the records"),
-            MoveWait::InSync { present, needed } => {
-                write!(
-                    f,
-                    "{present} replicas of the target are in sync, and {needed} must be: start the brokers of the others, or \
-                    remove them with `norn node remove`"
-                )
-            }
-            MoveWait::Handover => f.write_str("the leader is handing over its leadership"),
-        }
-    }
 }
 
 impl Partition {
