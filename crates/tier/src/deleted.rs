@@ -12,14 +12,14 @@ use norn_env::{
     rand,
     watched_task::WatchedTask,
 };
-use norn_node::status::TierWork;
+use norn_node::{metrics::GaugeShare, status::TierWork};
 use norn_protocol::types::TopicId;
 use tracing::info;
 
 use super::{
     TierContext,
     error::TierError,
-    reporter::{GaugePart, Reporter},
+    reporter::Reporter,
     retired::RetiredFolder,
     scan::{FolderScan, partitions_of, taken_topics},
 };
@@ -32,7 +32,7 @@ struct Purger {
     context: Arc<TierContext>,
     topics: BTreeMap<TopicId, Deletion>,
     scan: FolderScan,
-    waiting_bytes: GaugePart,
+    waiting_bytes: GaugeShare,
 }
 
 /// The progress of one topic's deletion.
@@ -61,7 +61,7 @@ pub(super) async fn purge_deleted(context: Arc<TierContext>) {
     let mut purger = Purger {
         topics: BTreeMap::new(),
         scan: FolderScan::new(&context),
-        waiting_bytes: GaugePart::new(&context.metrics.tier.waiting_bytes),
+        waiting_bytes: GaugeShare::new(&context.metrics.tier.waiting_bytes, 0),
         context,
     };
     let watched_task = WatchedTask::new("tier purge rounds");
@@ -119,7 +119,7 @@ impl Purger {
         let waiting = self.topics.values().filter(|deletion| deletion.purge_again_at.is_none());
         let rows: Vec<_> =
             waiting.map(|deletion| (deletion.id, deletion.name.clone(), deletion.bytes)).collect();
-        self.waiting_bytes.set(rows.iter().map(|(_, _, bytes)| *bytes as i64).sum());
+        self.waiting_bytes.set(rows.iter().map(|(_, _, bytes)| *bytes as usize).sum());
         self.context.waiting.set_deleted(rows);
     }
 }

@@ -8,7 +8,7 @@ use norn_core::{
     tier::{ObjectEntry, TierChange},
 };
 use norn_env::{clock, select, watched_task::WatchedTask};
-use norn_node::status::TierWork;
+use norn_node::{metrics::GaugeShare, status::TierWork};
 use norn_protocol::types::Offset;
 use tokio::sync::Notify;
 use tracing::info;
@@ -17,7 +17,7 @@ use super::{
     error::TierError,
     led::{LedPartition, Snapshot, segments_from, spans_from},
     probe::while_mounted,
-    reporter::{GaugePart, Reporter},
+    reporter::Reporter,
 };
 
 /// Runs total and local retention. `changed` signals a new partition state in the image, because a reassignment must not wait
@@ -28,16 +28,16 @@ pub(super) async fn run(led: &LedPartition, changed: &Notify) {
 
 async fn run_total(led: &LedPartition) {
     let metrics = &led.context.metrics.tier;
-    let mut lag = GaugePart::new(&metrics.lag);
-    let mut bytes = GaugePart::new(&metrics.bytes);
+    let mut lag = GaugeShare::new(&metrics.lag, 0);
+    let mut bytes = GaugeShare::new(&metrics.bytes, 0);
     let mut expire_at = clock::now();
     let watched_task = WatchedTask::about("tier retention rounds", || (led.prefix.topic_id, led.index));
     loop {
         watched_task.due_in(led.context.manifest_interval());
         if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
             let awaiting = now.view.high_watermark.0 - now.tier.end.max(now.view.log_start).0;
-            lag.set(if now.config.copies { awaiting.max(0) } else { 0 });
-            bytes.set(now.tier.bytes as i64);
+            lag.set(if now.config.copies { awaiting.max(0) as usize } else { 0 });
+            bytes.set(now.tier.bytes as usize);
             // A clone must not hide records by settings that the owner may have changed since.
             let may_expire = is_owned(led);
             if now.has_deleted_tier(led.index) && may_expire {

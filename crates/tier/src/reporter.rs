@@ -4,46 +4,23 @@ use std::sync::Arc;
 
 use norn_env::backoff::Backoff;
 use norn_env::stall::Awaited;
-use norn_node::status::TierWork;
-use prometheus_client::metrics::gauge::Gauge;
+use norn_node::{metrics::GaugeShare, status::TierWork};
 
 use super::{TierContext, error::TierError};
-
-/// One task's contribution to a gauge.
-pub(super) struct GaugePart {
-    gauge: Gauge,
-    value: i64,
-}
-
-impl GaugePart {
-    pub fn new(gauge: &Gauge) -> GaugePart {
-        GaugePart { gauge: gauge.clone(), value: 0 }
-    }
-
-    pub fn set(&mut self, value: i64) {
-        self.gauge.inc_by(value - std::mem::replace(&mut self.value, value));
-    }
-}
-
-impl Drop for GaugePart {
-    fn drop(&mut self) {
-        self.set(0);
-    }
-}
 
 /// Reports the outcome of each attempt of a task.
 pub(super) struct Reporter {
     context: Arc<TierContext>,
     work: TierWork,
     subject: String,
-    failing: GaugePart,
+    failing: GaugeShare,
     /// The retry backoff, or `None` while the attempts succeed.
     backoff: Option<Backoff>,
 }
 
 impl Reporter {
     pub fn new(context: &Arc<TierContext>, work: TierWork, subject: String) -> Reporter {
-        let failing = GaugePart::new(&context.metrics.tier.failing);
+        let failing = GaugeShare::new(&context.metrics.tier.failing, 0);
         Reporter { context: context.clone(), work, subject, failing, backoff: None }
     }
 

@@ -15,20 +15,19 @@ use norn_env::{
     clock::{self, Instant},
     objects::Listed,
 };
+use norn_node::metrics::GaugeShare;
 use norn_protocol::types::{PartitionIndex, TopicId, parse_uuid};
 use tracing::{info, warn};
 
-use super::{
-    TierContext, error::TierError, probe::while_mounted, reporter::GaugePart, retired::RetiredFolder,
-};
+use super::{TierContext, error::TierError, probe::while_mounted, retired::RetiredFolder};
 
 /// The number of names that are read from a folder that has no topic.
 const NAMES_READ: usize = 100;
 
 pub(super) struct FolderScan {
     due_at: Instant,
-    unknown: GaugePart,
-    forks: GaugePart,
+    unknown: GaugeShare,
+    forks: GaugeShare,
 }
 
 impl FolderScan {
@@ -36,8 +35,8 @@ impl FolderScan {
         let metrics = &context.metrics.tier;
         FolderScan {
             due_at: clock::now(),
-            unknown: GaugePart::new(&metrics.unknown_topics),
-            forks: GaugePart::new(&metrics.forks),
+            unknown: GaugeShare::new(&metrics.unknown_topics, 0),
+            forks: GaugeShare::new(&metrics.forks, 0),
         }
     }
 
@@ -85,8 +84,8 @@ impl FolderScan {
         }
 
         let outgrown = scan_partitions(context, &image).await?;
-        self.unknown.set(unknown.count as i64 + outgrown);
-        self.forks.set(forks.count as i64);
+        self.unknown.set(unknown.count + outgrown);
+        self.forks.set(forks.count);
         self.due_at = clock::now() + context.settings.sweep_interval;
         Ok(())
     }
@@ -191,7 +190,7 @@ async fn is_deleted(context: &TierContext, image: &Image, topic: TopicId) -> Res
 }
 
 /// Reports and counts the topics to which only the original of this cluster has added partitions.
-async fn scan_partitions(context: &TierContext, image: &Image) -> Result<i64, TierError> {
+async fn scan_partitions(context: &TierContext, image: &Image) -> Result<usize, TierError> {
     if !image.tier_store().is_some_and(|store| store.is_inherited) {
         return Ok(0);
     }

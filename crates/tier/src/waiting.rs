@@ -9,9 +9,10 @@ use norn_core::{
     tier::Prefix,
 };
 use norn_env::sync::Mutex;
+use norn_node::metrics::GaugeShare;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
-use super::{TierContext, led::LedPartition, reporter::GaugePart};
+use super::{TierContext, led::LedPartition};
 
 /// One broker's knowledge of pending deletions. No lock is held across an await.
 #[derive(Default)]
@@ -103,7 +104,7 @@ impl WaitingDeletions {
 pub(super) struct WaitingBytes {
     context: Arc<TierContext>,
     key: (TopicId, i32, LeaderEpoch),
-    gauge: GaugePart,
+    gauge: GaugeShare,
     listed: u64,
     /// The bytes of objects that were already due for deletion when they were dropped, so that no manifest lists them.
     garbage: u64,
@@ -111,7 +112,7 @@ pub(super) struct WaitingBytes {
 
 impl WaitingBytes {
     pub fn new(led: &LedPartition) -> WaitingBytes {
-        let gauge = GaugePart::new(&led.context.metrics.tier.waiting_bytes);
+        let gauge = GaugeShare::new(&led.context.metrics.tier.waiting_bytes, 0);
         WaitingBytes {
             context: led.context.clone(),
             key: (led.prefix.topic_id, led.index.0, led.epoch),
@@ -140,7 +141,7 @@ impl WaitingBytes {
 
     fn show(&mut self) {
         let bytes = self.listed + self.garbage;
-        self.gauge.set(bytes as i64);
+        self.gauge.set(bytes as usize);
         self.context.waiting.partitions.lock().insert(self.key, bytes);
     }
 }

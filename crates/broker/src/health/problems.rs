@@ -99,7 +99,7 @@ impl Problems {
         issues.count(Subject::OfflineReplicas, metrics.offline_partitions(), "partitions are offline");
         issues.count(
             Subject::IncompleteReplicas,
-            metrics.incomplete_logs(),
+            metrics.incomplete_logs.get(),
             "replicas have lost records, and copy them from other replicas",
         );
         issues.count(
@@ -109,7 +109,7 @@ impl Problems {
         );
         issues.count(
             Subject::StalledPartitions,
-            metrics.stalled_partitions(),
+            metrics.stalled.get(),
             "partitions wait for a disk that does not respond",
         );
         issues.count(

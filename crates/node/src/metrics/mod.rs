@@ -88,8 +88,8 @@ pub struct Metrics {
     leaders: Gauge<i64, AtomicI64>,
     offline: Gauge<i64, AtomicI64>,
     low_on_space: Gauge<i64, AtomicI64>,
-    stalled: Gauge<i64, AtomicI64>,
-    incomplete_logs: Gauge<i64, AtomicI64>,
+    pub stalled: Gauge<i64, AtomicI64>,
+    pub incomplete_logs: Gauge<i64, AtomicI64>,
     log_losses: Counter,
     compacted_bytes: Gauge<i64, AtomicI64>,
     replication: ReplicationMetrics,
@@ -321,14 +321,6 @@ impl Metrics {
         self.log_losses.inc();
     }
 
-    pub fn incomplete_logs(&self) -> i64 {
-        self.incomplete_logs.get()
-    }
-
-    pub fn stalled_partitions(&self) -> i64 {
-        self.stalled.get()
-    }
-
     pub fn compacted_bytes(&self, bytes: u64) {
         self.compacted_bytes.set(bytes as i64);
     }
@@ -350,38 +342,6 @@ impl RequestTimer {
         if let Some(seconds) = self.seconds {
             seconds.observe(clock::now() - self.started);
         }
-    }
-}
-
-/// Counts a partition as stalled until it is dropped.
-pub struct StalledPartition(Arc<Metrics>);
-
-impl StalledPartition {
-    pub fn new(metrics: Arc<Metrics>) -> Self {
-        metrics.stalled.inc();
-        StalledPartition(metrics)
-    }
-}
-
-impl Drop for StalledPartition {
-    fn drop(&mut self) {
-        self.0.stalled.dec();
-    }
-}
-
-/// Counts a log as incomplete until it is dropped.
-pub struct IncompleteLog(Arc<Metrics>);
-
-impl IncompleteLog {
-    pub fn new(metrics: Arc<Metrics>) -> Self {
-        metrics.incomplete_logs.inc();
-        IncompleteLog(metrics)
-    }
-}
-
-impl Drop for IncompleteLog {
-    fn drop(&mut self) {
-        self.0.incomplete_logs.dec();
     }
 }
 

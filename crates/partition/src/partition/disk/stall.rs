@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use norn_core::metadata::FlushMode;
 use norn_env::clock::{Duration, Instant};
-use norn_node::metrics::{Metrics, StalledPartition};
+use norn_node::metrics::{GaugeShare, Metrics};
 
 use crate::data_dirs::{DirStall, DirStalls};
 
@@ -44,7 +44,7 @@ struct Stalled {
     /// The start of the operation that exceeded the timeout.
     since: Instant,
     is_early: bool,
-    _in_metrics: StalledPartition,
+    _in_metrics: GaugeShare,
     _in_dir: DirStall,
 }
 
@@ -155,7 +155,7 @@ impl StallDetector {
                 self.stalled = Some(Stalled {
                     since: began,
                     is_early,
-                    _in_metrics: StalledPartition::new(self.metrics.clone()),
+                    _in_metrics: GaugeShare::new(&self.metrics.stalled, 1),
                     _in_dir: self.dir.begin(),
                 });
                 Some(Stall::Began)
@@ -192,15 +192,12 @@ mod tests {
             assert_eq!(stalls.check(at(9)), None);
             assert_eq!(stalls.check(at(10)), Some(Stall::Began));
             assert!(is_dir_stalled());
-            assert_eq!(
-                (stalls.check(at(11)), stalls.deadline(), metrics.stalled_partitions()),
-                (None, None, 1)
-            );
+            assert_eq!((stalls.check(at(11)), stalls.deadline(), metrics.stalled.get()), (None, None, 1));
             stalls.sync_ended();
             assert_eq!(stalls.check(at(13)), None, "the second sync exceeds the timeout as well");
             stalls.sync_ended();
             assert_eq!(stalls.check(at(13)), Some(Stall::Ended(Duration::from_secs(13))));
-            assert_eq!((stalls.deadline(), metrics.stalled_partitions()), (Some(at(14)), 0));
+            assert_eq!((stalls.deadline(), metrics.stalled.get()), (Some(at(14)), 0));
             assert!(!is_dir_stalled());
             stalls.operation_ended();
             assert_eq!((stalls.check(at(20)), stalls.deadline()), (None, None));

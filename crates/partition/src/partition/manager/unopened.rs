@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use norn_core::{metadata::Image, replica::LogStatus};
 use norn_env::clock::{self, Duration, Instant};
-use norn_node::metrics::StalledPartition;
+use norn_node::metrics::GaugeShare;
 use norn_protocol::types::PartitionId;
 use tracing::warn;
 
@@ -45,7 +45,7 @@ struct Creation {
 
 /// Counts a partition as stalled until it is dropped.
 struct Stalled {
-    _in_metrics: StalledPartition,
+    _in_metrics: GaugeShare,
     /// Only a new log counts against its directory. The recovery of an existing log may take long on a healthy disk.
     _in_dir: Option<DirStall>,
 }
@@ -178,7 +178,7 @@ impl UnopenedReplicas {
             setup.stalls[dir].timed_out(began);
             in_dir = Some(setup.stalls[dir].begin());
         }
-        let in_metrics = StalledPartition::new(setup.metrics.clone());
+        let in_metrics = GaugeShare::new(&setup.metrics.stalled, 1);
         self.stalled.insert(id, Stalled { _in_metrics: in_metrics, _in_dir: in_dir });
     }
 }

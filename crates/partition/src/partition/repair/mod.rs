@@ -16,7 +16,7 @@ use norn_env::{
     task,
 };
 use norn_log::{CorruptRange, LogView};
-use norn_node::metrics::IncompleteLog;
+use norn_node::metrics::GaugeShare;
 use norn_protocol::types::Offset;
 use tracing::{error, warn};
 
@@ -32,7 +32,7 @@ pub(super) struct Repairs {
     records: CorruptRecords,
     stage: Stage,
     /// Counts the log in the metrics while it is being restored.
-    incomplete: Option<IncompleteLog>,
+    incomplete: Option<GaugeShare>,
     /// The first repaired offset that the producer state does not include. A single replay follows all repairs, because
     /// separate replays would read the same log.
     unreplayed: Option<Offset>,
@@ -70,7 +70,7 @@ impl Repairs {
     /// Records that the log was opened without some of its records. Their offsets are added afterwards.
     pub fn begin_restoring(&mut self, context: &PartitionContext) {
         self.records.begin_restoring();
-        self.incomplete = Some(IncompleteLog::new(context.metrics.clone()));
+        self.incomplete = Some(GaugeShare::new(&context.metrics.incomplete_logs, 1));
     }
 
     pub fn is_restoring(&self) -> bool {
