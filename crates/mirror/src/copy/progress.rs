@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use norn_env::clock::{self, Duration, Instant};
-use norn_node::{budgets::label_value, metrics::MirrorLabel};
+use norn_node::metrics::MirrorLabel;
 use norn_protocol::types::{Offset, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -62,7 +62,7 @@ impl Reporter {
             node,
             id,
             name: name.to_owned(),
-            label: [("mirror", label_value(name))],
+            label: [("mirror", name.to_owned())],
             has_health_issue: false,
         }
     }

@@ -252,17 +252,10 @@ impl Budgets {
         metric: impl Fn(&Budget) -> M,
     ) -> Result<(), std::fmt::Error> {
         for (class, dir, budget) in self.all() {
-            let dir = label_value(dir);
-            metric(budget)
-                .encode(encoder.encode_family(&[("class", class), ("log_directory", dir.as_str())])?)?;
+            metric(budget).encode(encoder.encode_family(&[("class", class), ("log_directory", dir)])?)?;
         }
         Ok(())
     }
-}
-
-/// Escapes text for Prometheus' text format. `prometheus_client` writes the values of labels as they are.
-pub fn label_value(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@ use prometheus_client::{
 use serde::Serialize;
 
 use super::encode_gauges;
-use crate::budgets::label_value;
 
 /// The cluster, as one node knows it.
 #[derive(Debug, Default, Serialize)]
@@ -60,7 +59,7 @@ impl ClusterSnapshot {
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         let identity = vec![
             ("node_id", self.node.to_string()),
-            ("cluster_id", label_value(&self.cluster_id)),
+            ("cluster_id", self.cluster_id.clone()),
             ("version", self.version.to_owned()),
         ];
         encode_family(encoder, "norn_node_info", "Always 1; the labels identify this node", [(identity, 1)])?;
@@ -122,8 +121,8 @@ impl RegisteredNode {
             ("node_id", self.id.to_string()),
             ("state", self.state.to_owned()),
             ("roles", self.roles.to_owned()),
-            ("host", label_value(&self.host)),
-            ("rack", label_value(&self.rack)),
+            ("host", self.host.clone()),
+            ("rack", self.rack.clone()),
         ]
     }
 }

@@ -11,9 +11,9 @@ use prometheus_client::{
     metrics::{MetricType, TypedMetric},
 };
 
-/// Upper bounds of the buckets in seconds. The last is encoded as `+Inf`.
+/// Upper bounds of the buckets in seconds.
 const BOUNDS: [f64; 13] =
-    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0, f64::MAX];
+    [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0, 30.0, f64::INFINITY];
 
 /// A histogram of request times. Clones share the counts.
 #[derive(Clone, Debug, Default)]

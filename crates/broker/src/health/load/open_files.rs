@@ -4,7 +4,6 @@ use std::fmt;
 
 use norn_env::disk::{CacheStats, Disk};
 use norn_log::dir::LogDir;
-use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
@@ -14,7 +13,7 @@ pub(super) struct OpenFileMetrics(Vec<(String, Disk)>);
 
 impl OpenFileMetrics {
     pub fn new(dirs: &[LogDir]) -> OpenFileMetrics {
-        let of_disk = |disk: &Disk| (label_value(&disk.root().display().to_string()), disk.clone());
+        let of_disk = |disk: &Disk| (disk.root().display().to_string(), disk.clone());
         OpenFileMetrics(dirs.iter().map(LogDir::disk).map(of_disk).collect())
     }
 

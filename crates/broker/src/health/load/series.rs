@@ -1,8 +1,7 @@
-//! Metrics whose labels are names that clients choose: their number is bounded, and their text is escaped.
+//! Metrics whose labels are names that clients choose, and whose number is therefore bounded.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt};
 
-use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
@@ -49,8 +48,7 @@ impl<const N: usize> Family<N> {
         label_values: impl Fn(&K) -> [String; N],
     ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
-        let escaped = |key: &K| label_values(key).map(|text| label_value(&text));
-        let named = series.named.iter().map(|(key, value)| (escaped(key), *value));
+        let named = series.named.iter().map(|(key, value)| (label_values(key), *value));
         for (values, value) in named.chain([([OTHER; N].map(str::to_owned), series.rest)]) {
             let labels: Vec<(&str, String)> = self.labels.into_iter().zip(values).collect();
             let series = family.encode_family(&labels)?;

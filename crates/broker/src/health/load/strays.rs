@@ -11,7 +11,6 @@ use norn_env::{
     task,
 };
 use norn_log::dir::LogDir;
-use norn_node::budgets::label_value;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, gauge::ConstGauge},
@@ -43,7 +42,7 @@ impl StrayMetrics {
         let help = "Bytes in stray directories, which the broker neither uses nor deletes";
         let mut family = encoder.encode_descriptor("norn_log_stray_bytes", help, None, MetricType::Gauge)?;
         for strays in &self.0 {
-            let path = label_value(&strays.dir.disk().root().display().to_string());
+            let path = strays.dir.disk().root().display().to_string();
             let labels = [("log_directory", path.as_str())];
             ConstGauge::new(strays.bytes.load(Relaxed) as i64).encode(family.encode_family(&labels)?)?;
         }

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use norn_log::dir::{LogDir, SyncTimes};
-use norn_node::budgets::label_value;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, NoLabelSet},
@@ -15,7 +14,7 @@ pub(super) struct SyncMetrics(Vec<(String, SyncTimes)>);
 
 impl SyncMetrics {
     pub fn new(dirs: &[LogDir]) -> SyncMetrics {
-        let of_dir = |dir: &LogDir| (label_value(&dir.disk().root().display().to_string()), dir.sync_times());
+        let of_dir = |dir: &LogDir| (dir.disk().root().display().to_string(), dir.sync_times());
         SyncMetrics(dirs.iter().map(of_dir).collect())
     }
 
@@ -41,10 +40,9 @@ impl Collector for SyncMetrics {
         let mut family =
             encoder.encode_descriptor("norn_log_sync_seconds", help, None, MetricType::Histogram)?;
         for (dir, times) in &self.0 {
-            // The encoder writes `f64::MAX` as infinity.
             let buckets: Vec<(f64, u64)> = times
                 .buckets()
-                .map(|(bound, count)| (bound.map_or(f64::MAX, |bound| bound.as_secs_f64()), count))
+                .map(|(bound, count)| (bound.map_or(f64::INFINITY, |bound| bound.as_secs_f64()), count))
                 .collect();
             let sum = times.sum().as_secs_f64();
             let count = buckets.iter().map(|(_, count)| count).sum();

@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use norn_core::metadata::Image;
 use norn_env::clock::Instant;
-use norn_node::budgets::label_value;
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId};
 
 use super::{Copier, InFlight, LOOKUP_INTERVAL_MAX, READS_MAX};
@@ -180,7 +179,7 @@ impl Copier {
         }
 
         let metrics = &self.node.metrics.copying;
-        let label = [("mirror", label_value(&self.mirror.name))];
+        let label = [("mirror", self.mirror.name.clone())];
         let errors = metrics.errors.get_or_create(&label).get();
         let bytes = metrics.bytes.get_or_create(&label).get();
         let skipped = metrics.skipped.get_or_create(&label).get();
