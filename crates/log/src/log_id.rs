@@ -41,7 +41,7 @@ const UUID_DIGITS: usize = 32;
 impl LogId {
     /// The partition whose records the log holds.
     pub fn partition_id(&self) -> PartitionId {
-        (self.topic_id, PartitionIndex(self.partition))
+        PartitionId::new(self.topic_id, PartitionIndex(self.partition))
     }
 
     /// The log's directory below the data directory: `<topic>-<partition>`, as Kafka names it.

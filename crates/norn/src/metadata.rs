@@ -12,7 +12,7 @@ use norn_core::metadata::{
 use norn_core::quota::{Entity, Rates};
 use norn_env::disk::Disk;
 use norn_node::controller::{StoredMetadata, StoredMetadataError};
-use norn_protocol::types::{LeaderEpoch, NodeId, format_uuid};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionId, format_uuid};
 use serde::Serialize;
 use serde_json::{Value, json};
 use uuid::Uuid;
@@ -184,9 +184,9 @@ fn mirror_json(record: &MirrorRecord) -> Value {
 
 fn node_changes(changes: &NodeChanges) -> Value {
     let NodeChanges { departures, balance, balances, moves } = changes;
-    let moves = moves.iter().map(|((topic, index), target)| {
-        json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
-    });
+    let moves = moves.iter().map(|(PartitionId { topic, index }, target)| {
+json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
+});
     let moves: Vec<Value> = moves.collect();
     json!({ "departures": departures, "balance": balance, "balances": balances, "moves": moves })
 }

@@ -159,11 +159,11 @@ async fn drain_here(
     let mut drained = vec![true; leaders.len()];
     // Drain in two rounds. Only a leader that succeeds in the first round keeps waiting for its followers until the election.
     for until in [deadline, deadline + ELECTED_WITHIN] {
-        let begin = |(((topic, index), epoch), is_drained): (&Led, &bool)| {
+        let begin = |((id, epoch), is_drained): (&Led, &bool)| {
             if !*is_drained {
                 return None;
             }
-            let leader = table.resolve(None, *topic, index.0).ok()?;
+            let leader = table.get(*id).ok()?;
             Some(match successor {
                 Successor::Preferred => leader.drain(Handover::Preferred { until }, *epoch),
                 Successor::AnyInSync => leader.drain(Handover::AnyInSync { until }, *epoch),
@@ -217,10 +217,8 @@ async fn elect(
     if count == 0 {
         return vec![];
     }
-    let leader_epoch = |(topic, index): &PartitionId| {
-        let partition = image.topic(*topic).and_then(|topic| topic.partition(*index));
-        partition.map_or(LeaderEpoch::NONE, |partition| partition.leader_epoch)
-    };
+    let leader_epoch =
+        |id: &PartitionId| image.partition(*id).map_or(LeaderEpoch::NONE, |partition| partition.leader_epoch);
     let can_name = image.has_level(FeatureLevel::SAFE_DEFAULTS);
     let drained = can_name.then(|| partitions.iter().map(leader_epoch).collect());
     let request = Request::ElectLeaders { election: Election::Preferred, partitions, drained };
@@ -291,16 +289,13 @@ async fn drain_leaders(
 
 /// Returns the leader that a preferred election would replace; `None` if there is none.
 fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, LeaderEpoch)>, ControllerError> {
-    let (topic, index) = id;
-    let Some(partition) = image.topic(topic).and_then(|topic| topic.partition(index)) else {
-        return Ok(None);
-    };
+    let Some(partition) = image.partition(id) else { return Ok(None) };
     let (Some(leader), Some(first)) = (partition.leader, partition.replicas.first()) else { return Ok(None) };
     if leader == *first {
         Err(ControllerError::ElectionNotNeeded)
     } else if !partition.isr.contains(first)
         || !image.is_eligible(partition, *first)
-        || image.is_worse_leader(topic, *first, leader)
+        || image.is_worse_leader(id.topic, *first, leader)
     {
         Err(ControllerError::PreferredLeaderNotAvailable)
     } else {
@@ -321,8 +316,9 @@ pub async fn hand_over_tiered(service: &PartitionService, successors: &[NodeId])
             if is_led
                 && image.successors_with_store(topic.id, partition).any(|node| successors.contains(&node))
             {
-                leaders.push(((topic.id, index), partition.leader_epoch));
-                states.push(((topic.id, index), partition.partition_epoch));
+                let id = PartitionId::new(topic.id, index);
+                leaders.push((id, partition.leader_epoch));
+                states.push((id, partition.partition_epoch));
             }
         }
     }
@@ -373,7 +369,9 @@ pub async fn elect_all_preferred(controller: &Controller) {
         return;
     }
     let movable: Vec<PartitionId> = task::compute(true, || {
-        let all = image.topics().flat_map(|topic| topic.partitions().map(|(index, _)| (topic.id, index)));
+        let all = image
+            .topics()
+            .flat_map(|topic| topic.partitions().map(|(index, _)| PartitionId::new(topic.id, index)));
         all.filter(|id| matches!(leader_to_drain(&image, *id), Ok(Some(_)))).collect()
     });
     drop(image);

@@ -28,5 +28,6 @@ pub use kafka_protocol::ResponseError as ErrorCode;
 pub use kafka_protocol::messages::{self, ApiKey};
 pub use kafka_protocol::protocol::StrBytes;
 pub use types::{
-    BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, Sequence, TopicId,
+    BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerEpoch, ProducerId,
+    Sequence, TopicId,
 };

@@ -3,6 +3,7 @@
 //! type.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use base64::Engine;
 use base64::alphabet::URL_SAFE;
@@ -115,9 +116,6 @@ impl TopicId {
     pub const NONE: TopicId = TopicId(Uuid::nil());
 }
 
-/// A partition, by the id of its topic and its index. Ids sort by topic first.
-pub type PartitionId = (TopicId, PartitionIndex);
-
 impl From<Uuid> for TopicId {
     fn from(value: Uuid) -> Self {
         TopicId(value)
@@ -127,6 +125,45 @@ impl From<Uuid> for TopicId {
 impl fmt::Display for TopicId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&format_uuid(self.0))
+    }
+}
+
+/// A partition, by the id of its topic and its index. Ids sort by topic first. Messages between nodes have it as a pair.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, serde::Deserialize)]
+#[serde(from = "(TopicId, PartitionIndex)")]
+pub struct PartitionId {
+    pub topic: TopicId,
+    pub index: PartitionIndex,
+}
+
+impl PartitionId {
+    /// Returns the id of a topic's partition.
+    pub const fn new(topic: TopicId, index: PartitionIndex) -> PartitionId {
+        PartitionId { topic, index }
+    }
+
+    /// Returns the range that contains the ids of all partitions of a topic.
+    pub fn all_of(topic: TopicId) -> RangeInclusive<PartitionId> {
+        PartitionId::new(topic, PartitionIndex(i32::MIN))..=PartitionId::new(topic, PartitionIndex(i32::MAX))
+    }
+}
+
+impl From<(TopicId, PartitionIndex)> for PartitionId {
+    fn from((topic, index): (TopicId, PartitionIndex)) -> Self {
+        PartitionId { topic, index }
+    }
+}
+
+impl serde::Serialize for PartitionId {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.topic, self.index).serialize(serializer)
+    }
+}
+
+/// Prints a pair, as the log lines about controller requests show it.
+impl fmt::Debug for PartitionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&(self.topic, self.index), f)
     }
 }
 
@@ -155,6 +192,12 @@ mod tests {
         assert_eq!(Sequence(i32::MAX - 1).plus(4), Sequence(2));
         assert!(Sequence(8).is_after(Sequence(5)) && Sequence(2).is_after(Sequence(i32::MAX - 1)));
         assert!(!Sequence(5).is_after(Sequence(8)) && !Sequence(5).is_after(Sequence(5)));
+    }
+
+    #[test]
+    fn partition_ids_sort_by_topic_first() {
+        let id = |topic, index| PartitionId::new(TopicId(Uuid::from_u128(topic)), PartitionIndex(index));
+        assert!([id(1, 0), id(1, 9), id(2, 0)].is_sorted());
     }
 
     #[test]

@@ -31,7 +31,7 @@ async fn run_total(led: &LedPartition) {
     let mut lag = GaugeShare::new(&metrics.lag, 0);
     let mut bytes = GaugeShare::new(&metrics.bytes, 0);
     let mut expire_at = clock::now();
-    let watched_task = WatchedTask::about("tier retention rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("tier retention rounds", || led.id());
     loop {
         watched_task.due_in(led.context.manifest_interval());
         if let Some(now) = led.snapshot().filter(|now| !now.tier.is_outdated) {
@@ -58,7 +58,7 @@ async fn run_local(led: &LedPartition, changed: &Notify) {
         let work = TierWork::Discard(led.prefix.topic_id, led.index.0);
         Reporter::new(&led.context, work, format!("the local retention of {}", led.name))
     };
-    let watched_task = WatchedTask::about("local retention rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("local retention rounds", || led.id());
     loop {
         watched_task.due_in(led.context.manifest_interval());
         let wanted = led.snapshot().filter(|now| !now.tier.is_outdated).and_then(|now| {

@@ -83,9 +83,9 @@ pub async fn flush_tiers(
 
     // Another request may have deleted a topic in the meantime. That request then knows the topic's offsets.
     let image = controller.image();
-    for (topic, index) in pending {
-        if let Some(tier) = image.topic(topic).and_then(|topic| topic.tier(index)) {
-            lacking.insert((topic, index), tier.end..Offset::NONE);
+    for id in pending {
+        if let Some(tier) = image.topic(id.topic).and_then(|topic| topic.tier(id.index)) {
+            lacking.insert(id, tier.end..Offset::NONE);
         }
     }
     Some(Unflushed(lacking))
@@ -100,7 +100,7 @@ fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<Partitio
     }
     for topic in topics.iter().filter_map(|id| image.topic(*id)) {
         if topic.is_tiered() {
-            partitions.extend(topic.partitions().map(|(index, _)| (topic.id, index)));
+            partitions.extend(topic.partitions().map(|(index, _)| PartitionId::new(topic.id, index)));
         }
     }
     partitions
@@ -109,10 +109,9 @@ fn restorable_partitions(image: &Image, topics: &[TopicId]) -> BTreeSet<Partitio
 /// Groups the partitions by leader. Omits those without a leader.
 fn by_leader(image: &Image, partitions: &BTreeSet<PartitionId>) -> BTreeMap<NodeId, Vec<PartitionValue>> {
     let mut leaders: BTreeMap<NodeId, Vec<PartitionValue>> = BTreeMap::new();
-    for &(topic, index) in partitions {
-        let leader = image.topic(topic).and_then(|topic| topic.partition(index)?.leader);
-        if let Some(leader) = leader {
-            leaders.entry(leader).or_default().push(PartitionValue::new((topic, index), 0));
+    for &id in partitions {
+        if let Some(leader) = image.partition(id).and_then(|partition| partition.leader) {
+            leaders.entry(leader).or_default().push(PartitionValue::new(id, 0));
         }
     }
     leaders
@@ -122,7 +121,7 @@ impl Unflushed {
     /// Stores the offsets in the metadata. The controller ignores those of a topic whose deletion has failed.
     pub async fn record(self, controller: &Controller, deadline: Instant) {
         let partitions: Vec<_> = self.0.into_iter().collect();
-        let Some(((topic_id, _), _)) = partitions.first() else { return };
+        let Some((PartitionId { topic: topic_id, .. }, _)) = partitions.first() else { return };
         warn!(
             %topic_id,
             partitions = partitions.len(),
@@ -151,7 +150,7 @@ impl Handler<FlushTiersRequest> for TierContext {
         let allowed = FLUSH_TIMEOUT.min(deadline.saturating_duration_since(now));
         self.shared_status
             .tier
-            .begin_flush(partitions.iter().map(|(topic, _)| *topic), now + allowed + COMMIT_MARGIN);
+            .begin_flush(partitions.iter().map(|id| id.topic), now + allowed + COMMIT_MARGIN);
         self.flush_began.notify_waiters();
 
         // The rest of the time is for the response.
@@ -185,15 +184,14 @@ struct Progress {
 
 /// Returns the progress of a partition's flush, or `None` unless this broker leads the partition.
 fn progress(context: &TierContext, id: PartitionId) -> Option<Progress> {
-    let (topic, index) = id;
     let view = context.partitions.table().get(id).ok()?.view();
     let image = context.controller.image();
-    let topic = image.topic(topic)?;
-    if view.epoch == LeaderEpoch::NONE || topic.partition(index)?.leader_epoch != view.epoch {
+    let topic = image.topic(id.topic)?;
+    if view.epoch == LeaderEpoch::NONE || topic.partition(id.index)?.leader_epoch != view.epoch {
         return None;
     }
 
-    let tier = topic.tier(index)?;
+    let tier = topic.tier(id.index)?;
     let first = tier.end.max(view.log_start);
     let (config, _) = context.settings_of(&image, topic);
     // The records after the start of an open transaction are never uploaded. Without a manifest, a restore would not find the

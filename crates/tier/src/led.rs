@@ -16,7 +16,7 @@ use norn_log::{FilePosition, LogView, ReadError};
 use norn_partition::partition::{Partition, View};
 use norn_protocol::{
     batch::BatchIter,
-    types::{LeaderEpoch, Offset, PartitionIndex},
+    types::{LeaderEpoch, Offset, PartitionId, PartitionIndex},
 };
 
 use super::{TierContext, error::TierError, store::delete_as_owner};
@@ -65,10 +65,13 @@ impl LedPartition {
         }
     }
 
+    pub fn id(&self) -> PartitionId {
+        PartitionId::new(self.prefix.topic_id, self.index)
+    }
+
     /// Returns the partition's current state, or `None` unless the replica is the leader in this epoch.
     pub fn snapshot(&self) -> Option<Snapshot> {
-        let partition =
-            self.context.partitions.table().resolve(None, self.prefix.topic_id, self.index.0).ok()?;
+        let partition = self.context.partitions.table().get(self.id()).ok()?;
         let view = partition.view();
         let image = self.context.controller.image();
         let topic = image.topic(self.prefix.topic_id)?.clone();

@@ -86,7 +86,7 @@ impl Supervisor {
         for topic in &delta.deleted {
             if self.topics.remove(&topic.id) {
                 for (index, _) in topic.partitions() {
-                    drop(self.leaders.remove(&(topic.id, index)));
+                    drop(self.leaders.remove(&PartitionId::new(topic.id, index)));
                 }
             }
         }
@@ -129,15 +129,16 @@ impl Supervisor {
     }
 
     fn reconcile(&mut self, topic: &Topic, index: PartitionIndex) {
+        let id = PartitionId::new(topic.id, index);
         let has_work = topic.is_tiered() || topic.tier(index).is_some_and(|tier| tier.is_trimmed);
         let led = topic
             .partition(index)
             .filter(|partition| has_work && partition.leader == Some(self.context.controller.node()));
         let Some(epoch) = led.map(|partition| partition.leader_epoch) else {
-            self.leaders.remove(&(topic.id, index));
+            self.leaders.remove(&id);
             return;
         };
-        if let Some(running) = self.leaders.get(&(topic.id, index)).filter(|task| task.epoch == epoch) {
+        if let Some(running) = self.leaders.get(&id).filter(|task| task.epoch == epoch) {
             return running.changed.notify_one();
         }
 
@@ -147,6 +148,6 @@ impl Supervisor {
         let handle = task::spawn(format!("tier of {}", led.name), async move {
             join3(copier::run(&led), expiry::run(&led, &notified), producers::run(&led)).await;
         });
-        self.leaders.insert((topic.id, index), LeaderTask { epoch, changed, _handle: handle });
+        self.leaders.insert(id, LeaderTask { epoch, changed, _handle: handle });
     }
 }

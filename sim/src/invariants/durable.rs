@@ -97,8 +97,8 @@ impl DurableCheck {
                 return dirs.entry(root.clone()).or_default().write_journal(host, extent);
             }
             Observation::Log(topic, index, observation) => {
-                let log =
-                    dirs.values_mut().find_map(|dir| dir.logs.get_mut(&(*topic, PartitionIndex(*index))));
+                let id = PartitionId::new(*topic, PartitionIndex(*index));
+                let log = dirs.values_mut().find_map(|dir| dir.logs.get_mut(&id));
                 let Some(log) = log else { return Ok(()) };
                 return log.observe(host, observation);
             }

@@ -396,8 +396,8 @@ impl Cluster {
                 Ok(())
             }
             Observation::Group(topic, index, observation) => {
-                let committed =
-                    self.partitions.entry((*topic, PartitionIndex(*index))).or_default().committed();
+                let id = PartitionId::new(*topic, PartitionIndex(*index));
+                let committed = self.partitions.entry(id).or_default().committed();
                 let group = self.groups.entry((process.node, *topic, *index)).or_default();
                 let checked = group.observe(process, observation, committed);
                 checked.map_err(|finding| in_partition(format_args!("__consumer_offsets-{index}"), finding))
@@ -427,19 +427,19 @@ impl Cluster {
         }
         for changed in &delta.changed {
             for index in &changed.partitions {
-                let acks = self.leader_acks.entry((changed.topic.id, *index)).or_default();
+                let id = PartitionId::new(changed.topic.id, *index);
+                let acks = self.leader_acks.entry(id).or_default();
                 acks.assign(changed.topic.partition(*index).cloned(), &image, self.quorum.current());
-                let partition = self.partitions.entry((changed.topic.id, *index)).or_default();
+                let partition = self.partitions.entry(id).or_default();
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
-                let moved = self.follow_move(&image, changed.topic.id, *index);
+                let moved = self.follow_move(&image, id);
                 let name = format_args!("{}-{}", changed.topic.name, index.0);
                 let followed = assigned.and(moved).map_err(|finding| in_partition(name, finding));
                 checked = checked.and(followed);
             }
         }
         for topic in &delta.deleted {
-            let ids = (topic.id, PartitionIndex(0))..=(topic.id, PartitionIndex(i32::MAX));
-            for (_, partition) in self.partitions.range_mut(ids) {
+            for (_, partition) in self.partitions.range_mut(PartitionId::all_of(topic.id)) {
                 let _ = partition.assign(None, &image);
             }
         }
@@ -448,16 +448,15 @@ impl Cluster {
     }
 
     /// Compares a partition in the next image with its former state.
-    fn follow_move(&mut self, image: &Image, topic: TopicId, index: PartitionIndex) -> Checked {
-        let state_in = |image: &Image| image.topic(topic)?.partition(index).cloned();
-        let Some(former) = state_in(&self.image) else { return Ok(()) };
-        let Some(next) = state_in(image) else { return Ok(()) };
+    fn follow_move(&mut self, image: &Image, id: PartitionId) -> Checked {
+        let Some(former) = self.image.partition(id) else { return Ok(()) };
+        let Some(next) = image.partition(id) else { return Ok(()) };
         for node in former.replicas.iter().filter(|node| !next.replicas.contains(node)) {
-            self.restarts.note_removal(*node, (topic, index), next.partition_epoch);
+            self.restarts.note_removal(*node, id, next.partition_epoch);
         }
 
-        let min_isr = self.image.min_insync_replicas_of(topic).min(image.min_insync_replicas_of(topic));
-        moves::check(&former, &next, min_isr)
+        let min_isr = self.image.min_insync_replicas_of(id.topic).min(image.min_insync_replicas_of(id.topic));
+        moves::check(former, next, min_isr)
     }
 }
 

@@ -157,7 +157,7 @@ fn a_high_watermark_falls_only_with_an_unclean_end() {
         let mut check = RestartCheck::default();
         let mut show = |incarnation, state| {
             let process = Process { incarnation, ..process(1) };
-            failed(check.observe(process, (TopicId(Uuid::nil()), PartitionIndex(0)), &state, |_| is_intact))
+            failed(check.observe(process, PartitionId::default(), &state, |_| is_intact))
         };
         assert_eq!([show(1, follower(9, 2)), show(1, follower(9, 5))], [None, None]);
         assert_eq!(show(incarnation, follower(9, high_watermark)).as_deref(), expected);

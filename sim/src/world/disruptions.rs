@@ -273,7 +273,9 @@ impl State {
     /// A partition that is not sampled may depend on anything.
     fn sampled_scope(&self, scope: &Scope) -> Scope {
         match scope {
-            Scope::Partition(id) | Scope::Replicas(id) if !self.names.contains_key(&id.0) => Scope::Anything,
+            Scope::Partition(id) | Scope::Replicas(id) if !self.names.contains_key(&id.topic) => {
+                Scope::Anything
+            }
             _ => scope.clone(),
         }
     }

@@ -16,14 +16,14 @@ use norn_core::{
     acl::{Operation, Resource},
     group::{
         Refusal, Slot,
-        share::{Failures, PartitionKey, ShareEvent},
+        share::{Failures, ShareEvent},
     },
     metadata::Image,
 };
 use norn_node::controller::Controller;
 use norn_protocol::{
     ErrorCode,
-    types::{Offset, PartitionIndex, TopicId},
+    types::{Offset, PartitionId, PartitionIndex, TopicId},
 };
 
 use super::{
@@ -35,7 +35,7 @@ use super::{
 };
 use crate::server::{self, Reply};
 
-type Offsets = BTreeMap<PartitionKey, Option<Offset>>;
+type Offsets = BTreeMap<PartitionId, Option<Offset>>;
 
 pub(super) async fn handle(
     call: Call,
@@ -90,7 +90,7 @@ async fn admit(call: &Call, requested: Vec<RequestedTopic>, image: &Image) -> (O
             } else if offset < Offset::NONE {
                 error_fields(Refusal::new(ErrorCode::InvalidRequest, "A start offset must be at least -1."))
             } else {
-                offsets.insert((topic_id, index), (offset != Offset::NONE).then_some(offset));
+                offsets.insert(PartitionId::new(topic_id, index), (offset != Offset::NONE).then_some(offset));
                 (0, None)
             };
             let outcome = PartitionResult::default().with_partition_index(index.0);
@@ -115,7 +115,7 @@ fn encode(
     };
     for topic in &mut results {
         for partition in topic.partitions.iter_mut().filter(|partition| partition.error_code == 0) {
-            let key = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            let key = PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
             partition.error_code = failures.get(&key).map_or(0, |error| error.code());
         }
     }

@@ -17,7 +17,7 @@ use norn_core::{
 use norn_node::controller::Controller;
 use norn_protocol::{
     ErrorCode,
-    types::{PartitionIndex, TopicId},
+    types::{PartitionId, TopicId},
 };
 
 use super::{
@@ -82,9 +82,7 @@ fn encode(
         }
     };
     for topic in results.iter_mut().filter(|topic| topic.error_code == 0) {
-        let topic_id = TopicId(topic.topic_id);
-        let mut of_topic =
-            failures.range((topic_id, PartitionIndex(0))..=(topic_id, PartitionIndex(i32::MAX)));
+        let mut of_topic = failures.range(PartitionId::all_of(TopicId(topic.topic_id)));
         if let Some((_, error)) = of_topic.next() {
             topic.error_code = error.code();
             let has_none = *error == ErrorCode::UnknownTopicOrPartition;

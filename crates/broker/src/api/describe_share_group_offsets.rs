@@ -15,17 +15,14 @@ use kafka_protocol::messages::{
 use norn_coordinators::{coordinator::Coordinators, share::state::ShareStates};
 use norn_core::{
     acl::{Operation, Resource},
-    group::{
-        Coordinator,
-        share::{PartitionKey, StoredPartitions},
-    },
+    group::{Coordinator, share::StoredPartitions},
     metadata::Image,
     share_state::{Outcome, Request, ShareKey, Snapshot, StateError},
 };
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::{budgets::Budgets, controller::Controller};
 use norn_partition::partition::readable_offsets;
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 
 use super::{
     Access, Call, Yielder,
@@ -156,21 +153,19 @@ async fn fill(
     states: &ShareStates,
     deadline: Instant,
 ) {
-    let mut outcomes = BTreeMap::<PartitionKey, Outcome>::new();
+    let mut outcomes = BTreeMap::<PartitionId, Outcome>::new();
     let mut yielder = Yielder::default();
     for topic in topics.iter() {
         for partition in &topic.partitions {
             yielder.tick().await;
-            let key = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-            if stored.contains(key.0, key.1) {
+            let key = PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            if stored.contains(key) {
                 outcomes.insert(key, Err(StateError::Unavailable));
             }
         }
     }
 
-    let summarize = |&(topic_id, partition): &PartitionKey| {
-        (ShareKey { group: group.clone(), topic_id, partition }, Request::Summarize)
-    };
+    let summarize = |key: &PartitionId| (ShareKey::new(group.clone(), *key), Request::Summarize);
     let requests = outcomes.keys().map(summarize).collect();
     let responses = states.ask_all(requests, deadline.min(clock::now() + READ_TIMEOUT)).await;
     for (outcome, response) in outcomes.values_mut().zip(responses) {
@@ -179,7 +174,8 @@ async fn fill(
     for topic in topics {
         for partition in &mut topic.partitions {
             yielder.tick().await;
-            match outcomes.get(&(TopicId(topic.topic_id), PartitionIndex(partition.partition_index))) {
+            let key = PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            match outcomes.get(&key) {
                 None | Some(Ok(None) | Err(StateError::Missing)) => {}
                 Some(Ok(Some(snapshot))) => {
                     partition.start_offset = snapshot.progress.start_offset.unwrap_or(Offset::NONE).0;
@@ -202,14 +198,15 @@ async fn fill_lags(
     states: &ShareStates,
     deadline: Instant,
 ) {
-    let mut started = BTreeMap::<PartitionKey, &mut PartitionOffset>::new();
+    let mut started = BTreeMap::<PartitionId, &mut PartitionOffset>::new();
     let mut yielder = Yielder::default();
     for topic in topics {
         for partition in &mut topic.partitions {
             yielder.tick().await;
             if partition.start_offset >= 0 {
-                started
-                    .insert((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), partition);
+                let key =
+                    PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+                started.insert(key, partition);
             }
         }
     }
@@ -230,8 +227,8 @@ async fn fill_lags(
     let deadline = deadline.min(clock::now() + READ_TIMEOUT);
     for chunk in behind.chunks_mut(STATES_AT_ONCE) {
         let mut requests = Vec::with_capacity(chunk.len());
-        for &((topic_id, partition), ..) in &*chunk {
-            requests.push((ShareKey { group: group.clone(), topic_id, partition }, Request::Read));
+        for (key, ..) in &*chunk {
+            requests.push((ShareKey::new(group.clone(), *key), Request::Read));
         }
         let outcomes = states.ask_all(requests, deadline).await;
         for ((_, offsets, described), outcome) in chunk.iter_mut().zip(outcomes) {

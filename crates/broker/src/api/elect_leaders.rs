@@ -50,16 +50,16 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
         None => needed_elections(&image, election).await,
     };
     let known = topics.iter().filter_map(|(_, id, partitions)| Some((*id.as_ref()?, partitions)));
-    let partitions = known.flat_map(|(id, all)| all.iter().map(move |index| (id, PartitionIndex(*index))));
+    let partitions =
+        known.flat_map(|(id, all)| all.iter().map(move |index| PartitionId::new(id, PartitionIndex(*index))));
 
     // Only partitions that exist are sent to the controller, which bounds the request's size.
-    let exists =
-        |(id, index): &PartitionId| image.topic(*id).is_some_and(|topic| topic.partition(*index).is_some());
+    let exists = |id: &PartitionId| image.partition(*id).is_some();
     let partitions: Vec<PartitionId> = partitions.filter(exists).collect();
     let kind = if election == Election::Preferred { "the preferred" } else { "an unclean" };
-    let change = |(id, index): &PartitionId| {
-        let topic = image.topic(*id).map_or("", |topic| &*topic.name);
-        Change::new(&call.client, format_args!("elect {kind} leader of {topic}-{index}"))
+    let change = |id: &PartitionId| {
+        let topic = image.topic(id.topic).map_or("", |topic| &*topic.name);
+        Change::new(&call.client, format_args!("elect {kind} leader of {topic}-{}", id.index))
     };
     let mut elected = vec![];
     for partitions in partitions.chunks(ITEMS_MAX) {
@@ -82,7 +82,7 @@ pub(super) async fn handle(call: Call, request: ElectLeadersRequest, controller:
             let partition = PartitionIndex(index);
             let outcome = match id {
                 None => Err(ControllerError::UnknownTopic.into()),
-                Some(id) if !exists(&(id, partition)) => {
+                Some(id) if !exists(&PartitionId::new(id, partition)) => {
                     Err(ControllerError::UnknownPartition { partition }.into())
                 }
                 Some(_) => elected.next().expect("each partition that exists has a result"),

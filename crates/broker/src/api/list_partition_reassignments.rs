@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
 };
 use norn_core::metadata::Partition;
 use norn_node::controller::Controller;
-use norn_protocol::types::{NodeId, PartitionIndex};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex};
 
 use super::{Call, Yielder, common::request::strings::str_bytes};
 use crate::server::Reply;
@@ -32,7 +32,7 @@ pub(super) async fn handle(
             yielder.tick().await;
             let index = PartitionIndex(*index);
             if topic.partition(index).is_some() {
-                wanted.insert((topic.id, index));
+                wanted.insert(PartitionId::new(topic.id, index));
             }
         }
     }
@@ -40,7 +40,7 @@ pub(super) async fn handle(
     let mut by_topic: BTreeMap<&str, Vec<OngoingPartitionReassignment>> = BTreeMap::new();
     for (topic, index, partition) in image.reassignments() {
         yielder.tick().await;
-        if request.topics.is_none() || wanted.contains(&(topic.id, index)) {
+        if request.topics.is_none() || wanted.contains(&PartitionId::new(topic.id, index)) {
             by_topic.entry(&topic.name).or_default().push(ongoing(index, partition));
         }
     }

@@ -16,7 +16,7 @@ use norn_coordinators::share::Shares;
 use norn_core::controller::Failure;
 use norn_protocol::{
     ErrorCode,
-    types::{PartitionIndex, TopicId},
+    types::{PartitionId, PartitionIndex, TopicId},
 };
 
 use super::{
@@ -55,7 +55,8 @@ pub(super) async fn handle(
                     .map(|batch| (batch.first_offset, batch.last_offset, batch.acknowledge_types.as_slice())),
                 body.is_renew_ack,
             );
-            acks.push(((TopicId(topic.topic_id), PartitionIndex(partition.partition_index)), parsed));
+            let id = PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            acks.push((id, parsed));
         }
     }
 

@@ -78,7 +78,7 @@ pub(super) async fn handle(
     for topic in &body.topics {
         for partition in &topic.partitions {
             yielder.tick().await;
-            let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+            let id = PartitionId::new(TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
             added.push(id);
             acks.extend(acks_of(id, partition, body.is_renew_ack));
         }
@@ -89,7 +89,7 @@ pub(super) async fn handle(
 
     let forgotten = body.forgotten_topics_data.iter();
     let forgotten = forgotten.flat_map(|topic| {
-        topic.partitions.iter().map(|index| (TopicId(topic.topic_id), PartitionIndex(*index)))
+        topic.partitions.iter().map(|index| PartitionId::new(TopicId(topic.topic_id), PartitionIndex(*index)))
     });
     let requested_min = body.min_bytes.max(0) as u64;
     let requested_max = body.max_bytes.max(0) as u64;
@@ -151,9 +151,7 @@ fn check_unknown(partitions: &[PartitionId], replicas: &Replicas) -> Result<(), 
         return Ok(());
     }
     let image = replicas.controller.image();
-    let is_unknown =
-        |(id, index): &&PartitionId| image.topic(*id).and_then(|topic| topic.partition(*index)).is_none();
-    match partitions.iter().filter(is_unknown).count() {
+    match partitions.iter().filter(|id| image.partition(**id).is_none()).count() {
         ..=UNKNOWN_PARTITIONS_MAX => Ok(()),
         count => Err(invalid(format!(
             "{count} partitions of the request do not exist; at most {UNKNOWN_PARTITIONS_MAX} unknown \

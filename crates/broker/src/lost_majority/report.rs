@@ -137,7 +137,7 @@ async fn read_logs(
 }
 
 async fn read_end(dir: &LogDir, id: &LogId, image: &Image) -> Result<LogEnd, LogError> {
-    let partition = image.topic(id.topic_id).and_then(|topic| topic.partition(PartitionIndex(id.partition)));
+    let partition = image.partition(id.partition_id());
     let is_replicated = partition.is_none_or(|partition| partition.replicas.len() > 1);
     let mut ignore = |_: Visit<'_>| {};
     let (log, recovered) = dir.open_log(id.clone(), LogConfig::default(), is_replicated, &mut ignore).await?;

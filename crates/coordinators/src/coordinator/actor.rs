@@ -426,9 +426,7 @@ impl<M: Machine> Actor<M> {
             }
         }
         if let CoordinatorEnd::Unreadable(ErrorCode::KafkaStorageError) = end {
-            controller
-                .resign_leadership(partition.topic_id(), partition.index(), *epoch, LogStatus::Online)
-                .await;
+            controller.resign_leadership(partition.id(), *epoch, LogStatus::Online).await;
         }
     }
 

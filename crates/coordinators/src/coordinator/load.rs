@@ -75,9 +75,7 @@ impl StallGuard {
             partition.index()
         );
         loop {
-            self.controller
-                .resign_leadership(partition.topic_id(), partition.index(), epoch, LogStatus::Online)
-                .await;
+            self.controller.resign_leadership(partition.id(), epoch, LogStatus::Online).await;
             clock::idle_for(timeout).await;
         }
     }

@@ -6,12 +6,12 @@ use futures::FutureExt;
 use norn_core::{
     group::{
         Coordinator, Event,
-        share::{Failures, PartitionKey, ShareAction, ShareEvent, StateChange},
+        share::{Failures, ShareAction, ShareEvent, StateChange},
     },
     share_state::{Fence, Request, ShareKey},
 };
 use norn_env::clock::{self, Duration};
-use norn_protocol::ErrorCode;
+use norn_protocol::{ErrorCode, PartitionId};
 use tracing::warn;
 
 use super::context::GroupContext;
@@ -48,17 +48,17 @@ pub(super) fn effect(action: ShareAction, context: &Arc<GroupContext>, seat: &Se
 async fn change_states(
     states: &ShareStates,
     group: &Arc<str>,
-    changes: Vec<(PartitionKey, StateChange)>,
+    changes: Vec<(PartitionId, StateChange)>,
     fence: Fence,
     timeout: Duration,
 ) -> Failures {
-    let request = |&((topic_id, partition), change): &(PartitionKey, StateChange)| {
+    let request = |&(id, change): &(PartitionId, StateChange)| {
         let request = match change {
             StateChange::Ensure(start_offset) => Request::Ensure { fence, start_offset },
             StateChange::Reset(start_offset) => Request::Initialize { fence, start_offset },
             StateChange::Delete => Request::Delete { fence },
         };
-        (ShareKey { group: group.clone(), topic_id, partition }, request)
+        (ShareKey::new(group.clone(), id), request)
     };
     let requests = changes.iter().map(request).collect();
     let outcomes = states.ask_all(requests, clock::now() + timeout).await;

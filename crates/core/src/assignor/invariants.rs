@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::{PartitionId, PartitionIndex, TopicId};
 
 use super::{Assignment, Assignor, Member};
 
@@ -26,7 +26,7 @@ pub(super) fn assert_assigned(
         let shares: Vec<usize> =
             subscribers.map(|(_, target)| target.get(topic).map_or(0, BTreeSet::len)).collect();
         if !shares.is_empty() {
-            wanted.extend((0..*count as i32).map(|index| (*topic, PartitionIndex(index))));
+            wanted.extend((0..*count as i32).map(|index| PartitionId::new(*topic, PartitionIndex(index))));
             check(
                 shares.iter().sum::<usize>() == *count as usize,
                 "all partitions of a topic must be assigned to its subscribers",
@@ -65,10 +65,10 @@ fn is_even(counts: &[usize]) -> bool {
     counts.iter().max().zip(counts.iter().min()).is_none_or(|(most, fewest)| most - fewest <= 1)
 }
 
-fn sorted<'a>(assignments: impl IntoIterator<Item = &'a Assignment>) -> Vec<(TopicId, PartitionIndex)> {
+fn sorted<'a>(assignments: impl IntoIterator<Item = &'a Assignment>) -> Vec<PartitionId> {
     let mut all = Vec::new();
     for (topic, indexes) in assignments.into_iter().flatten() {
-        all.extend(indexes.iter().map(|index| (*topic, *index)));
+        all.extend(indexes.iter().map(|index| PartitionId::new(*topic, *index)));
     }
     all.sort_unstable();
     all

@@ -1,6 +1,6 @@
 //! The cluster and its brokers: bootstrap, registrations, fencing, shutdowns, data directories (Kafka's `ClusterControlManager`).
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::acls;
@@ -169,7 +169,7 @@ pub(super) fn unfence(
     }
     if present.fenced {
         change_partitions(draft, |image, topic, index, partition| {
-            elect_returned(image, sessions, (topic.id, index), partition, node)
+            elect_returned(image, sessions, PartitionId::new(topic.id, index), partition, node)
         });
         // The broker's registration may have lowered `min.insync.replicas`.
         complete_ready(draft);
@@ -237,7 +237,8 @@ pub(super) fn assign_directories(
 ) -> Result<Response, ControllerError> {
     draft.image().broker_in(node, epoch)?;
     let assign = |(topic, index, directory): &(TopicId, PartitionIndex, Uuid)| {
-        assign_directory(draft, sessions, node, *topic, *index, *directory).map_err(Failure::from)
+        let id = PartitionId::new(*topic, *index);
+        assign_directory(draft, sessions, node, id, *directory).map_err(Failure::from)
     };
     Ok(Response::Items(replicas.iter().map(assign).collect()))
 }
@@ -246,8 +247,7 @@ fn assign_directory(
     draft: &mut Draft<'_>,
     sessions: &Sessions,
     node: NodeId,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     directory: Uuid,
 ) -> Result<(), ControllerError> {
     let image = draft.image();
@@ -255,21 +255,21 @@ fn assign_directory(
         return Err(ControllerError::UnknownDirectory { node, directory });
     }
 
-    let before = partition(image, topic, index)?.directory_on(node);
+    let before = partition(image, id)?.directory_on(node);
     let before = before.ok_or(ControllerError::NotReplica { node })?;
     if before == directory {
         return Ok(());
     }
-    draft.write_splitting(&Record::ReplicaDirectory { topic, index, node, directory });
+    draft.write_splitting(&Record::ReplicaDirectory { topic: id.topic, index: id.index, node, directory });
 
     // The partition may have no leader because the former directory is missing.
     let image = draft.image();
-    let present = partition(image, topic, index)?;
+    let present = partition(image, id)?;
     if !image.is_alive(node) {
         return Ok(());
     }
-    if let Some(next) = elect_returned(image, sessions, (topic, index), present, node) {
-        change(draft, topic, index, next)?;
+    if let Some(next) = elect_returned(image, sessions, id, present, node) {
+        change(draft, id, next)?;
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -76,12 +76,12 @@ pub(super) fn elect_leaders(
     draft: &mut Draft<'_>,
     sessions: &Sessions,
     election: Election,
-    partitions: &[(TopicId, PartitionIndex)],
+    partitions: &[PartitionId],
     drained: Option<&[LeaderEpoch]>,
 ) -> Response {
-    let elect = |(at, (topic, index)): (usize, &(TopicId, PartitionIndex))| {
+    let elect = |(at, id): (usize, &PartitionId)| {
         let drained = drained.map(|epochs| epochs.get(at).copied().unwrap_or(LeaderEpoch::NONE));
-        elect(draft, sessions, election, *topic, *index, drained).map_err(Failure::from)
+        elect(draft, sessions, election, *id, drained).map_err(Failure::from)
     };
     Response::Items(partitions.iter().enumerate().map(elect).collect())
 }
@@ -90,12 +90,11 @@ fn elect(
     draft: &mut Draft<'_>,
     sessions: &Sessions,
     election: Election,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     drained: Option<LeaderEpoch>,
 ) -> Result<(), ControllerError> {
     let image = draft.image();
-    let partition = partition(image, topic, index)?;
+    let partition = partition(image, id)?;
     if !election.is_needed(partition) {
         return Err(ControllerError::ElectionNotNeeded);
     }
@@ -106,14 +105,14 @@ fn elect(
         Election::Preferred => {
             let can_lead = |node| {
                 let is_worse =
-                    partition.leader.is_some_and(|leader| image.is_worse_leader(topic, node, leader));
-                !is_worse && image.is_eligible(partition, node) && !sessions.is_offline(node, (topic, index))
+                    partition.leader.is_some_and(|leader| image.is_worse_leader(id.topic, node, leader));
+                !is_worse && image.is_eligible(partition, node) && !sessions.is_offline(node, id)
             };
             let next = preferred(partition, can_lead).ok_or(ControllerError::PreferredLeaderNotAvailable)?;
-            change(draft, topic, index, next).map(drop)
+            change(draft, id, next).map(drop)
         }
         Election::Unclean => {
-            let records = unclean_records(image, sessions, topic, index, partition);
+            let records = unclean_records(image, sessions, id, partition);
             draft.write(&records.ok_or(ControllerError::EligibleLeadersNotAvailable)?)
         }
     }
@@ -149,11 +148,11 @@ fn unclean(
 fn unclean_records(
     image: &Image,
     sessions: &Sessions,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     partition: &Partition,
 ) -> Option<Vec<Record>> {
-    let is_online = |node| !sessions.is_offline(node, (topic, index));
+    let PartitionId { topic, index } = id;
+    let is_online = |node| !sessions.is_offline(node, id);
     let can_lead = |node| image.is_eligible(partition, node) && is_online(node);
     let mut records = vec![];
     let next = match unclean(image, topic, partition, can_lead) {
@@ -165,7 +164,7 @@ fn unclean_records(
             partition.moved_to(node, Uuid::nil())?.elect_uncleanly(node)
         }
     };
-    records.push(record_of_change(topic, index, partition, next, min_insync_replicas(image, topic)));
+    records.push(record_of_change(id, partition, next, min_insync_replicas(image, topic)));
     Some(records)
 }
 
@@ -202,7 +201,8 @@ impl Leadership {
                 continue;
             }
             for (index, partition) in leaderless {
-                changes.extend(unclean_records(&image, &self.sessions, topic.id, index, partition));
+                let id = PartitionId::new(topic.id, index);
+                changes.extend(unclean_records(&image, &self.sessions, id, partition));
             }
         }
         self.write(

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
 
 use super::reach;
-use super::replication::{self, min_insync_replicas, record_of_change};
+use super::replication::{min_insync_replicas, record_of_change};
 use super::sessions::{OfflineLog, Sessions};
 use crate::metadata::{Broker, Image, Partition, Record};
 
@@ -83,9 +83,8 @@ impl Evidence {
 
     /// Whether `member` cannot have led the partition since `node` left its ISR.
     fn was_in_sync_with(&self, member: NodeId, id: PartitionId, node: NodeId) -> bool {
-        let (topic, index) = id;
-        let inherited = replication::partition(&self.inherited, topic, index);
-        self.unheard.contains(&member) && inherited.is_ok_and(|inherited| inherited.isr.contains(&node))
+        let inherited = self.inherited.partition(id);
+        self.unheard.contains(&member) && inherited.is_some_and(|inherited| inherited.isr.contains(&node))
     }
 }
 
@@ -98,8 +97,7 @@ pub(super) fn awaits_member(
     node: NodeId,
 ) -> bool {
     let evidence = &sessions.evidence;
-    let (topic, _) = id;
-    if image.topic(topic).is_some_and(|topic| topic.is_internal()) {
+    if image.topic(id.topic).is_some_and(|topic| topic.is_internal()) {
         return false;
     }
 
@@ -158,7 +156,7 @@ pub(super) fn overdue_elections(image: &Image, sessions: &Sessions) -> Vec<Recor
                 continue;
             }
 
-            let id = (topic.id, index);
+            let id = PartitionId::new(topic.id, index);
             let can_lead = |node| {
                 image.is_eligible(partition, node)
                     && !sessions.is_offline(node, id)
@@ -167,7 +165,7 @@ pub(super) fn overdue_elections(image: &Image, sessions: &Sessions) -> Vec<Recor
             let next = reach::elect(image, topic.id, partition, can_lead);
             if next.leader.is_some() {
                 let min_isr = min_insync_replicas(image, topic.id);
-                records.push(record_of_change(topic.id, index, partition, next, min_isr));
+                records.push(record_of_change(id, partition, next, min_isr));
             }
         }
     }

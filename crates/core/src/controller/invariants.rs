@@ -36,13 +36,13 @@ pub(super) fn assert_sound(image: &Image, record: &Record) {
     match record {
         Record::Partition { partition, .. } => assert_partition(partition),
         Record::PartitionChange { topic, index, change } => {
-            let Some(former) = partition_of(image, (*topic, *index)) else { return };
+            let Some(former) = image.partition(PartitionId::new(*topic, *index)) else { return };
             let next = former.changed(change);
             assert_change(former, &next);
             records::check_replicas(image, *topic, former, &next);
         }
         Record::PartitionReplicas { topic, index, partition } => {
-            let Some(former) = partition_of(image, (*topic, *index)) else { return };
+            let Some(former) = image.partition(PartitionId::new(*topic, *index)) else { return };
             assert_change(former, partition);
             records::check_replicas(image, *topic, former, partition);
         }
@@ -59,30 +59,27 @@ impl Elections {
     pub fn note(&mut self, image: &Image, record: &Record) {
         let (id, leader) = match record {
             Record::PartitionChange { topic, index, change } => {
-                let id = (*topic, *index);
-                (id, partition_of(image, id).and_then(|former| former.changed(change).leader))
+                let id = PartitionId::new(*topic, *index);
+                (id, image.partition(id).and_then(|former| former.changed(change).leader))
             }
-            Record::PartitionReplicas { topic, index, partition } => ((*topic, *index), partition.leader),
+            Record::PartitionReplicas { topic, index, partition } => {
+                (PartitionId::new(*topic, *index), partition.leader)
+            }
             _ => return,
         };
-        if partition_of(image, id).is_some_and(|former| former.leader != leader) {
+        if image.partition(id).is_some_and(|former| former.leader != leader) {
             self.0.push(id);
         }
     }
 
     pub fn assert_sound(&self, image: &Image) {
-        for partition in self.0.iter().filter_map(|id| partition_of(image, *id)) {
+        for partition in self.0.iter().filter_map(|id| image.partition(*id)) {
             assert!(
                 partition.leader.is_none_or(|leader| image.serves(partition, leader)),
                 "a new leader must be unfenced and have a working data directory: {partition:?}"
             );
         }
     }
-}
-
-fn partition_of(image: &Image, id: PartitionId) -> Option<&Partition> {
-    let partition: &Partition = image.topic(id.0)?.partition(id.1)?;
-    Some(partition)
 }
 
 fn assert_partition(partition: &Partition) {

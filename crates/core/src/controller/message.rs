@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use norn_protocol::ErrorCode;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
+use norn_protocol::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, PartitionIndex, ProducerId, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -315,7 +315,7 @@ pub enum Request {
     /// ElectLeaders (KIP-460).
     ElectLeaders {
         election: Election,
-        partitions: Vec<(TopicId, PartitionIndex)>,
+        partitions: Vec<PartitionId>,
         /// For each partition, the epoch of the leader that was drained. A later leader is not replaced. Needs feature level 9.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         drained: Option<Vec<LeaderEpoch>>,

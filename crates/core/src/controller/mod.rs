@@ -69,7 +69,7 @@ pub use users::{CredentialError, UserChange, UserRequest, check_user_name};
 use crate::metadata::{ConfigLayers, ConfigMap, ConfigTable, Image, Known, Record, State};
 use draft::Draft;
 use mutations::{Meter, Mutations};
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 use sessions::Sessions;
 
 /// The maximum number of request results that are stored per broker. It exceeds the number of requests that a broker can have in
@@ -451,7 +451,8 @@ fn decide(
             producer_ids::allocate(draft, node, broker_epoch, count)
         }
         Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr } => {
-            replication::alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr)
+            let id = PartitionId::new(topic, partition);
+            replication::alter_partition(draft, id, leader_epoch, partition_epoch, &isr)
         }
         Request::AlterPartitions { changes } => Ok(replication::alter_partitions(draft, changes)),
         Request::ResignLeadership {
@@ -464,21 +465,15 @@ fn decide(
             successors,
         } => {
             draft.image().broker_in(node, broker_epoch)?;
-            replication::resign(
-                draft,
-                sessions,
-                (topic, partition),
-                node,
-                leader_epoch,
-                is_offline,
-                successors,
-            )
+            let id = PartitionId::new(topic, partition);
+            replication::resign(draft, sessions, id, node, leader_epoch, is_offline, successors)
         }
         Request::ReplicaOnline { topic, partition, node, broker_epoch } => {
-            replication::replica_online(draft, sessions, topic, partition, node, broker_epoch)
+            let id = PartitionId::new(topic, partition);
+            replication::replica_online(draft, sessions, id, node, broker_epoch)
         }
         Request::ReplicaLost { topic, partition, node, broker_epoch } => {
-            replication::replica_lost(draft, topic, partition, node, broker_epoch)
+            replication::replica_lost(draft, PartitionId::new(topic, partition), node, broker_epoch)
         }
         Request::ElectLeaders { election, partitions, drained } => {
             Ok(elections::elect_leaders(draft, sessions, election, &partitions, drained.as_deref()))

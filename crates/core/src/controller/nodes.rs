@@ -4,7 +4,7 @@
 //! checked here, and one that is outdated changes nothing.
 
 use norn_protocol::ErrorCode;
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 use super::draft::Draft;
@@ -15,7 +15,7 @@ use super::reach::{self, check_store_remains};
 use super::reassignment::{PartitionMove, cancel_moves, records_of_move};
 use super::replication::partition;
 use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Partition, Record};
-use crate::nodes::{PartitionId, PlannedMove};
+use crate::nodes::PlannedMove;
 
 /// A step of a node removal or of replica balancing. Each request is safe to retry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -180,7 +180,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::TakeBack { partitions } => take_back(draft, |id, _| partitions.contains(&id)),
     }
 
-    changes.moves.retain(|(topic, index), target| draft.image().moving_to(*topic, *index, target).is_some());
+    changes.moves.retain(|id, target| draft.image().moving_to(*id, target).is_some());
     if changes != *image.node_changes() {
         draft.write_last(&Record::NodeChanges(changes));
     }
@@ -255,7 +255,8 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
     let mut placement = Placement::new(draft.image());
     let begin = |PlannedMove { topic, index, from, to }| -> Result<(), Failure> {
         let image = draft.image();
-        let Ok(present) = partition(image, topic, index) else { return Ok(()) };
+        let id = PartitionId::new(topic, index);
+        let Ok(present) = partition(image, id) else { return Ok(()) };
         let evacuates = from.iter().any(|node| image.is_leaving(*node) && !to.contains(node));
         let balances = changes.balance == Balance::Running && present.reassignment.is_none();
         if present.target() == from && (evacuates || balances) {
@@ -263,7 +264,7 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
             let may_change_factor = to.len() > from.len();
             let records = records_of_move(image, &mut placement, &requested, may_change_factor)?;
             draft.write(&records)?;
-            changes.moves.insert((topic, index), to);
+            changes.moves.insert(id, to);
         }
         Ok(())
     };

@@ -58,8 +58,7 @@ pub(super) fn decide(
         }
         ReachRequest::Unflushed { partitions } => {
             for (partition, offsets) in partitions {
-                let (topic, _) = partition;
-                if draft.image().is_only_in_store(topic) {
+                if draft.image().is_only_in_store(partition.topic) {
                     draft.write_splitting(&Record::unflushed(partition, offsets));
                 }
             }
@@ -91,7 +90,7 @@ fn cancel_stranding_moves(draft: &mut Draft<'_>) {
     let mut stranding = vec![];
     for (topic, index, partition) in image.reassignments() {
         if topic.is_tiered() && has_store(partition.original()) && !has_store(partition.target()) {
-            stranding.push((topic.id, index));
+            stranding.push(PartitionId::new(topic.id, index));
         }
     }
     cancel_moves(draft, stranding);
@@ -104,11 +103,10 @@ fn record_of_handover(
     epoch: PartitionEpoch,
     is_successor: impl Fn(NodeId) -> bool,
 ) -> Option<Record> {
-    let (topic, index) = id;
-    let present = partition(image, topic, index).ok().filter(|present| present.partition_epoch == epoch)?;
-    let successor = image.successors_with_store(topic, present).find(|node| is_successor(*node))?;
+    let present = partition(image, id).ok().filter(|present| present.partition_epoch == epoch)?;
+    let successor = image.successors_with_store(id.topic, present).find(|node| is_successor(*node))?;
     let next = present.elect(|node| node == successor);
-    Some(record_of_change(topic, index, present, next, min_insync_replicas(image, topic)))
+    Some(record_of_change(id, present, next, min_insync_replicas(image, id.topic)))
 }
 
 impl Image {

@@ -65,7 +65,7 @@ impl PartitionMove {
         image: &Image,
         may_change_factor: bool,
     ) -> Result<Option<Vec<NodeId>>, ControllerError> {
-        let present = partition(image, self.topic, self.partition)?;
+        let present = partition(image, PartitionId::new(self.topic, self.partition))?;
         let target = match &self.target {
             Some(target) => {
                 check_target(image, target)?;
@@ -127,8 +127,8 @@ pub(super) fn records_of_move(
     may_change_factor: bool,
 ) -> Result<Vec<Record>, Failure> {
     let Some(target) = requested.check(image, may_change_factor)? else { return Ok(vec![]) };
-    let id = (requested.topic, requested.partition);
-    let present = partition(image, id.0, id.1)?;
+    let id = PartitionId::new(requested.topic, requested.partition);
+    let present = partition(image, id)?;
     if requested.target.is_some() {
         reach::check_move(image, requested.topic, present, &target)?;
     }
@@ -138,14 +138,13 @@ pub(super) fn records_of_move(
     let place =
         |node: NodeId| placement.place_moved(image, requested.topic, node, target.first() == Some(&node));
     let next = present.moving_to(&target, place);
-    let (topic, index) = id;
-    Ok(vec![record_of_change(topic, index, present, next, min_insync_replicas(image, topic))])
+    Ok(vec![record_of_change(id, present, next, min_insync_replicas(image, id.topic))])
 }
 
 /// Cancels the moves of these partitions.
 pub(super) fn cancel_moves(draft: &mut Draft<'_>, partitions: Vec<PartitionId>) {
     let mut placement = Placement::new(draft.image());
-    for (topic, index) in partitions {
+    for PartitionId { topic, index } in partitions {
         let cancel = PartitionMove { topic, partition: index, target: None };
         let may_change_factor = true;
         // A move that cannot be cancelled is safe to complete.
@@ -181,7 +180,8 @@ pub(super) fn complete_ready(draft: &mut Draft<'_>) {
         let min_isr = min_insync_replicas(&image, topic.id);
         if partition.move_wait(min_isr).is_none() {
             let same = Partition::clone(partition);
-            draft.write_splitting(&record_of_change(topic.id, index, partition, same, min_isr));
+            let id = PartitionId::new(topic.id, index);
+            draft.write_splitting(&record_of_change(id, partition, same, min_isr));
         }
     }
 }

@@ -24,21 +24,20 @@ pub(super) const FLUSH_MODE: &str = "flush.mode";
 /// member must be a live replica whose broker epoch is the one that the leader knows (KIP-903).
 pub(super) fn alter_partition(
     draft: &mut Draft<'_>,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     leader_epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
     isr: &[(NodeId, BrokerEpoch)],
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
-    let partition = partition_in(image, topic, index, leader_epoch)?;
+    let partition = partition_in(image, id, leader_epoch)?;
     if partition.partition_epoch != partition_epoch {
         return Err(ControllerError::StalePartitionEpoch { current: partition.partition_epoch });
     }
 
     let members: BTreeSet<_> = isr.iter().map(|(node, _)| *node).collect();
-    if let Some(next) = handed_over(image, topic, partition, &members) {
-        return change(draft, topic, index, next);
+    if let Some(next) = handed_over(image, id.topic, partition, &members) {
+        return change(draft, id, next);
     }
 
     let led = partition.leader.is_some_and(|leader| members.contains(&leader));
@@ -53,14 +52,15 @@ pub(super) fn alter_partition(
         }
     }
     let next = partition.with_isr(members);
-    change(draft, topic, index, next)
+    change(draft, id, next)
 }
 
 /// Decides on each change as [`alter_partition`] does.
 pub(super) fn alter_partitions(draft: &mut Draft<'_>, changes: Vec<IsrChange>) -> Response {
     let decide = |change: IsrChange| {
         let IsrChange { topic, partition, leader_epoch, partition_epoch, isr } = change;
-        let altered = alter_partition(draft, topic, partition, leader_epoch, partition_epoch, &isr);
+        let id = PartitionId::new(topic, partition);
+        let altered = alter_partition(draft, id, leader_epoch, partition_epoch, &isr);
         // Omit the message, since the result is stored in the metadata and no leader reads it.
         altered.map(drop).map_err(|error| Failure { message: String::new(), ..Failure::from(error) })
     };
@@ -80,9 +80,8 @@ pub(super) fn resign(
     is_offline: bool,
     successors: Option<Vec<NodeId>>,
 ) -> Result<Response, ControllerError> {
-    let (topic, index) = id;
     let image = draft.image();
-    let partition = partition_in(image, topic, index, leader_epoch)?;
+    let partition = partition_in(image, id, leader_epoch)?;
     if partition.leader != Some(node) {
         return Err(ControllerError::StaleLeaderEpoch { current: partition.leader_epoch });
     }
@@ -96,12 +95,12 @@ pub(super) fn resign(
             && !sessions.is_offline(other, id)
             && image.is_eligible(partition, other)
     };
-    let next = reach::elect(image, topic, &partition.without(node), can_follow);
+    let next = reach::elect(image, id.topic, &partition.without(node), can_follow);
     if next.leader.is_none() && !is_offline && !sessions.is_offline(node, id) {
         return Err(ControllerError::NoSuccessor);
     }
 
-    let resigned = change(draft, topic, index, next)?;
+    let resigned = change(draft, id, next)?;
     if is_offline {
         let log = if successors.is_some() { OfflineLog::Unopened } else { OfflineLog::Failed };
         sessions.replica_offline(draft.image(), node, id, log);
@@ -112,63 +111,56 @@ pub(super) fn resign(
 /// Takes a replica whose log has lost records out of ISR and ELR. It stays if no other replica has every committed record.
 pub(super) fn replica_lost(
     draft: &mut Draft<'_>,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     node: NodeId,
     broker_epoch: BrokerEpoch,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
-    let partition = partition(image, topic, index)?;
-    let mut next = without_log(image, topic, partition, node);
+    let partition = partition(image, id)?;
+    let mut next = without_log(image, id.topic, partition, node);
     if next == **partition {
         return Ok(Response::Done);
     }
     if next.leader == Some(node) && !next.isr.contains(&node) {
-        next = reach::elect(image, topic, &next, |other| image.is_eligible(partition, other));
+        next = reach::elect(image, id.topic, &next, |other| image.is_eligible(partition, other));
     }
-    change(draft, topic, index, next)
+    change(draft, id, next)
 }
 
 /// Elects a replica whose log is open again, if its partition has no leader.
 pub(super) fn replica_online(
     draft: &mut Draft<'_>,
     sessions: &mut Sessions,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     node: NodeId,
     broker_epoch: BrokerEpoch,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
     image.broker_in(node, broker_epoch)?;
-    let partition = partition(image, topic, index)?;
-    sessions.replica_online(node, (topic, index));
+    let partition = partition(image, id)?;
+    sessions.replica_online(node, id);
     if !image.is_alive(node) {
         return Ok(Response::Done);
     }
-    match elect_returned(image, sessions, (topic, index), partition, node) {
-        Some(next) => change(draft, topic, index, next),
+    match elect_returned(image, sessions, id, partition, node) {
+        Some(next) => change(draft, id, next),
         None => Ok(Response::Done),
     }
 }
 
-pub(super) fn partition(
-    image: &Image,
-    topic: TopicId,
-    index: PartitionIndex,
-) -> Result<&Arc<Partition>, ControllerError> {
-    let topic = image.topic(topic).ok_or(ControllerError::UnknownTopicId { id: topic })?;
-    topic.partition(index).ok_or(ControllerError::UnknownPartition { partition: index })
+pub(super) fn partition(image: &Image, id: PartitionId) -> Result<&Arc<Partition>, ControllerError> {
+    let topic = image.topic(id.topic).ok_or(ControllerError::UnknownTopicId { id: id.topic })?;
+    topic.partition(id.index).ok_or(ControllerError::UnknownPartition { partition: id.index })
 }
 
 /// The partition, if its current leader epoch is the one that the request's sender knows.
 fn partition_in(
     image: &Image,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     leader_epoch: LeaderEpoch,
 ) -> Result<&Arc<Partition>, ControllerError> {
-    let partition = partition(image, topic, index)?;
+    let partition = partition(image, id)?;
     if partition.leader_epoch == leader_epoch {
         Ok(partition)
     } else {
@@ -179,26 +171,25 @@ fn partition_in(
 /// Writes the next state of a partition.
 pub(super) fn change(
     draft: &mut Draft<'_>,
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     next: Partition,
 ) -> Result<Response, ControllerError> {
     let image = draft.image();
-    let present = partition(image, topic, index)?;
-    let record = record_of_change(topic, index, present, next, min_insync_replicas(image, topic));
+    let present = partition(image, id)?;
+    let record = record_of_change(id, present, next, min_insync_replicas(image, id.topic));
     draft.write(&[record])?;
-    let Partition { leader_epoch, partition_epoch, .. } = **partition(draft.image(), topic, index)?;
+    let Partition { leader_epoch, partition_epoch, .. } = **partition(draft.image(), id)?;
     Ok(Response::PartitionChanged { leader_epoch, partition_epoch })
 }
 
 /// The record that changes a partition to `next`, and completes its move if `next` is ready for that.
 pub(super) fn record_of_change(
-    topic: TopicId,
-    index: PartitionIndex,
+    id: PartitionId,
     present: &Partition,
     next: Partition,
     min_insync_replicas: usize,
 ) -> Record {
+    let PartitionId { topic, index } = id;
     let next = next.complete_move(min_insync_replicas).limit_eligible(min_insync_replicas);
     if next.replicas == present.replicas && next.reassignment == present.reassignment {
         Record::PartitionChange { topic, index, change: present.change_to(next) }
@@ -217,7 +208,8 @@ pub(super) fn change_partitions(
         let min_isr = LazyCell::new(|| min_insync_replicas(&image, topic.id));
         for (index, partition) in topic.partitions() {
             if let Some(next) = next(&image, topic, index, partition) {
-                draft.write_splitting(&record_of_change(topic.id, index, partition, next, *min_isr));
+                let id = PartitionId::new(topic.id, index);
+                draft.write_splitting(&record_of_change(id, partition, next, *min_isr));
             }
         }
     }

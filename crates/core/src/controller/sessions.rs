@@ -31,7 +31,7 @@ pub(super) mod invariants;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 
 use super::cluster;
 use super::eligible::{Evidence, overdue_elections};
@@ -171,19 +171,19 @@ impl Sessions {
         let Some(session) = self.sessions.get_mut(&node) else { return };
         session.offline.insert(replica, log);
         if session.offline.len() > image.replicas_on(node).all {
-            session.offline.retain(|(topic, _), _| image.topic(*topic).is_some());
+            session.offline.retain(|id, _| image.topic(id.topic).is_some());
         }
     }
 
     /// Records that a replica's log is open again.
-    pub fn replica_online(&mut self, node: NodeId, replica: (TopicId, PartitionIndex)) {
+    pub fn replica_online(&mut self, node: NodeId, replica: PartitionId) {
         if let Some(session) = self.sessions.get_mut(&node) {
             session.offline.remove(&replica);
         }
     }
 
     /// Whether the replica has resigned since its log is offline, as far as this controller knows.
-    pub fn is_offline(&self, node: NodeId, replica: (TopicId, PartitionIndex)) -> bool {
+    pub fn is_offline(&self, node: NodeId, replica: PartitionId) -> bool {
         self.offline_log(node, replica).is_some()
     }
 

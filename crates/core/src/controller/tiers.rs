@@ -1,7 +1,7 @@
 //! Tiered storage in the controller: the commits of leaders, the store's identity, and topics that begin or cease to be tiered.
 
 use norn_protocol::ErrorCode;
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -187,13 +187,8 @@ fn commit(draft: &mut Draft<'_>, requested: &TierCommit) -> Result<(), ErrorCode
             let later =
                 Partition { leader_epoch: known.max(partition.leader_epoch), ..Partition::clone(partition) };
             let min_isr = min_insync_replicas(image, topic.id);
-            records.push(record_of_change(
-                topic.id,
-                index,
-                partition,
-                later.elect_uncleanly(leader),
-                min_isr,
-            ));
+            let id = PartitionId::new(topic.id, index);
+            records.push(record_of_change(id, partition, later.elect_uncleanly(leader), min_isr));
         }
     }
     draft.write_splitting_before(&records);

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
 use super::image::Image;
 use super::record::{ConfigResource, Record};
@@ -80,7 +80,7 @@ impl Image {
             Record::RemoveTopic { id } => self.topics.remove(*id),
 
             Record::Tier { topic, index, tier } if self.is_only_in_store(*topic) => {
-                Ok(self.tiers.set_unflushed((*topic, *index), tier.start..tier.end))
+                Ok(self.tiers.set_unflushed(PartitionId::new(*topic, *index), tier.start..tier.end))
             }
             Record::Tier { topic, index, tier } => self.topics.set_tier(*topic, *index, *tier),
             Record::TierStore(store) => Ok(self.tiers.set_store(*store)),

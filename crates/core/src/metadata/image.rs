@@ -9,7 +9,7 @@
 use std::sync::Arc;
 
 use norn_protocol::topic::TopicName;
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, ProducerId, TopicId};
 use uuid::Uuid;
 
 use super::broker::Broker;
@@ -127,21 +127,13 @@ impl Image {
 
     /// Returns the ongoing reassignments that a node removal or balancing has started, and whose target has not been changed
     /// since.
-    pub(crate) fn planned_moves(&self) -> impl Iterator<Item = ((TopicId, PartitionIndex), &Partition)> {
-        self.node_changes.moves.iter().filter_map(|(&(topic, index), target)| {
-            let partition = self.moving_to(topic, index, target)?;
-            Some(((topic, index), partition))
-        })
+    pub(crate) fn planned_moves(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
+        self.node_changes.moves.iter().filter_map(|(id, target)| Some((*id, self.moving_to(*id, target)?)))
     }
 
     /// Returns the partition, if it is being reassigned to this target.
-    pub(crate) fn moving_to(
-        &self,
-        topic: TopicId,
-        index: PartitionIndex,
-        target: &[NodeId],
-    ) -> Option<&Partition> {
-        let partition: &Partition = self.topic(topic)?.partition(index)?;
+    pub(crate) fn moving_to(&self, id: PartitionId, target: &[NodeId]) -> Option<&Partition> {
+        let partition: &Partition = self.partition(id)?;
         let reassignment = partition.reassignment.as_ref()?;
         (reassignment.target == target).then_some(partition)
     }
@@ -178,9 +170,9 @@ impl Image {
 
     /// Returns the partitions that are being reassigned, by topic id and index.
     pub fn reassignments(&self) -> impl Iterator<Item = (&Arc<Topic>, PartitionIndex, &Arc<Partition>)> {
-        self.topics.summary().moving().filter_map(|(id, index)| {
-            let topic = self.topic(*id)?;
-            Some((topic, *index, topic.partition(*index)?))
+        self.topics.summary().moving().filter_map(|id| {
+            let topic = self.topic(id.topic)?;
+            Some((topic, id.index, topic.partition(id.index)?))
         })
     }
 
@@ -244,6 +236,10 @@ impl Image {
 
     pub fn topic_by_name(&self, name: &str) -> Option<&Arc<Topic>> {
         self.topics.by_name(name)
+    }
+
+    pub fn partition(&self, id: PartitionId) -> Option<&Arc<Partition>> {
+        self.topic(id.topic)?.partition(id.index)
     }
 
     /// Another topic whose metrics would have the same name.

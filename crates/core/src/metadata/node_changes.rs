@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 
 /// The stage of a node's removal.
@@ -38,7 +38,7 @@ pub struct NodeChanges {
     /// The number of requested balancing runs. It prevents a late completion of one run from ending the next.
     pub balances: u64,
     /// The targets of the moves that were last begun for these changes. All other reassignments are the operator's own.
-    pub moves: BTreeMap<(TopicId, PartitionIndex), Vec<NodeId>>,
+    pub moves: BTreeMap<PartitionId, Vec<NodeId>>,
 }
 
 impl NodeChanges {

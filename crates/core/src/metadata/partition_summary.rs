@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::partition::Partition;
@@ -58,7 +58,7 @@ pub(super) struct PartitionSummary {
     in_directories: OrdMap<Uuid, ReplicaCount>,
     totals: PartitionTotals,
     /// The partitions that are being reassigned.
-    moving: OrdSet<(TopicId, PartitionIndex)>,
+    moving: OrdSet<PartitionId>,
 }
 
 impl PartitionSummary {
@@ -74,7 +74,7 @@ impl PartitionSummary {
         self.totals
     }
 
-    pub fn moving(&self) -> impl Iterator<Item = &(TopicId, PartitionIndex)> {
+    pub fn moving(&self) -> impl Iterator<Item = &PartitionId> {
         self.moving.iter()
     }
 
@@ -102,10 +102,10 @@ impl PartitionSummary {
             self.count_partition(partition, by);
             match partition.reassignment {
                 Some(_) if by > 0 => {
-                    self.moving.insert((topic, index));
+                    self.moving.insert(PartitionId::new(topic, index));
                 }
                 Some(_) => {
-                    self.moving.remove(&(topic, index));
+                    self.moving.remove(&PartitionId::new(topic, index));
                 }
                 None => {}
             }

@@ -137,7 +137,7 @@ impl TiersImage {
         let before = self.bytes();
         if is_purged {
             self.deleted.remove(&topic);
-            let partitions: Vec<_> = self.unflushed.keys().copied().filter(|(id, _)| *id == topic).collect();
+            let partitions: Vec<_> = self.unflushed.keys().copied().filter(|id| id.topic == topic).collect();
             for partition in partitions {
                 self.unflushed.remove(&partition);
             }
@@ -175,7 +175,7 @@ impl TiersImage {
 impl Record {
     /// The record of [`Image::unflushed`]. It needs feature level 8, and a topic among [`Image::deleted_tiers`].
     pub(crate) fn unflushed(partition: PartitionId, offsets: Range<Offset>) -> Record {
-        let (topic, index) = partition;
+        let PartitionId { topic, index } = partition;
         Record::Tier {
             topic,
             index,

@@ -122,7 +122,7 @@ fn check_balanced(loads: &Loads<'_>, partition: &Placed) {
 pub(super) fn check_begun(image: &Image, moves: &[PlannedMove]) {
     let mut needed: Vec<NodeId> = vec![];
     for planned in moves {
-        let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
+        let partition = image.partition(planned.id());
         let target = partition.map(|partition| partition.target());
         assert_eq!(
             target,
@@ -140,9 +140,9 @@ pub(super) fn check_begun(image: &Image, moves: &[PlannedMove]) {
     }
 
     let mut busy = needed.clone();
-    for ((topic, _), partition) in image.planned_moves() {
-        if matches!(image.move_wait(partition, image.min_insync_replicas_of(topic)), Some(MoveWait::Copy(_)))
-        {
+    for (id, partition) in image.planned_moves() {
+        let wait = image.move_wait(partition, image.min_insync_replicas_of(id.topic));
+        if matches!(wait, Some(MoveWait::Copy(_))) {
             busy.extend(partition.adding().chain(partition.leader));
         }
     }

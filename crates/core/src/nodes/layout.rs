@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::InternalFactors;
 use super::usage::{Space, Usage};
@@ -79,7 +79,7 @@ impl Layout {
         for (topic, index, partition) in image.reassignments() {
             for node in partition.adding() {
                 if let Some(space) = hosts.get_mut(&node).and_then(|host| host.space.as_mut()) {
-                    let lacking = usage.lacking((topic.id, index), partition, node);
+                    let lacking = usage.lacking(PartitionId::new(topic.id, index), partition, node);
                     space.free = space.free.saturating_sub(lacking.unwrap_or(0));
                 }
             }
@@ -96,7 +96,7 @@ impl Layout {
                     Some(_) if has_min_isr && partition.reassignment.is_none() => Mobility::Free,
                     Some(_) => Mobility::Pinned,
                 };
-                let bytes = usage.size((topic.id, index), partition).unwrap_or(0);
+                let bytes = usage.size(PartitionId::new(topic.id, index), partition).unwrap_or(0);
                 let replicas = partition.target().to_vec();
                 partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility, is_tiered });
             }

@@ -22,7 +22,6 @@ mod usage;
 use std::collections::BTreeSet;
 
 use norn_protocol::types::NodeId;
-pub use norn_protocol::types::PartitionId;
 
 pub use api::{Command, MoveStatus, NodeState, NodeStatus, NodesResponse};
 pub use departure::{DefaultFactor, Step, check_removal, next_steps, unmet_defaults};

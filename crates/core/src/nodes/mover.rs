@@ -6,9 +6,8 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
-use super::PartitionId;
 use super::planner::{Plan, PlannedMove};
 use crate::controller::NodeRequest;
 use crate::metadata::{Balance, Broker, Image, MoveWait, StoreReach};
@@ -141,8 +140,8 @@ impl Mover {
 
     /// The moves that have been blocked for too long. A move off a leaving broker counts only while another target could help.
     fn overdue(&mut self, image: &Image, now: Instant) -> Vec<PartitionId> {
-        let blocked = image.planned_moves().filter(|((topic, _), partition)| {
-            match image.move_wait(partition, image.min_insync_replicas_of(*topic)) {
+        let blocked = image.planned_moves().filter(|(id, partition)| {
+            match image.move_wait(partition, image.min_insync_replicas_of(id.topic)) {
                 Some(MoveWait::Broker(_)) => true,
                 Some(MoveWait::Leader | MoveWait::InSync { .. }) => !image.evacuates(partition),
                 Some(MoveWait::Copy(_) | MoveWait::Handover) | None => false,
@@ -157,8 +156,8 @@ impl Mover {
 /// Returns the number of planned moves for which each broker sends or copies records. Blocked moves do not count.
 fn copying(image: &Image) -> BTreeMap<NodeId, usize> {
     let mut counts = BTreeMap::new();
-    for ((topic, _), partition) in image.planned_moves() {
-        let wait = image.move_wait(partition, image.min_insync_replicas_of(topic));
+    for (id, partition) in image.planned_moves() {
+        let wait = image.move_wait(partition, image.min_insync_replicas_of(id.topic));
         if matches!(wait, Some(MoveWait::Copy(_) | MoveWait::Handover)) {
             for node in partition.adding().chain(partition.leader) {
                 *counts.entry(node).or_default() += 1;
@@ -175,8 +174,7 @@ fn take_ready(queue: &mut VecDeque<PlannedMove>, image: &Image) -> Vec<PlannedMo
     let mut waiting = vec![];
     let considered = queue.len().min(MOVES_MAX.saturating_sub(image.planned_moves().count()));
     for planned in queue.drain(..considered) {
-        let partition = image.topic(planned.topic).and_then(|topic| topic.partition(planned.index));
-        let Some(partition) = partition else { continue };
+        let Some(partition) = image.partition(planned.id()) else { continue };
         let Some(leader) = partition.leader else { continue };
         if partition.target() != planned.from {
             continue;

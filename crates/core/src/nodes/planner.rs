@@ -9,7 +9,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
 use super::layout::{Layout, Mobility, Placed, Role};
@@ -27,6 +27,10 @@ pub struct PlannedMove {
 }
 
 impl PlannedMove {
+    pub(crate) fn id(&self) -> PartitionId {
+        PartitionId::new(self.topic, self.index)
+    }
+
     /// The brokers that have to copy the partition.
     pub fn added(&self) -> impl Iterator<Item = NodeId> {
         self.to.iter().copied().filter(|node| !self.from.contains(node))

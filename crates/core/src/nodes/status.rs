@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
 use super::api::{MoveStatus, NodeState, NodeStatus, NodesResponse};
 use super::departure::check_remaining_voters;
@@ -24,12 +24,15 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     let removed = departures.filter(|node| nodes.iter().all(|known| known.id != *node)).collect();
     let alone = usage.0.iter().filter(|(_, report)| report.bootstraps_alone && roster.members.len() > 1);
     let warnings = alone.map(|(node, _)| super::bootstraps_alone(image, *node).to_string());
-    let moves = image.reassignments().map(|(topic, index, partition)| MoveStatus {
-        topic: topic.name.to_string(),
-        partition: index,
-        from: partition.original().to_vec(),
-        to: partition.target().to_vec(),
-        bytes_left: partition.adding().map(|node| usage.lacking((topic.id, index), partition, node)).sum(),
+    let moves = image.reassignments().map(|(topic, index, partition)| {
+        let id = PartitionId::new(topic.id, index);
+        MoveStatus {
+            topic: topic.name.to_string(),
+            partition: index,
+            from: partition.original().to_vec(),
+            to: partition.target().to_vec(),
+            bytes_left: partition.adding().map(|node| usage.lacking(id, partition, node)).sum(),
+        }
     });
     NodesResponse {
         warnings: warnings.collect(),
@@ -54,9 +57,8 @@ pub fn describe_plan_for(
 ) -> NodesResponse {
     let status = |planned: PlannedMove| {
         let topic = image.topic(planned.topic)?;
-        let id = (planned.topic, planned.index);
         let partition = topic.partition(planned.index)?;
-        let bytes_left = planned.added().map(|node| usage.lacking(id, partition, node)).sum();
+        let bytes_left = planned.added().map(|node| usage.lacking(planned.id(), partition, node)).sum();
         let PlannedMove { index, from, to, .. } = planned;
         Some(MoveStatus { topic: topic.name.to_string(), partition: index, from, to, bytes_left })
     };

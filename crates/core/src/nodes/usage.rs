@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
-use super::PartitionId;
 use crate::metadata::Partition;
 
 /// The disks of one broker together, in bytes.

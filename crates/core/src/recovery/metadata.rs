@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::topic::TopicName;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, ProducerId, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, PartitionIndex, ProducerId};
 
 use super::report::{LogEnd, MetadataCopy, Report};
 use crate::controller::superseding_records;
@@ -57,11 +57,12 @@ pub(super) fn recovered(
 ) -> Result<(State, Vec<PartitionPlan>), ApplyError> {
     let image = copy.state.image();
     let recoveries = i64::from(recoveries);
-    let mut ends: BTreeMap<(TopicId, PartitionIndex), Vec<(NodeId, LogEnd)>> = BTreeMap::new();
+    let mut ends: BTreeMap<PartitionId, Vec<(NodeId, LogEnd)>> = BTreeMap::new();
     for report in survivors.values() {
         for log in &report.logs {
             if let Some(end) = log.end {
-                ends.entry((log.topic_id, log.partition)).or_default().push((report.node, end));
+                let id = PartitionId::new(log.topic_id, log.partition);
+                ends.entry(id).or_default().push((report.node, end));
             }
         }
     }
@@ -75,7 +76,7 @@ pub(super) fn recovered(
     records.extend(superseding_records(image));
     for topic in image.topics_by_name() {
         for (index, partition) in topic.partitions() {
-            let mut ends = ends.remove(&(topic.id, index)).unwrap_or_default();
+            let mut ends = ends.remove(&PartitionId::new(topic.id, index)).unwrap_or_default();
             ends.retain(|(node, _)| partition.replicas.contains(node));
             let (end, in_sync) = best(&ends);
             debug_assert_eq!(in_sync.is_empty(), ends.is_empty(), "a partition with a log gets a leader");

@@ -4,7 +4,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
-use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 
 /// The maximum number of batches of one snapshot. Each record in flight may have its own, with archived ranges in between. The
 /// encoded snapshot is then still within the 1 MiB that its topic allows.
@@ -19,6 +19,10 @@ pub struct ShareKey {
 }
 
 impl ShareKey {
+    pub fn new(group: Arc<str>, id: PartitionId) -> ShareKey {
+        ShareKey { group, topic_id: id.topic, partition: id.index }
+    }
+
     /// Kafka's `SharePartitionKey.asCoordinatorKey`, whose hash selects the partition of `__share_group_state`.
     pub fn coordinator_key(&self) -> String {
         format!("{}:{}:{}", self.group, self.topic_id, self.partition.0)

@@ -117,8 +117,8 @@ impl Mirrors {
         // A new leader's stale high watermark would cap the offsets of groups, so this waits briefly. After the wait, a stale
         // value is still better than no report.
         let until = clock::now() + REPORT_TIMEOUT / 4;
-        for (topic, index) in partitions {
-            let Ok(partition) = self.partitions.table().resolve(None, *topic, index.0) else { continue };
+        for id in partitions {
+            let Ok(partition) = self.partitions.table().get(*id) else { continue };
             if partition.await_high_watermark(Offset::NONE, until).await.is_err() && clock::now() >= until {
                 break;
             }
@@ -126,8 +126,8 @@ impl Mirrors {
 
         let led = self.partitions.table().readable_offsets(partitions);
         let now = clock::now();
-        let reports = led.into_iter().map(|((topic, index), readable)| {
-            let progress = self.copying.progress(topic, index).unwrap_or_default();
+        let reports = led.into_iter().map(|(id, readable)| {
+            let progress = self.copying.progress(id).unwrap_or_default();
             let copied = Copied {
                 end: readable.end,
                 source_end: progress.source_end,
@@ -136,7 +136,7 @@ impl Mirrors {
                 skipped: progress.skipped,
                 error: progress.error.map(|error| error.to_string()),
             };
-            ((topic, index), copied)
+            (id, copied)
         });
         reports.collect()
     }
@@ -151,16 +151,14 @@ impl Mirrors {
             for (index, leader) in
                 topic.partitions().filter_map(|(index, partition)| Some((index, partition.leader?)))
             {
-                led.entry(leader).or_default().push((topic.id, index));
+                led.entry(leader).or_default().push(PartitionId::new(topic.id, index));
             }
         }
 
         let deadline = clock::now() + REPORT_TIMEOUT;
         let ask = |(leader, led)| self.ask::<Vec<(PartitionId, Copied)>>(leader, Call::Copied(led), deadline);
-        for ((topic, index), copied) in
-            join_all(led.into_iter().map(ask)).await.into_iter().flatten().flatten()
-        {
-            if let Some(entry) = copies.get_mut(&topic).and_then(|all| all.get_mut(index.0 as usize)) {
+        for (id, copied) in join_all(led.into_iter().map(ask)).await.into_iter().flatten().flatten() {
+            if let Some(entry) = copies.get_mut(&id.topic).and_then(|all| all.get_mut(id.index.0 as usize)) {
                 *entry = Some(copied);
             }
         }

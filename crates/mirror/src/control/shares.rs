@@ -16,7 +16,7 @@ use norn_core::{
     share_state::{Request, ShareKey, Snapshot, StateError},
 };
 use norn_env::clock::{self, Instant};
-use norn_protocol::{ErrorCode, types::PartitionIndex};
+use norn_protocol::{ErrorCode, PartitionId, PartitionIndex};
 
 use super::{
     Mirrors,
@@ -169,7 +169,8 @@ async fn is_unlisted(
     let coordinator = coordinators.for_key(&offsets.group)?;
     let lacks_one = move |state: &Coordinator| {
         let listed = state.share_partitions(&offsets.group);
-        offsets.partitions.iter().any(|(partition, ..)| !listed.contains(offsets.topic_id, *partition))
+        let is_listed = |index| listed.contains(PartitionId::new(offsets.topic_id, index));
+        offsets.partitions.iter().any(|(index, ..)| !is_listed(*index))
     };
     let response = coordinator.query(deadline, lacks_one).await?;
     await_response(response, deadline).await?
@@ -193,7 +194,7 @@ pub(super) async fn add_here(
 async fn add(coordinators: &Coordinators, offsets: &GroupOffsets, deadline: Instant) -> Stored {
     let coordinator = coordinators.for_key(&offsets.group)?;
     let keys: Vec<_> =
-        offsets.partitions.iter().map(|(partition, ..)| (offsets.topic_id, *partition)).collect();
+        offsets.partitions.iter().map(|(index, ..)| PartitionId::new(offsets.topic_id, *index)).collect();
     let group: Arc<str> = offsets.group.as_str().into();
     let event = move |slot| Event::Share(ShareEvent::add_partitions(slot, group, &keys));
     let response = coordinator.submit(deadline, event).await?;

@@ -200,7 +200,7 @@ impl Copier {
         for (topic, origin) in topics.into_iter().filter(|(_, origin)| origin.is_copying()) {
             for (index, assignment) in topic.partitions() {
                 leaders.extend(assignment.leader);
-                let id = (topic.id, index);
+                let id = PartitionId::new(topic.id, index);
                 let epoch = assignment.leader_epoch;
                 let is_led = assignment.leader == Some(self.node.controller.node());
                 let open = is_led.then(|| table.get(id).ok()).flatten();

@@ -18,7 +18,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::stall::{Awaited, Kind, Work};
 use norn_protocol::{
     ErrorCode,
-    types::{Offset, PartitionIndex},
+    types::{Offset, PartitionId, PartitionIndex},
 };
 use tracing::{debug, warn};
 
@@ -203,7 +203,7 @@ impl Cursor {
     }
 
     pub fn begin_exchange(&mut self, operation_id: OperationId) -> Option<RequestedPartition> {
-        let id = (self.local.partition.topic_id(), PartitionIndex(self.original.index));
+        let id = PartitionId::new(self.local.partition.topic_id(), PartitionIndex(self.original.index));
         let at = self.at?;
         let leader = self.leader?;
         self.exchange = Some(operation_id);

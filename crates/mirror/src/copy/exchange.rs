@@ -129,7 +129,7 @@ fn fetch_request(requested: &[RequestedPartition], size: FetchSize) -> FetchRequ
             .with_fetch_offset(requested.at.end.0)
             .with_partition_max_bytes(size.partition_bytes as i32)
     };
-    let topics = requested.chunk_by(|one, next| one.id.0 == next.id.0).map(|same| {
+    let topics = requested.chunk_by(|one, next| one.id.topic == next.id.topic).map(|same| {
         FetchTopic::default()
             .with_topic(topic_name(&same[0].original.topic))
             .with_topic_id(same[0].original.topic_id.0)

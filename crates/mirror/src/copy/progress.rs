@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use norn_env::clock::{self, Duration, Instant};
 use norn_node::metrics::MirrorLabel;
-use norn_protocol::types::{Offset, PartitionId, PartitionIndex, TopicId};
+use norn_protocol::types::{Offset, PartitionId};
 use tokio::sync::watch;
 use tracing::{info, warn};
 use uuid::Uuid;
@@ -42,8 +42,8 @@ pub(super) struct Counts {
 pub struct Copying(watch::Sender<BTreeMap<Uuid, BTreeMap<PartitionId, Progress>>>);
 
 impl Copying {
-    pub fn progress(&self, topic: TopicId, index: PartitionIndex) -> Option<Progress> {
-        self.0.borrow().values().find_map(|partitions| partitions.get(&(topic, index))).cloned()
+    pub fn progress(&self, id: PartitionId) -> Option<Progress> {
+        self.0.borrow().values().find_map(|partitions| partitions.get(&id)).cloned()
     }
 }
 

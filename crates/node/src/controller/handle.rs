@@ -22,7 +22,7 @@ use norn_env::{
 };
 use norn_protocol::{
     ErrorCode,
-    types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId},
+    types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, TopicId},
 };
 use norn_quorum::{Members, Quorum, ReadError, Status};
 use tokio::sync::watch;
@@ -415,14 +415,8 @@ impl Controller {
     /// Resigns the leadership of a partition in this epoch. Repeats the request until the controller has decided.
     ///
     /// Without another eligible replica, this one remains leader unless it is offline.
-    pub async fn resign_leadership(
-        &self,
-        topic: TopicId,
-        partition: i32,
-        leader_epoch: LeaderEpoch,
-        log: LogStatus,
-    ) {
-        self.request_until_decided(self.resignation(topic, partition, leader_epoch, log, None)).await;
+    pub async fn resign_leadership(&self, id: PartitionId, leader_epoch: LeaderEpoch, log: LogStatus) {
+        self.request_until_decided(self.resignation(id, leader_epoch, log, None)).await;
     }
 
     /// Like [`Self::resign_leadership`], but makes one attempt even while the metadata log hangs. That log often shares its
@@ -430,13 +424,12 @@ impl Controller {
     /// callers must not repeat it. Only the `successors` may be elected, if there are any. Returns whether the controller agreed.
     pub async fn resign_at_once(
         &self,
-        topic: TopicId,
-        partition: i32,
+        id: PartitionId,
         leader_epoch: LeaderEpoch,
         log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) -> bool {
-        let request = self.resignation(topic, partition, leader_epoch, log, successors);
+        let request = self.resignation(id, leader_epoch, log, successors);
         if self.quorum().is_stalled {
             let attempt = self.send_numbered(request.clone(), clock::now() + DECISION_TIMEOUT).await;
             if attempt.is_ok() {
@@ -448,18 +441,16 @@ impl Controller {
 
     fn resignation(
         &self,
-        topic: TopicId,
-        partition: i32,
+        id: PartitionId,
         leader_epoch: LeaderEpoch,
         log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) -> Request {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
-        let partition = PartitionIndex(partition);
         Request::ResignLeadership {
-            topic,
-            partition,
+            topic: id.topic,
+            partition: id.index,
             node,
             broker_epoch,
             leader_epoch,
@@ -469,18 +460,18 @@ impl Controller {
     }
 
     /// Reports that a replica is no longer offline, and can lead. Repeats the request until the controller has decided.
-    pub async fn replica_online(&self, topic: TopicId, partition: i32) {
+    pub async fn replica_online(&self, id: PartitionId) {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
-        let partition = PartitionIndex(partition);
+        let PartitionId { topic, index: partition } = id;
         self.request_until_decided(Request::ReplicaOnline { topic, partition, node, broker_epoch }).await;
     }
 
     /// Reports that a replica's log has lost records. Repeats the request until the controller has decided.
-    pub async fn replica_lost(&self, topic: TopicId, partition: i32) {
+    pub async fn replica_lost(&self, id: PartitionId) {
         let node = self.inner.node;
         let broker_epoch = self.inner.broker_epoch;
-        let partition = PartitionIndex(partition);
+        let PartitionId { topic, index: partition } = id;
         self.request_until_decided(Request::ReplicaLost { topic, partition, node, broker_epoch }).await;
     }
 

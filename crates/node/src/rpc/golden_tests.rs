@@ -14,7 +14,7 @@ use norn_core::{
 };
 use norn_protocol::{
     ErrorCode,
-    types::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
+    types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, ProducerEpoch, ProducerId, TopicId},
 };
 use norn_quorum::Change;
 use uuid::Uuid;
@@ -53,7 +53,7 @@ fn topic() -> Vec<u8> {
 }
 
 fn partitions() -> Vec<PartitionValue> {
-    vec![PartitionValue::new((TOPIC, PartitionIndex(1)), 2)]
+    vec![PartitionValue::new(PartitionId::new(TOPIC, PartitionIndex(1)), 2)]
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn add_cluster_calls(samples: &mut Samples) {
 
     let usage = UsageReport {
         space: Some(Space { total: 4, free: 3 }),
-        logs: [((TOPIC, PartitionIndex(1)), 2)].into(),
+        logs: [(PartitionId::new(TOPIC, PartitionIndex(1)), 2)].into(),
         bootstraps_alone: true,
     };
     assert_eq!(UsageResponse::new(usage.clone()).into_report(), usage);

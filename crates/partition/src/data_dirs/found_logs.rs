@@ -7,7 +7,7 @@ use norn_log::{
     LogId,
     dir::{FoundLogs, LogDir},
 };
-use norn_protocol::types::{NodeId, PartitionIndex};
+use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::warn;
 
@@ -120,7 +120,6 @@ async fn pass_on_states(dirs: &mut [LogDir], logs: &BTreeMap<LogId, usize>) {
 
 /// Whether the image names this data directory for the node's replica.
 fn is_assigned(image: &Image, node: NodeId, log: &LogId, dirs: &[LogDir], index: usize) -> bool {
-    let partition =
-        image.topic(log.topic_id).and_then(|topic| topic.partition(PartitionIndex(log.partition)));
+    let partition = image.partition(log.partition_id());
     partition.and_then(|partition| partition.directory_on(node)) == Some(dirs[index].meta().directory_id)
 }

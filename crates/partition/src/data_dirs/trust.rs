@@ -172,7 +172,7 @@ async fn resign_all(logs: &Logs, dir: usize, controller: &Controller) {
     let image = controller.image();
     let mut resignations = vec![];
     for (log, _) in electable(logs, dir, &image, controller.node()) {
-        resignations.push(controller.replica_lost(log.topic_id, log.partition));
+        resignations.push(controller.replica_lost(log.partition_id()));
     }
     stream::iter(resignations).buffer_unordered(RESIGNATIONS_MAX).count().await;
 }

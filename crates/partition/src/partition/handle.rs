@@ -98,7 +98,7 @@ impl Partition {
     }
 
     pub fn id(&self) -> PartitionId {
-        (self.topic_id, PartitionIndex(self.index))
+        PartitionId::new(self.topic_id, PartitionIndex(self.index))
     }
 
     pub fn topic_id(&self) -> TopicId {

@@ -66,12 +66,12 @@ impl PartitionTable {
 
     /// Whether the table contains an open or offline partition of the topic.
     fn has_topic(&self, id: TopicId) -> bool {
-        self.for_topic(id).next().is_some() || self.offline.range(ids_of_topic(id)).next().is_some()
+        self.for_topic(id).next().is_some() || self.offline.range(PartitionId::all_of(id)).next().is_some()
     }
 
     /// The open partitions of a topic, by index.
     fn for_topic(&self, id: TopicId) -> impl Iterator<Item = &Arc<Partition>> {
-        self.by_id.range(ids_of_topic(id)).map(|(_, partition)| partition)
+        self.by_id.range(PartitionId::all_of(id)).map(|(_, partition)| partition)
     }
 
     /// The open partitions of the topic that has this name now, by index.
@@ -85,16 +85,15 @@ impl PartitionTable {
             Some(name) => *self.ids.get(name).ok_or(ErrorCode::UnknownTopicOrPartition)?,
             None => id,
         };
-        self.get((id, PartitionIndex(index)))
+        self.get(PartitionId::new(id, PartitionIndex(index)))
     }
 
     /// Finds an open partition by its id.
     pub fn get(&self, id: PartitionId) -> Result<Arc<Partition>, ErrorCode> {
-        let (topic, _) = id;
         self.by_id.get(&id).cloned().ok_or_else(|| {
             if self.offline.contains(&id) {
                 ErrorCode::KafkaStorageError
-            } else if self.has_topic(topic) {
+            } else if self.has_topic(id.topic) {
                 ErrorCode::UnknownTopicOrPartition
             } else {
                 ErrorCode::UnknownTopicId
@@ -133,7 +132,7 @@ impl PartitionTable {
 
     /// Returns whether the partition has finished starting, successfully or not.
     pub fn is_open_or_offline(&self, id: TopicId, index: i32) -> bool {
-        let id = (id, PartitionIndex(index));
+        let id = PartitionId::new(id, PartitionIndex(index));
         self.by_id.contains_key(&id) || self.offline.contains(&id)
     }
 
@@ -167,11 +166,6 @@ impl PartitionTable {
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Partition>> {
         self.by_id.values()
     }
-}
-
-/// The range of the ids of all partitions of a topic.
-fn ids_of_topic(id: TopicId) -> std::ops::RangeInclusive<PartitionId> {
-    (id, PartitionIndex(i32::MIN))..=(id, PartitionIndex(i32::MAX))
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ impl Backlogs {
     /// Ends the backlogs of deleted partitions and of past leader epochs, such as that of a cancelled move. Nobody acknowledges their
     /// parts, which would keep other partitions waiting.
     pub fn end_outdated(&mut self, image: &Image) {
-        let epoch_of = |(topic, index)| Some(image.topic(topic)?.partition(index)?.leader_epoch);
+        let epoch_of = |id| Some(image.partition(id)?.leader_epoch);
         self.end_before_epochs(image.applied(), epoch_of);
 
         let is_current = |append: &ToReplica| {

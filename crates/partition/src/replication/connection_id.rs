@@ -24,9 +24,8 @@ impl ConnectionId {
 ///
 /// A broker leads every n-th partition of a topic. Fibonacci hashing spreads those evenly, which a plain modulo would not.
 pub(super) fn connection_of(id: PartitionId, count: usize) -> usize {
-    let (topic, partition) = id;
-    let (high, low) = topic.0.as_u64_pair();
-    let hash = (high ^ low).wrapping_add(partition.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let (high, low) = id.topic.0.as_u64_pair();
+    let hash = (high ^ low).wrapping_add(id.index.0 as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (((hash >> 32) * count as u64) >> 32) as usize
 }
 
@@ -42,10 +41,11 @@ mod tests {
     #[test]
     fn all_builds_choose_the_same_connections() {
         assert_eq!(
-            [0, 1, 2, 3, 4].map(|partition| connection_of((TOPIC, PartitionIndex(partition)), 4)),
+            [0, 1, 2, 3, 4]
+                .map(|partition| connection_of(PartitionId::new(TOPIC, PartitionIndex(partition)), 4)),
             [3, 1, 0, 2, 1]
         );
-        assert!(ConnectionId::ONLY.carries((TOPIC, PartitionIndex(7))));
+        assert!(ConnectionId::ONLY.carries(PartitionId::new(TOPIC, PartitionIndex(7))));
     }
 
     #[test]
@@ -53,7 +53,7 @@ mod tests {
         for (brokers, count) in [(2, 2), (3, 3), (4, 2), (4, 8), (16, 16)] {
             let mut loads = vec![0; count];
             for led in 0..100 * count as i32 {
-                loads[connection_of((TOPIC, PartitionIndex(led * brokers)), count)] += 1;
+                loads[connection_of(PartitionId::new(TOPIC, PartitionIndex(led * brokers)), count)] += 1;
             }
             assert!(loads.iter().all(|load| (80..120).contains(load)), "{loads:?}");
         }

@@ -126,7 +126,7 @@ mod tests {
     fn message(partition: i32, attempt: u32) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
         let message = Message { id, body: Body::NotYet };
-        let partition = (TopicId::NONE, PartitionIndex(partition));
+        let partition = PartitionId::new(TopicId::NONE, PartitionIndex(partition));
         Received { partition, message, batches: vec![], is_stall_reported: false, is_offline_reported: false }
     }
 
@@ -141,7 +141,7 @@ mod tests {
         let pass = |open: i32| {
             let passed = &passed;
             move |received: Received| {
-                if received.partition.1 == PartitionIndex(open) {
+                if received.partition.index == PartitionIndex(open) {
                     passed.borrow_mut().push(received.message.id.attempt);
                     None
                 } else {

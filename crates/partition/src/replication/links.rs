@@ -360,7 +360,7 @@ mod tests {
     fn message(partition: i32, body: Body) -> ToReplica {
         let message = Message { id: OpenId { leader_epoch: LeaderEpoch(1), attempt: 1 }, body };
         ToReplica {
-            partition: (TopicId::NONE, PartitionIndex(partition)),
+            partition: PartitionId::new(TopicId::NONE, PartitionIndex(partition)),
             message,
             records: None,
             pace: None,
@@ -374,7 +374,8 @@ mod tests {
             let control = Arc::new(ControlMailbox::default());
             let partitions = 0..3 * QUEUE_LEN as i32;
             for partition in partitions.clone() {
-                Routes::default().watch(&links, PEER, (TopicId::NONE, PartitionIndex(partition)), &control);
+                let id = PartitionId::new(TopicId::NONE, PartitionIndex(partition));
+                Routes::default().watch(&links, PEER, id, &control);
             }
 
             let connections = links.to(PEER).connected(BrokerEpoch(1), 2, 1);
@@ -402,7 +403,7 @@ mod tests {
             let connections = link.connected(BrokerEpoch(1), 1, 1);
             let responses = link.accepted(ConnectionId::ONLY);
             for partition in 0..100 {
-                link.watch((TopicId::NONE, PartitionIndex(partition)), &control);
+                link.watch(PartitionId::new(TopicId::NONE, PartitionIndex(partition)), &control);
             }
 
             let len = QUEUE_LEN + 100 * QUEUE_LEN_PER_PARTITION;
@@ -419,7 +420,7 @@ mod tests {
         run(|| async {
             let links = Links::default();
             let control = Arc::new(ControlMailbox::default());
-            let partition = (TopicId::NONE, PartitionIndex(0));
+            let partition = PartitionId::new(TopicId::NONE, PartitionIndex(0));
             let mut routes = Routes::default();
             routes.watch(&links, PEER, partition, &control);
             let connections = links.to(PEER).connected(BrokerEpoch(1), 1, 2);
@@ -439,7 +440,7 @@ mod tests {
     fn a_connection_replaces_that_with_its_id_or_all_of_another_number() {
         run(|| async {
             let links = Links::default();
-            let partition = (TopicId::NONE, PartitionIndex(1));
+            let partition = PartitionId::new(TopicId::NONE, PartitionIndex(1));
             let link = links.to(PEER);
             let only = link.accepted(ConnectionId::ONLY);
             let first = link.accepted(ConnectionId { index: 0, count: 2 });

@@ -180,10 +180,9 @@ impl Identity {
 
 /// Encodes the frame of a message, without the records that follow in an Append's frame.
 pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
-    let (topic, partition) = id;
     let mut fields = MessageFields {
-        topic: topic.0.as_bytes().to_vec(),
-        partition: partition.0,
+        topic: id.topic.0.as_bytes().to_vec(),
+        partition: id.index.0,
         leader_epoch: message.id.leader_epoch.0,
         attempt: message.id.attempt,
         ..MessageFields::default()
@@ -320,7 +319,7 @@ pub(super) fn decode(mut frame: Bytes) -> io::Result<Received> {
         }
     };
     Ok(Received {
-        partition: (TopicId(topic), PartitionIndex(fields.partition)),
+        partition: PartitionId::new(TopicId(topic), PartitionIndex(fields.partition)),
         message: Message { id, body },
         batches,
         is_stall_reported: false,
@@ -367,7 +366,7 @@ mod tests {
 
     fn read_back(body: Body, records: &[u8]) -> Received {
         let id = OpenId { leader_epoch: LeaderEpoch(3), attempt: 7 };
-        let partition = (TopicId(Uuid::max()), PartitionIndex(5));
+        let partition = PartitionId::new(TopicId(Uuid::max()), PartitionIndex(5));
         let message = Message { id, body };
         let received = decode([&encode(partition, &message)[..], records].concat().into()).unwrap();
         assert_eq!((&received.partition, &received.message), (&partition, &message));

@@ -398,7 +398,7 @@ mod tests {
     use norn_node::{effective_config::EffectiveConfig, metrics::Metrics, security::tls::PeerTransport};
     use norn_protocol::{
         batch::{Batch, BatchOptions, Record, build_batch},
-        types::{BrokerEpoch, LeaderEpoch, PartitionIndex, TopicId},
+        types::{BrokerEpoch, LeaderEpoch, PartitionId, TopicId},
     };
     use tokio::sync::watch;
 
@@ -433,10 +433,7 @@ mod tests {
 
     fn queued(body: Body, records: Option<Records>) -> Queued {
         let message = Message { id: OpenId { leader_epoch: EPOCH, attempt: 1 }, body };
-        (
-            ToReplica { partition: (TopicId::NONE, PartitionIndex(0)), message, records, pace: None },
-            clock::now(),
-        )
+        (ToReplica { partition: PartitionId::default(), message, records, pace: None }, clock::now())
     }
 
     #[test]

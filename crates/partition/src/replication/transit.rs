@@ -35,7 +35,7 @@ const RESOLUTION: Duration = Duration::from_millis(50);
 const WRITES_MAX: usize = 4096;
 
 /// A transport ack is encoded as a response for a partition that cannot exist.
-const NO_PARTITION: PartitionId = (TopicId::NONE, PartitionIndex(-1));
+const NO_PARTITION: PartitionId = PartitionId::new(TopicId::NONE, PartitionIndex(-1));
 
 /// The frame which says how many messages have arrived on this connection. The number wraps.
 pub(super) fn transport_ack(messages: u32) -> Bytes {

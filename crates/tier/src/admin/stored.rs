@@ -14,7 +14,7 @@ use norn_core::{
     },
 };
 use norn_env::{clock, objects::Listed};
-use norn_protocol::types::{Offset, PartitionIndex};
+use norn_protocol::types::{Offset, PartitionId, PartitionIndex};
 
 use super::{
     catalog::{self, CatalogEntry},
@@ -218,7 +218,8 @@ impl StoredPartition {
             gaps.push(Gap { partition, offsets: None, cause: "the footer of an object is corrupt" });
         }
 
-        let Some(unflushed) = image.unflushed((manifest.prefix.topic_id, PartitionIndex(partition))) else {
+        let id = PartitionId::new(manifest.prefix.topic_id, PartitionIndex(partition));
+        let Some(unflushed) = image.unflushed(id) else {
             return gaps;
         };
         let first = unflushed.start.max(manifest.end);

@@ -98,7 +98,7 @@ pub(super) async fn run(led: &LedPartition) {
         manifest_at: clock::now(),
         retry: None,
     };
-    let watched_task = WatchedTask::about("tier copier rounds", || (led.prefix.topic_id, led.index));
+    let watched_task = WatchedTask::about("tier copier rounds", || led.id());
     loop {
         watched_task.due_in(led.context.manifest_interval());
         let flush_began = pin!(led.context.flush_began.notified());

@@ -13,7 +13,7 @@ use norn_core::{
 };
 use norn_env::clock::{self, Duration};
 use norn_partition::partition::readable_offsets;
-use norn_protocol::{ErrorCode, types::TopicId};
+use norn_protocol::{ErrorCode, PartitionId, TopicId};
 
 use crate::TierContext;
 
@@ -110,14 +110,14 @@ pub(super) async fn high_watermarks(context: &TierContext, image: &Image, tiers:
         let (config, _) = context.settings_of(image, topic);
         if config.copies {
             let partitions = topic.partitions().filter(|(_, partition)| partition.leader.is_some());
-            led.extend(partitions.map(|(index, _)| (*id, index)));
+            led.extend(partitions.map(|(index, _)| PartitionId::new(*id, index)));
         } else {
             offsets.clear();
         }
     }
 
     let readable = readable_offsets(&context.controller, &led, clock::now() + STEP_TIMEOUT).await;
-    for ((topic, index), range) in &readable {
+    for (PartitionId { topic, index }, range) in &readable {
         if let Some(end) = ends.get_mut(topic).and_then(|offsets| offsets.get_mut(index.0 as usize)) {
             *end = range.end;
         }

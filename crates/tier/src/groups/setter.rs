@@ -21,7 +21,7 @@ use norn_node::rpc::{
 };
 use norn_protocol::{
     ErrorCode,
-    types::{LeaderEpoch, Offset, PartitionIndex, TopicId},
+    types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId},
 };
 
 use super::TierGroups;
@@ -151,7 +151,7 @@ async fn set_starts(
         if stored.initialized.get(&topic).is_some_and(|partitions| partitions.contains(&partition)) {
             outcomes.push(Some(CopyRequest::COMMITTED_HERE));
         } else {
-            offsets.insert((topic, partition), Some(Offset(restored.offset)));
+            offsets.insert(PartitionId::new(topic, partition), Some(Offset(restored.offset)));
         }
     }
     if offsets.is_empty() {

@@ -1,6 +1,8 @@
 //! Checks that the tasks, which are updated from the changes between images, agree with the whole image. Only debug builds run
 //! these checks.
 
+use norn_protocol::types::PartitionId;
+
 use super::Supervisor;
 
 const CHECKED_TASKS_MAX: usize = 64;
@@ -9,15 +11,14 @@ const CHECKED_TOPICS_MAX: usize = 16;
 pub(super) fn check_tasks(supervisor: &Supervisor) {
     let Supervisor { context, image, topics, leaders, owner, purger, resumer, .. } = supervisor;
     let node = context.controller.node();
-    for (&(id, index), running) in leaders.iter().take(CHECKED_TASKS_MAX) {
-        let partition = image.topic(id).and_then(|topic| topic.partition(index));
-        let leadership = partition.map(|partition| (partition.leader, partition.leader_epoch));
+    for (id, running) in leaders.iter().take(CHECKED_TASKS_MAX) {
+        let leadership = image.partition(*id).map(|partition| (partition.leader, partition.leader_epoch));
         assert_eq!(
             leadership,
             Some((Some(node), running.epoch)),
             "a partition's tiering task must end with its leader epoch"
         );
-        assert!(topics.contains(&id), "a tier's task ends when its topic leaves the store");
+        assert!(topics.contains(&id.topic), "a tier's task ends when its topic leaves the store");
     }
     for id in topics.iter().take(CHECKED_TOPICS_MAX) {
         assert!(
@@ -31,7 +32,7 @@ pub(super) fn check_tasks(supervisor: &Supervisor) {
         for (index, partition) in topic.partitions().take(CHECKED_TASKS_MAX) {
             let has_objects = is_tiered || topic.tier(index).is_some_and(|tier| tier.is_trimmed);
             assert_eq!(
-                leaders.contains_key(&(topic.id, index)),
+                leaders.contains_key(&PartitionId::new(topic.id, index)),
                 has_objects && partition.leader == Some(node),
                 "exactly the led partitions in the store have a task: {}-{index}",
                 topic.name

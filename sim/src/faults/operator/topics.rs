@@ -7,7 +7,7 @@ use norn_clients::check::{DeclaredLoss, Event, TopicPartition};
 use norn_clients::workload::TopicPlan;
 use norn_env::clock;
 use norn_env::sim::world;
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::{PartitionId, PartitionIndex};
 use uuid::Uuid;
 
 use super::{Operator, pause};
@@ -100,7 +100,7 @@ impl Operator {
                 return;
             }
             // Until the deletion succeeds, the leader may lack records that the store lacks too.
-            let scopes = [Scope::Partition((topic.id, index))];
+            let scopes = [Scope::Partition(PartitionId::new(topic.id, index))];
             disruption.get_or_insert_with(|| disruptions.plan("a deletion of records is repeated", &scopes));
             if let Some(leader) = topic.partition(index).and_then(|partition| partition.leader) {
                 let leader = self.injector.brokers[leader.0 as usize - 1].address();

@@ -24,7 +24,7 @@ use norn_env::sim::disk::{DiskStep, DiskView};
 use norn_env::sim::{DiskCtl, world};
 use norn_env::sync::Mutex;
 use norn_log::{FileChange, Located, LogObservation, Observation, PartitionLog, UnusedJournalFiles};
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::{PartitionId, PartitionIndex};
 use norn_quorum::promise::Promise;
 
 use self::logs::LogCheck;
@@ -180,7 +180,7 @@ impl HostCheck {
             }
             Observation::Log(topic, index, LogObservation::Changes(FileChange::Truncated { end, .. })) => {
                 let (root, id) = self.dirs.iter().find_map(|(root, check)| {
-                    let id = check.logs.opened.get(&(*topic, PartitionIndex(*index)))?;
+                    let id = check.logs.opened.get(&PartitionId::new(*topic, PartitionIndex(*index)))?;
                     Some((root.clone(), id.clone()))
                 })?;
                 if is_corrupt(&id.topic, id.partition) {

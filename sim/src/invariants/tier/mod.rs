@@ -119,11 +119,11 @@ impl TierCheck {
                 .to_owned()
         });
         for topic in &delta.deleted {
-            self.partitions.retain(|(id, _), _| *id != topic.id);
+            self.partitions.retain(|id, _| id.topic != topic.id);
         }
         for topic in delta.changed.iter().map(|changed| &changed.topic) {
             for (index, assignment) in topic.partitions() {
-                let partition = self.partitions.entry((topic.id, index)).or_default();
+                let partition = self.partitions.entry(PartitionId::new(topic.id, index)).or_default();
                 partition.was_untiered |= !topic.is_tiered();
                 if topic.mirrored().is_some() {
                     partition.exact_from = Offset(i64::MAX);
@@ -171,7 +171,7 @@ impl TierCheck {
         else {
             return Ok(());
         };
-        let partition = self.partitions.entry((topic.id, PartitionIndex(index))).or_default();
+        let partition = self.partitions.entry(PartitionId::new(topic.id, PartitionIndex(index))).or_default();
         let checked =
             partition.check_store(topic, &prefix(&self.image, topic, PartitionIndex(index)), faults);
         checked.map_err(|finding| in_partition(format_args!("{}-{index}", topic.name), finding))

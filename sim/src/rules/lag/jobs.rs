@@ -192,8 +192,8 @@ fn may_await_lost_response(log: &FaultLog, from: Duration, to: Duration) -> bool
 }
 
 fn may_meet_corruption(work: &Work, log: &FaultLog) -> bool {
-    let Some((id, index)) = work.partition else { return !log.corrupted.is_empty() };
-    log.newest.image().topic(id).is_some_and(|topic| log.has_flipped(&topic.name, index.0))
+    let Some(id) = work.partition else { return !log.corrupted.is_empty() };
+    log.newest.image().topic(id.topic).is_some_and(|topic| log.has_flipped(&topic.name, id.index.0))
 }
 
 /// A pass syncs each segment that it writes.

@@ -33,6 +33,7 @@ use norn_env::clock;
 use norn_env::sim::world;
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
+use norn_protocol::types::PartitionId;
 
 use self::history::{Stall, StallHistory};
 use self::jobs::Policy;
@@ -86,7 +87,7 @@ async fn run(mut scanner: Scanner, tape: Tape, hosts: Arc<Vec<BrokerHost>>, faul
 fn describe(stall: &Stall, bound: Duration, hosts: &[BrokerHost], log: &FaultLog) -> String {
     let Stall { lag, since, until } = stall;
     let mut place = hosts[lag.work.host].name();
-    if let Some((id, index)) = lag.work.partition {
+    if let Some(PartitionId { topic: id, index }) = lag.work.partition {
         let topic = log.newest.image().topic(id).map_or(id.to_string(), |topic| topic.name.to_string());
         place = format!("{place}, partition {topic}-{index}");
     }

@@ -3,6 +3,7 @@
 use norn_core::metadata::MoveWait;
 use norn_core::throttle::{FOLLOWER_RATE, LEADER_RATE, MOVE_RATE};
 use norn_env::sim::world;
+use norn_protocol::types::PartitionId;
 
 use super::history::Lag;
 use super::scan::{ClusterScan, Replica};
@@ -121,7 +122,7 @@ fn is_election_due(scan: &ClusterScan<'_>, leader: &Replica<'_>) -> bool {
 /// Returns how far the mirrored partition lags behind its source.
 fn mirror_lag(scan: &ClusterScan<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Option<Lag> {
     let origin = copy.topic.mirrored().filter(|origin| origin.is_copying())?;
-    let index = copy.id.1;
+    let index = copy.id.index;
     let source = scan.log.source.as_ref()?.lock();
     let image = source.newest.image();
     let original = image.topic(origin.source_id)?;
@@ -139,7 +140,7 @@ fn mirror_lag(scan: &ClusterScan<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Opti
 
     let node = original.partition(index)?.leader?;
     let key = *source.host_keys.get(node.0 as usize - 1)?;
-    let theirs = scan.replicas.get(&(key, (original.id, index)))?;
+    let theirs = scan.replicas.get(&(key, PartitionId::new(original.id, index)))?;
     let ours = copy.progress;
     // A busy source is ahead in most samples, which must not hide a log start offset that stays behind.
     let start = theirs.log.start.min(ours.high_watermark);

@@ -246,7 +246,7 @@ impl Scanner {
     ) {
         let mut replicas = vec![];
         for (index, partition) in topic.partitions() {
-            let id = (topic.id, index);
+            let id = PartitionId::new(topic.id, index);
             replicas.clear();
             for host in partition.replicas.iter().filter_map(|node| scan.host(*node)) {
                 match scan.replicas.get(&(host.key, id)) {
@@ -334,8 +334,7 @@ fn awaits_address(host: &BrokerHost, members: &Members) -> bool {
 }
 
 fn is_assigned(image: &Image, id: PartitionId, host: usize) -> bool {
-    let partition = image.topic(id.0).and_then(|topic| topic.partition(id.1));
-    partition.is_some_and(|partition| partition.replicas.contains(&BrokerHost::node_of(host)))
+    image.partition(id).is_some_and(|partition| partition.replicas.contains(&BrokerHost::node_of(host)))
 }
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ pub fn due_deletion(work: Work, start: Offset, end: Offset) -> Option<Lag> {
 
 fn has_file(replica: &Replica<'_>, base: Offset) -> bool {
     replica.host.data_dirs().iter().any(|dir| {
-        let path = format!("{dir}/{}-{}/{:020}.log", replica.topic.name, replica.id.1, base.0);
+        let path = format!("{dir}/{}-{}/{:020}.log", replica.topic.name, replica.id.index, base.0);
         !DiskCtl::current().read_cached(replica.host.key, &path, 0, 1).is_empty()
     })
 }

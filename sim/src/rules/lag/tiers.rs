@@ -81,7 +81,7 @@ impl Tiers {
         if scan.image.store_reach(leader.host.node()) != StoreReach::Found {
             lags.push(leader.work("store reports").must_leave(0));
         }
-        let Some(tier) = topic.tier(leader.id.1).filter(|tier| !tier.is_outdated) else { return };
+        let Some(tier) = topic.tier(leader.id.index).filter(|tier| !tier.is_outdated) else { return };
         if tier.is_trimmed {
             lags.push(leader.work("trimmed manifests").must_leave(tier.start.0));
         }
@@ -125,7 +125,7 @@ impl Deletions {
         tier: &Tier,
         wait: Duration,
     ) -> bool {
-        let (_, index) = leader.id;
+        let index = leader.id.index;
         // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
         if scan.log.partition_may_have_lost(&leader.topic.name, index.0, false)
             || scan.log.any(&["clock-jump"])
@@ -141,7 +141,7 @@ impl Deletions {
         let mut replaced = None;
         let known = self.committed.as_ref().map(|known| known.id);
         if known != Some(id) {
-            let prefix = prefix(&scan.image, leader.topic, leader.id.1);
+            let prefix = prefix(&scan.image, leader.topic, leader.id.index);
             replaced = known.map(|known| prefix.manifest(known));
             self.committed = manifest(&prefix.manifest(id)).ok();
         }

@@ -39,7 +39,7 @@ mod tests {
 
     #[test]
     fn requests_add_up_until_a_new_epoch_or_a_long_break() {
-        let partition = (TopicId::NONE, PartitionIndex(0));
+        let partition = PartitionId::new(TopicId::NONE, PartitionIndex(0));
         let mut requests = IsrRequests::default();
         for (epoch, at_ms, waited_ms) in
             [(1, 100, 0), (1, 600, 500), (1, 1_100, 1_000), (2, 1_200, 0), (2, 9_000, 0)]

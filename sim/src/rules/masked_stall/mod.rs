@@ -286,11 +286,11 @@ impl Rule {
 fn topic_scopes(name: &str, log: &FaultLog) -> Vec<Scope> {
     let image = log.newest.image();
     let Some(topic) = image.topic_by_name(name) else { return vec![Scope::Cluster] };
-    topic.partitions().map(|(index, _)| Scope::Replicas((topic.id, index))).collect()
+    topic.partitions().map(|(index, _)| Scope::Replicas(PartitionId::new(topic.id, index))).collect()
 }
 
 fn partition_id(topic: [u8; 16], index: i32) -> PartitionId {
-    (TopicId(Uuid::from_bytes(topic)), PartitionIndex(index))
+    PartitionId::new(TopicId(Uuid::from_bytes(topic)), PartitionIndex(index))
 }
 
 fn describe_kind(kind: Kind) -> &'static str {

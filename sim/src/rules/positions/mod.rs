@@ -219,7 +219,8 @@ impl Published {
                 Position::EpochEnd { end, .. } if own.may_be_copy(id) => Position::UpToEnd(end),
                 _ => position,
             };
-            for states in nodes.iter().filter_map(|node| node.replicas.get(&(id, subject.index))) {
+            let partition = PartitionId::new(id, subject.index);
+            for states in nodes.iter().filter_map(|node| node.replicas.get(&partition)) {
                 for replica in states.since(subject.sent)? {
                     if replica.has(position) {
                         return None;
@@ -242,7 +243,8 @@ impl Published {
         for image in node.images.since(subject.sent)? {
             let Some(topic) = subject.topic.find(image) else { continue };
             let Some(partition) = topic.partition(subject.index) else { continue };
-            let is_redirect = |leader| node.redirects.contains(&((topic.id, subject.index), leader));
+            let id = PartitionId::new(topic.id, subject.index);
+            let is_redirect = |leader| node.redirects.contains(&(id, leader));
             if has_leadership(partition, stated, is_redirect) {
                 return None;
             }

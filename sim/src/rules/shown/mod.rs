@@ -25,7 +25,7 @@ use norn_env::sim::{node, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_node::observation::Observation;
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
 use self::signs::HealthIssue;
 use crate::faults::Fault;
@@ -230,7 +230,7 @@ fn for_partitions(host: &BrokerHost, image: &Image, log: &FaultLog, now: Duratio
                 issues.push(HealthIssue::Leaderless);
             }
 
-            let id = (topic.id, index);
+            let id = PartitionId::new(topic.id, index);
             let leads = can_lead && partition.leader == Some(host.node());
             if !leads || partition.isr.len() >= partition.replication_factor() {
                 continue;

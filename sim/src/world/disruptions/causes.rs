@@ -8,6 +8,7 @@ use std::time::Duration;
 use norn_clients::check::OUTAGE;
 use norn_core::metadata::{Image, Topic};
 use norn_env::sim::{NetCtl, probes};
+use norn_protocol::types::PartitionId;
 
 use super::State;
 use super::delay_histories::Sample;
@@ -329,6 +330,6 @@ fn add_part(sample: &mut Sample, part: Part, delay: Duration, image: &Image) {
 
 fn add_topic(sample: &mut Sample, topic: &Topic) {
     for (index, _) in topic.partitions() {
-        sample.add(Part::Partition((topic.id, index)), OUTAGE);
+        sample.add(Part::Partition(PartitionId::new(topic.id, index)), OUTAGE);
     }
 }

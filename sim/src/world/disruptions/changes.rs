@@ -157,15 +157,17 @@ impl Changes {
         }
         if tier::is_taken_over(before, &image) {
             for topic in image.topics().filter(|topic| topic.is_tiered()) {
-                changes.extend(topic.partitions().map(|(index, _)| Change::TakenOver((topic.id, index))));
+                changes.extend(
+                    topic.partitions().map(|(index, _)| Change::TakenOver(PartitionId::new(topic.id, index))),
+                );
             }
         }
 
         for topic in &delta.deleted {
             for (index, _) in topic.partitions() {
-                self.partitions.remove(&(topic.id, index));
+                self.partitions.remove(&PartitionId::new(topic.id, index));
                 self.note_leader(state, topic, index, None);
-                changes.push(Change::Deleted((topic.id, index)));
+                changes.push(Change::Deleted(PartitionId::new(topic.id, index)));
             }
         }
         for changed in &delta.changed {
@@ -193,7 +195,8 @@ impl Changes {
             let is_outdated = topic.is_tiered() && topic.tier(index).is_some_and(|tier| tier.is_outdated);
             let is_short = partition.isr.len() < min_isr.min(partition.replicas.len());
             let is_stuck = partition.leader.is_none() || is_short || is_outdated;
-            self.partitions.insert((topic.id, index), Followed { state: partition.clone(), is_stuck });
+            self.partitions
+                .insert(PartitionId::new(topic.id, index), Followed { state: partition.clone(), is_stuck });
         }
     }
 
@@ -204,9 +207,9 @@ impl Changes {
         topic: &Topic,
         index: PartitionIndex,
     ) -> Option<Change> {
-        let id = (topic.id, index);
+        let id = PartitionId::new(topic.id, index);
         let next = topic.partition(index)?;
-        let former = before.topic(topic.id).and_then(|topic| topic.partition(index));
+        let former = before.partition(id);
         if former.is_none_or(|former| former.leader_epoch != next.leader_epoch) {
             self.note_leader(state, topic, index, next.leader);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use norn_clients::check::{Causes, CheckContext, Degradations, DelayHistory, FaultSpan, Subject};
+use norn_protocol::types::PartitionId;
 
 use super::window::Window;
 use super::{DisruptionLog, State};
@@ -80,7 +81,7 @@ fn subjects(state: &State, part: Part) -> Vec<Subject> {
     match part {
         Part::Node(host) => vec![Subject::Node(host)],
         Part::Link(host, client) => vec![Subject::Link(host, client)],
-        Part::Partition((topic, index)) => {
+        Part::Partition(PartitionId { topic, index }) => {
             let names = state.names.get(&topic).cloned().into_iter().chain([topic.to_string()]);
             names.map(|name| Subject::Partition(name, index.0)).collect()
         }

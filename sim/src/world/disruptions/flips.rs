@@ -77,7 +77,8 @@ impl Flips {
     ) -> BTreeSet<PartitionId> {
         for corrupted in &log.corrupted[self.0.len()..] {
             let topic = image.topic_by_name(&corrupted.topic);
-            let partition = topic.map(|topic| (topic.id, PartitionIndex(corrupted.partition)));
+            let partition =
+                topic.map(|topic| PartitionId::new(topic.id, PartitionIndex(corrupted.partition)));
             self.0.push(Flip { partition, reads: Some(0), served_at: None, repair: Repair::default() });
         }
 

@@ -166,7 +166,7 @@ impl Sampler {
         match part {
             Part::Node(host) => host != host_index(down),
             Part::Partition(id) if !self.flips.is_injected(id) => {
-                let partition = former.topic(id.0).and_then(|topic| topic.partition(id.1));
+                let partition = former.partition(id);
                 partition
                     .is_some_and(|partition| partition.leader.is_some() && !partition.isr.contains(&down))
             }
@@ -186,7 +186,7 @@ impl Sampler {
         match change {
             Change::Created(id) => {
                 sample.add(Part::Partition(id), OUTAGE);
-                let name = &state.names[&id.0];
+                let name = &state.names[&id.topic];
                 if name.starts_with("__") || self.planned_topics.contains(name) {
                     self.causes.note(state, "a new topic", Effect::outage(vec![], Severity::AtFirst));
                 }

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use norn_clients::workload::mirrored::Commit;
 use norn_core::metadata::{MirrorStage, Topic};
 use norn_core::share_state::SHARE_STATE_TOPIC;
-use norn_protocol::types::PartitionIndex;
+use norn_protocol::types::{PartitionId, PartitionIndex};
 
 use super::reader::{COMMITTED_HERE, Contents, Reader};
 use super::writer::CHANGING;
@@ -43,7 +43,7 @@ pub(super) fn source_offsets(pair: &Pair) -> Vec<Range<i64>> {
     let offsets_of = |index| {
         history
             .originals
-            .get(&(original.id, PartitionIndex(index)))
+            .get(&PartitionId::new(original.id, PartitionIndex(index)))
             .map_or(0..0, |original| original.start()..original.high_watermark)
     };
     (0..original.partition_count()).map(offsets_of).collect()
@@ -114,7 +114,7 @@ fn divergence(pair: &Pair, copy: &Topic, contents: &[Contents]) -> Option<(i32, 
     }
     let history = pair.shared.history.lock();
     (0..).zip(contents).find_map(|(index, ours)| {
-        let original = history.original_of((copy.id, PartitionIndex(index)))?;
+        let original = history.original_of(PartitionId::new(copy.id, PartitionIndex(index)))?;
         let replaced = ours.records.values().find(|record| !original.continues(record))?;
         Some((index, replaced.offset))
     })
@@ -193,8 +193,8 @@ fn compare_epoch_end(
     let Contents { offsets, records } = &contents[partition as usize];
     let history = pair.shared.history.lock();
     // The first write of a client may have been truncated, if the next leader had copied more.
-    let first_write =
-        history.copies.get(&(copy.id, PartitionIndex(partition))).and_then(|copied| copied.local_from);
+    let id = PartitionId::new(copy.id, PartitionIndex(partition));
+    let first_write = history.copies.get(&id).and_then(|copied| copied.local_from);
     let last_copied = records.values().rfind(|record| record.content.client != MOVED_CLIENT);
     let first_local = records.values().find(|record| record.content.client == MOVED_CLIENT);
 
@@ -277,7 +277,7 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, requested_at: &[i64]
         for (index, end) in (0..).zip(requested_at) {
             let copied = history
                 .copies
-                .get(&(copy.id, PartitionIndex(index)))
+                .get(&PartitionId::new(copy.id, PartitionIndex(index)))
                 .and_then(|copy| copy.local_from)
                 .unwrap_or_default();
             if copied < *end {

@@ -172,7 +172,7 @@ impl MirrorHistory {
 
     fn follow(&mut self, topic: &Topic) -> Checked {
         for (index, partition) in topic.partitions() {
-            let copied = self.copies.entry((topic.id, index)).or_default();
+            let copied = self.copies.entry(PartitionId::new(topic.id, index)).or_default();
             match topic.mirrored() {
                 Some(_) => copied.mirrored_in = Some(partition.leader_epoch),
                 None => {
@@ -257,8 +257,7 @@ impl MirrorHistory {
     }
 
     pub fn original_of(&self, id: PartitionId) -> Option<&Original> {
-        let (topic, index) = id;
-        self.originals.get(&(*self.origins.get(&topic)?, index))
+        self.originals.get(&PartitionId::new(*self.origins.get(&id.topic)?, id.index))
     }
 
     /// Compares the batches of a copy from an offset on with its source, up to the first record of a client.
@@ -270,8 +269,8 @@ impl MirrorHistory {
         let copied = self.copies.get(&id).ok_or("the metadata has no such partition")?;
         let mut offsets: Range<i64> =
             from..decoded.next.unwrap_or(from).min(copied.local_from.unwrap_or(i64::MAX));
-        let mut policies =
-            self.origins.get(&id.0).and_then(|source_id| self.policies.get(source_id)).into_iter().flatten();
+        let source_id = self.origins.get(&id.topic);
+        let mut policies = source_id.and_then(|source_id| self.policies.get(source_id)).into_iter().flatten();
         let is_replaced: &dyn Fn(u32) -> bool = &|key| copied.local_keys.contains(&key);
         let is_replaced = policies.any(|policy| policy.contains("compact")).then_some(is_replaced);
         let records: BTreeMap<i64, &Seen> =

@@ -13,7 +13,7 @@ use norn_clients::workload::mirrored::{Commit, Producer, TopicClient};
 use norn_core::metadata::Topic;
 use norn_env::clock;
 use norn_env::sim::Stream;
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 
 use super::{EQUAL, MOVED_CLIENT, MOVED_GROUP, OFFSETS, Pair, STAYING_GROUP, results};
 use crate::world::addresses;
@@ -120,7 +120,7 @@ impl Reader {
     /// Returns the id of the topic, the partition with the records of one response, and the next position.
     async fn read(&mut self, partition: i32, position: i64) -> Option<(TopicId, Contents, i64)> {
         let (topic_id, fetched) = self.client.fetch(partition, position).await?;
-        let id = (TopicId(topic_id), PartitionIndex(partition));
+        let id = PartitionId::new(TopicId(topic_id), PartitionIndex(partition));
         let pair = &self.pair;
         let mut decoded = decode_batches(&fetched.records, position);
         // A broker does not verify again what it has just written, so the consumer's check of the CRC finds a flipped bit.
@@ -153,7 +153,7 @@ impl Reader {
         }
         let records = decoded.records.into_iter().map(|record| (record.offset, record)).collect();
         Some((
-            id.0,
+            id.topic,
             Contents { offsets: start..fetched.high_watermark, records },
             decoded.next.unwrap_or(position),
         ))

@@ -86,7 +86,7 @@ fn present(hosts: &[BrokerHost], log: &FaultLog, image: &Image) -> Vec<Wait> {
         for (index, tier) in topic.tiers() {
             let Some(state) = topic.partition(index) else { continue };
             let Some(leader) = hosts.iter().find(|host| Some(host.node()) == state.leader) else { continue };
-            let partition = (topic.id, index);
+            let partition = PartitionId::new(topic.id, index);
             let is_recovered = tier.is_outdated && log.any(&["lost-majority"]);
             let reads = is_recovered || log.tiers.lacks_producers(leader.key, partition);
             if reads || awaits_store(leader) == Some(true) {

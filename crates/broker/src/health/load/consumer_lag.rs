@@ -108,7 +108,7 @@ impl ConsumerLag {
         is_partial |= !has_all_starts;
 
         let partitions: Vec<_> =
-            offsets.iter().map(|offset| (offset.topic_id, offset.key.partition)).collect();
+            offsets.iter().map(|offset| PartitionId::new(offset.topic_id, offset.key.partition)).collect();
         let readable = readable_offsets(&self.controller, &partitions, clock::now() + STEP_TIMEOUT).await;
         let lags = task::compute(offsets.len() > OFFSETS_AT_ONCE, || {
             is_partial |= partitions.iter().any(|id| !readable.contains_key(id));
@@ -155,7 +155,10 @@ async fn read_offsets(
 fn lags(offsets: &[Committed], readable: &BTreeMap<PartitionId, Range<Offset>>) -> Vec<([String; 2], u64)> {
     let mut lags: BTreeMap<[String; 2], u64> = BTreeMap::new();
     for Committed { key, topic_id, offset } in offsets {
-        let Some(Range { end, .. }) = readable.get(&(*topic_id, key.partition)) else { continue };
+        let id = PartitionId::new(*topic_id, key.partition);
+        let Some(Range { end, .. }) = readable.get(&id) else {
+            continue;
+        };
         let printable = |c: char| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c };
         let group: String = key.group.chars().take(GROUP_CHARS_MAX).map(printable).collect();
         let lag = lags.entry([group, key.topic.to_string()]).or_default();

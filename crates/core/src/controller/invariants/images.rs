@@ -2,7 +2,7 @@
 
 use norn_protocol::types::{NodeId, PartitionId, TopicId};
 
-use super::{ITEMS_CHECKED_MAX, partition_of};
+use super::ITEMS_CHECKED_MAX;
 use crate::metadata::{Broker, Image, ImageDelta, Partition, PartitionTotals, ReplicaCount};
 
 /// The maximum number of partitions of an image that a check reads.
@@ -24,7 +24,9 @@ impl<'a> Images<'a> {
 
     /// The former and the next state of a partition.
     pub(super) fn partition(self, id: PartitionId) -> Option<(&'a Partition, &'a Partition)> {
-        partition_of(self.before, id).zip(partition_of(self.after, id))
+        let former = self.before.partition(id)?;
+        let next = self.after.partition(id)?;
+        Some((&**former, &**next))
     }
 
     /// The former and the next state of each partition that both images have. Large images give none.
@@ -36,7 +38,7 @@ impl<'a> Images<'a> {
         for topic in self.after.topics() {
             let Some(former) = self.before.topic(topic.id) else { continue };
             for ((index, former), (_, next)) in former.partitions().zip(topic.partitions()) {
-                all.push(((topic.id, index), &**former, &**next));
+                all.push((PartitionId::new(topic.id, index), &**former, &**next));
             }
         }
         all
@@ -150,7 +152,7 @@ impl<'a> Images<'a> {
                     "a failover must not change a partition whose leader and ISR are unaffected: \
                      {former:?} to {next:?}"
                 );
-                self.check_stays_electable(id.0, former, next, node);
+                self.check_stays_electable(id.topic, former, next, node);
             }
         }
     }

@@ -44,7 +44,7 @@ pub(super) fn check_accepted(
         Request::ResignLeadership {
             topic, partition, node, leader_epoch, is_offline, successors, ..
         } => {
-            let id = (*topic, *partition);
+            let id = PartitionId::new(*topic, *partition);
             let Some((former, next)) = images.partition(id) else { return };
             assert_eq!(
                 (former.leader, former.leader_epoch),
@@ -75,7 +75,7 @@ pub(super) fn check_accepted(
             );
         }
         Request::ReplicaOnline { topic, partition, node, .. } => {
-            let id = (*topic, *partition);
+            let id = PartitionId::new(*topic, *partition);
             let Some((former, next)) = images.partition(id) else { return };
             assert!(
                 !sessions.is_offline(*node, id),
@@ -84,7 +84,7 @@ pub(super) fn check_accepted(
             check_returned(images.after, sessions, id, former, next, *node);
         }
         Request::ReplicaLost { topic, partition, node, .. } => {
-            let Some((former, next)) = images.partition((*topic, *partition)) else { return };
+            let Some((former, next)) = images.partition(PartitionId::new(*topic, *partition)) else { return };
             check_lost(next, *node);
             assert!(
                 former.leader.is_none_or(|leader| leader == *node) || next.leader == former.leader,
@@ -103,7 +103,7 @@ fn check_isr(images: Images<'_>, request: &Request, is_accepted: bool) {
     let Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr } = request else {
         return;
     };
-    let Some((former, next)) = images.partition((*topic, *partition)) else { return };
+    let Some((former, next)) = images.partition(PartitionId::new(*topic, *partition)) else { return };
     let is_current = former.leader_epoch == *leader_epoch && former.partition_epoch == *partition_epoch;
     let mut members: BTreeSet<NodeId> = isr.iter().map(|(node, _)| *node).collect();
     if former.leader.is_none_or(|leader| !members.contains(&leader)) {
@@ -151,8 +151,9 @@ fn check_election(images: Images<'_>, sessions: &Sessions, election: Election, i
         |node: &NodeId| images.before.is_eligible(former, *node) && !sessions.is_offline(*node, id);
     match (election, former.leader) {
         (Election::Preferred, leader) => {
-            let is_worse =
-                |node: NodeId| leader.is_some_and(|leader| images.before.is_worse_leader(id.0, node, leader));
+            let is_worse = |node: NodeId| {
+                leader.is_some_and(|leader| images.before.is_worse_leader(id.topic, node, leader))
+            };
             let first = former.replicas.first().copied();
             let ready = first.filter(|node| former.isr.contains(node) && can_lead(node) && !is_worse(*node));
             assert_eq!(

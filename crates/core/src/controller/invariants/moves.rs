@@ -14,9 +14,8 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
             for (requested, is_ok) in
                 outcomes(moves, response, |requested| (requested.topic, requested.partition))
             {
-                let Some((former, next)) = images.partition((requested.topic, requested.partition)) else {
-                    continue;
-                };
+                let id = PartitionId::new(requested.topic, requested.partition);
+                let Some((former, next)) = images.partition(id) else { continue };
                 let target = requested.target.as_deref().unwrap_or(former.original());
                 check_target(former, next, is_ok.then_some(target));
                 assert!(
@@ -30,7 +29,7 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
         Request::ChangeNodes(request) => {
             check_stages(images, request);
             if let NodeRequest::Move { moves } = request {
-                for (planned, is_ok) in outcomes(moves, response, |planned| (planned.topic, planned.index)) {
+                for (planned, is_ok) in outcomes(moves, response, PlannedMove::id) {
                     check_planned(images, planned, is_ok);
                 }
             } else {
@@ -86,7 +85,7 @@ fn cancels(image: &Image, request: &NodeRequest, id: PartitionId, partition: &Pa
 }
 
 fn check_planned(images: Images<'_>, planned: &PlannedMove, is_ok: bool) {
-    let id = (planned.topic, planned.index);
+    let id = planned.id();
     let Some((former, next)) = images.partition(id) else { return };
     let before = images.before;
     let evacuates = former.target().iter().any(|node| before.is_leaving(*node) && !planned.to.contains(node));

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use norn_protocol::types::{NodeId, TopicId};
+use norn_protocol::types::{NodeId, PartitionId, TopicId};
 use uuid::Uuid;
 
-use super::partition_of;
 use crate::metadata::{
     Broker, ConfigResource, Image, Known, MirrorRecord, MirrorStage, Partition, Record, State,
 };
@@ -162,7 +161,7 @@ fn shows_change(image: &Image, record: &Record) -> Option<bool> {
         Record::Acl { acl, is_removed } => image.acls().contains(acl) != *is_removed,
         Record::Topic { id, name } => image.topic_by_name(name).is_some_and(|topic| topic.id == *id),
         Record::ReplicaDirectory { topic, index, node, directory } => {
-            partition_of(image, (*topic, *index))?.directory_on(*node) == Some(*directory)
+            image.partition(PartitionId::new(*topic, *index))?.directory_on(*node) == Some(*directory)
         }
         Record::Config { resource, name, value } => {
             let configs = match resource {

@@ -1,7 +1,7 @@
 //! Invariants that relate a response to the metadata. This file checks requests about brokers and topics, and delegates the
 //! others.
 
-use norn_protocol::types::{BrokerEpoch, NodeId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 
 use super::{ITEMS_CHECKED_MAX, Images, leaders, mirrors, moves, tiers};
 use crate::controller::replication::{FLUSH_MODE, flush_mode};
@@ -111,7 +111,8 @@ fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, res
             for ((topic, index, directory), is_ok) in
                 outcomes(replicas, response, |replica| (replica.0, replica.1))
             {
-                let Some((old, new)) = images.partition((*topic, *index)) else { continue };
+                let id = PartitionId::new(*topic, *index);
+                let Some((old, new)) = images.partition(id) else { continue };
                 let is_valid = next.directories.contains(directory) && old.replicas.contains(&node);
                 assert_eq!(
                     is_ok, is_valid,
@@ -120,7 +121,7 @@ fn check_brokers(images: Images<'_>, sessions: &Sessions, request: &Request, res
                 );
                 if is_ok && old.directory_on(node) != Some(*directory) {
                     assert_eq!(new.directory_on(node), Some(*directory), "a replica's directory is stored");
-                    leaders::check_returned(after, sessions, (*topic, *index), old, new, node);
+                    leaders::check_returned(after, sessions, id, old, new, node);
                 }
             }
         }
@@ -161,13 +162,13 @@ fn check_registration(images: Images<'_>, requested: &Registration, epoch: Broke
         "a registration must keep the node's remote storage report exactly if it keeps a data directory"
     );
     for (id, former, next) in images.partitions() {
-        let (Some(directory), Some(topic)) = (former.directory_on(node), before.topic(id.0)) else {
+        let (Some(directory), Some(topic)) = (former.directory_on(node), before.topic(id.topic)) else {
             continue;
         };
         let has_files = requested.directories.contains(&directory) || (directory.is_nil() && has_former_disk);
         let mode = requested.lost_unsynced.map(|own| flush_mode(before, topic, node, own));
         if has_files && mode != Some(FlushMode::Async) {
-            images.check_stays_electable(id.0, former, next, node);
+            images.check_stays_electable(id.topic, former, next, node);
         } else {
             leaders::check_lost(next, node);
         }

@@ -1,5 +1,7 @@
 //! Invariants of the responses to tiered storage requests.
 
+use norn_protocol::types::PartitionId;
+
 use super::requests::outcomes;
 use super::{ITEMS_CHECKED_MAX, Images};
 use crate::controller::{Request, Response, TierRequest};
@@ -37,7 +39,8 @@ pub fn check_accepted(images: Images<'_>, request: &Request, response: &Response
 }
 
 fn check_commit(images: Images<'_>, commit: &TierCommit, is_ok: bool) {
-    let Some((former, next)) = images.partition((commit.topic, commit.partition)) else { return };
+    let id = PartitionId::new(commit.topic, commit.partition);
+    let Some((former, next)) = images.partition(id) else { return };
     let [present, stored] = [images.before, images.after]
         .map(|image| image.topic(commit.topic).and_then(|topic| topic.tier(commit.partition)));
     let is_leader = former.leader.is_some() && former.leader_epoch == commit.leader_epoch;

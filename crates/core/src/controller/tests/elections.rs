@@ -3,7 +3,8 @@
 use super::*;
 
 fn elect(election: Election, topic: u128) -> Request {
-    Request::ElectLeaders { election, partitions: vec![(id(topic), PartitionIndex(0))], drained: None }
+    let partitions = vec![PartitionId::new(id(topic), PartitionIndex(0))];
+    Request::ElectLeaders { election, partitions, drained: None }
 }
 
 /// Requests an election for one partition.

@@ -18,7 +18,7 @@ fn resign_to(successors: &[i32]) -> Request {
 
 fn elect(election: Election, drained: Option<i32>) -> Request {
     let drained = drained.map(|epoch| vec![LeaderEpoch(epoch)]);
-    Request::ElectLeaders { election, partitions: vec![(id(1), PartitionIndex(0))], drained }
+    Request::ElectLeaders { election, partitions: vec![PartitionId::new(id(1), PartitionIndex(0))], drained }
 }
 
 /// Broker 1 has shut down as the last member of the ISR. Broker 3 is eligible and runs, and broker 2 runs too.

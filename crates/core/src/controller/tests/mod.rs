@@ -38,7 +38,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use norn_protocol::ErrorCode;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::*;

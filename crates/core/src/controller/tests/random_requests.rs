@@ -116,7 +116,8 @@ fn for_partitions() -> impl Strategy<Value = Request> {
             .prop_map(|(topic, target)| super::reassignment::reassign(topic, target.as_deref(), false)),
         1 => (0..4_u128, any::<bool>()).prop_map(|(topic, is_clean)| {
             let election = if is_clean { Election::Preferred } else { Election::Unclean };
-            Request::ElectLeaders { election, partitions: vec![(id(topic), PartitionIndex(0))], drained: None }
+            let partitions = vec![PartitionId::new(id(topic), PartitionIndex(0))];
+            Request::ElectLeaders { election, partitions, drained: None }
         }),
     ]
 }

@@ -146,7 +146,7 @@ fn a_broker_without_the_store_leads_local_partitions_and_those_without_another_r
 #[test]
 fn a_leader_without_the_store_hands_over_and_is_not_preferred_until_it_has_found_the_store() {
     let mut cluster = guarded(&[1, 2, 3], &[1, 2, 3]);
-    let partition = (id(1), PartitionIndex(0));
+    let partition = PartitionId::new(id(1), PartitionIndex(0));
     let hand_over = |epoch| {
         let partitions = vec![(partition, PartitionEpoch(epoch))];
         reach(ReachRequest::HandOver { partitions, successors: nodes(&[3]) })

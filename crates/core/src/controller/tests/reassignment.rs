@@ -155,7 +155,7 @@ fn a_wrong_target_is_rejected_with_kafkas_words() {
 fn elect_uncleanly() -> Request {
     Request::ElectLeaders {
         election: Election::Unclean,
-        partitions: vec![(id(1), PartitionIndex(0))],
+        partitions: vec![PartitionId::new(id(1), PartitionIndex(0))],
         drained: None,
     }
 }

@@ -47,8 +47,8 @@ fn one_entry_creates_the_topic_and_makes_a_later_purge_void() {
 fn the_offsets_that_a_deletion_could_not_upload_are_kept_as_long_as_the_deleted_topic() {
     let mut cluster = deleted();
     cluster.create(tiered(3)).unwrap();
-    let gone = (id(1), PartitionIndex(0));
-    let present = (id(3), PartitionIndex(0));
+    let gone = PartitionId::new(id(1), PartitionIndex(0));
+    let present = PartitionId::new(id(3), PartitionIndex(0));
     let partitions = vec![(gone, Offset(5)..Offset(9)), (present, Offset(5)..Offset(9))];
     cluster.ask(Request::Tier(TierRequest::Reach(ReachRequest::Unflushed { partitions })));
     assert_eq!(cluster.image().unflushed(gone), Some(Offset(5)..Offset(9)));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use norn_protocol::ErrorCode;
+use norn_protocol::{ErrorCode, PartitionId};
 
 use super::group::ConsumerGroup;
 use crate::Millis;
@@ -34,8 +34,9 @@ impl ConsumerGroup {
         }
 
         let current = &member.current;
-        let mut partitions = (request.topics.iter())
-            .flat_map(|topic| topic.partitions.iter().map(|commit| (topic.topic_id, commit.partition)));
+        let mut partitions = (request.topics.iter()).flat_map(|topic| {
+            topic.partitions.iter().map(|commit| PartitionId::new(topic.topic_id, commit.partition))
+        });
         let is_owner_since =
             |partition| current.assignment_epoch(&partition).is_some_and(|since| since <= epoch);
         if epoch == current.epoch

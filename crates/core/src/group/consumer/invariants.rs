@@ -137,7 +137,7 @@ impl ConsumerGroup {
             let mut epochs = topic
                 .partitions
                 .iter()
-                .map(|commit| current.assignment_epoch(&(topic.topic_id, commit.partition)));
+                .map(|commit| current.assignment_epoch(&PartitionId::new(topic.topic_id, commit.partition)));
             epochs.all(|since| since.is_some_and(|since| since <= request.generation))
         })
     }

@@ -4,7 +4,7 @@
 //! the persistent map.
 
 use imbl::OrdMap;
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::{PartitionId, TopicId};
 
 use crate::group::records::Owned;
 
@@ -16,7 +16,7 @@ const BLOCK_LEN: usize = 32;
 pub(super) struct Owners(OrdMap<(TopicId, i32), [u8; BLOCK_LEN]>);
 
 impl Owners {
-    pub(super) fn contains(&self, partition: &(TopicId, PartitionIndex)) -> bool {
+    pub(super) fn contains(&self, partition: &PartitionId) -> bool {
         let (block, at) = place(partition);
         self.0.get(&block).is_some_and(|counts| counts[at] != 0)
     }
@@ -47,21 +47,22 @@ impl Owners {
 }
 
 /// The key of a partition's block, and its place in it.
-fn place(key: &(TopicId, PartitionIndex)) -> ((TopicId, i32), usize) {
-    let (topic, partition) = key;
+fn place(id: &PartitionId) -> ((TopicId, i32), usize) {
     let len = BLOCK_LEN as i32;
-    let block = partition.0.div_euclid(len);
-    let at = partition.0.rem_euclid(len) as usize;
-    ((*topic, block), at)
+    let block = id.index.0.div_euclid(len);
+    let at = id.index.0.rem_euclid(len) as usize;
+    ((id.topic, block), at)
 }
 
 #[cfg(test)]
 mod tests {
+    use norn_protocol::PartitionIndex;
+
     use super::*;
 
     #[test]
     fn a_partition_is_owned_until_its_last_owner_releases_it() {
-        let partition = |index| (TopicId::NONE, PartitionIndex(index));
+        let partition = |index| PartitionId::new(TopicId::NONE, PartitionIndex(index));
         let owned =
             |indexes: &[i32]| -> Owned { indexes.iter().map(|index| (partition(*index), 1)).collect() };
         let first = owned(&[-1, 0, 31, 32, i32::MAX]);

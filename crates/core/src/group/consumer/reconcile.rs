@@ -85,10 +85,9 @@ pub(super) fn can_acquire(state: &State, member: &Member) -> bool {
 }
 
 pub(super) fn contains(assignment: &Assignment, id: &PartitionId) -> bool {
-    let (topic, partition) = id;
-    assignment.get(topic).is_some_and(|partitions| partitions.contains(partition))
+    assignment.get(&id.topic).is_some_and(|indexes| indexes.contains(&id.index))
 }
 
 pub(super) fn partitions(assignment: &Assignment) -> impl Iterator<Item = PartitionId> {
-    assignment.iter().flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
+    assignment.iter().flat_map(|(topic, all)| all.iter().map(|index| PartitionId::new(*topic, *index)))
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::{PartitionId, PartitionIndex, TopicId};
 
 use crate::assignor::Assignment;
 use crate::record_format::{Reader, RecordError, Writer};
 
 /// Partitions, each with the member epoch in which its owner got it (KIP-1251).
-pub type Owned = BTreeMap<(TopicId, PartitionIndex), i32>;
+pub type Owned = BTreeMap<PartitionId, i32>;
 
 const ASSIGNMENT_EPOCHS_TAG: u32 = 0;
 
@@ -29,16 +29,14 @@ pub(in crate::group) fn read_assignment(reader: &mut Reader) -> Result<Assignmen
 pub(in crate::group) fn partitions_of(owned: &Owned) -> Assignment {
     let all: Vec<_> = owned.keys().collect();
     let mut assignment = Assignment::new();
-    for of_topic in all.chunk_by(|(topic, _), (next, _)| topic == next) {
-        let (topic, _) = of_topic[0];
-        let partitions = of_topic.iter().map(|(_, partition)| *partition);
-        assignment.insert(*topic, partitions.collect());
+    for of_topic in all.chunk_by(|one, next| one.topic == next.topic) {
+        assignment.insert(of_topic[0].topic, of_topic.iter().map(|id| id.index).collect());
     }
     assignment
 }
 
 pub(super) fn write_owned(writer: &mut Writer, owned: &Owned) {
-    let all: Vec<_> = owned.iter().map(|((topic, partition), epoch)| (*topic, partition.0, *epoch)).collect();
+    let all: Vec<_> = owned.iter().map(|(id, epoch)| (id.topic, id.index.0, *epoch)).collect();
     let topics = || all.chunk_by(|(topic, ..), (next, ..)| topic == next);
     writer.compact_array_len(Some(topics().count()));
     for partitions in topics() {
@@ -65,7 +63,7 @@ pub(super) fn read_owned(reader: &mut Reader, default_epoch: i32) -> Result<Owne
         })?;
         for (at, partition) in partitions.into_iter().enumerate() {
             let epoch = epochs.get(at).copied().unwrap_or(default_epoch);
-            owned.insert((topic, PartitionIndex(partition)), epoch);
+            owned.insert(PartitionId::new(topic, PartitionIndex(partition)), epoch);
         }
     }
     Ok(owned)

@@ -146,7 +146,7 @@ impl CurrentAssignment {
     pub(super) fn bytes(&self) -> usize {
         let mut last = None;
         let keys = self.assigned.keys().chain(self.revoking.keys());
-        32 + keys.map(|(topic, _)| if last.replace(topic) == Some(topic) { 8 } else { 40 }).sum::<usize>()
+        32 + keys.map(|id| if last.replace(id.topic) == Some(id.topic) { 8 } else { 40 }).sum::<usize>()
     }
 
     pub(super) fn write(&self, writer: &mut Writer) {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, TopicId};
 
 use super::invariants;
 use super::state::ShareState;
@@ -63,30 +63,26 @@ pub(super) fn assign(members: &[Subscriber], assignable: &Assignment) -> Vec<Ass
         }
     }
 
-    let mut pools: BTreeMap<Vec<usize>, Vec<(TopicId, PartitionIndex)>> = BTreeMap::new();
+    let mut pools: BTreeMap<Vec<usize>, Vec<PartitionId>> = BTreeMap::new();
     for (topic_id, of_topic) in subscribers {
         let partitions = assignable.get(&topic_id).into_iter().flatten();
-        pools.entry(of_topic).or_default().extend(partitions.map(|partition| (topic_id, *partition)));
+        pools.entry(of_topic).or_default().extend(partitions.map(|index| PartitionId::new(topic_id, *index)));
     }
 
     let mut assigned = vec![Assignment::new(); members.len()];
     for (pool, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
         let former = former_pairs(members, pool, partitions);
         for (at, partition) in pair(pool.len(), partitions.len(), former) {
-            let (topic_id, partition) = partitions[partition];
-            assigned[pool[at]].entry(topic_id).or_default().insert(partition);
+            let id = partitions[partition];
+            assigned[pool[at]].entry(id.topic).or_default().insert(id.index);
         }
     }
     assigned
 }
 
 /// The pairs of a member and a partition that it should keep, by their positions in `pool` and in the sorted `partitions`.
-fn former_pairs(
-    members: &[Subscriber],
-    pool: &[usize],
-    partitions: &[(TopicId, PartitionIndex)],
-) -> Vec<(usize, usize)> {
-    let mut topics: Vec<TopicId> = partitions.iter().map(|(topic_id, _)| *topic_id).collect();
+fn former_pairs(members: &[Subscriber], pool: &[usize], partitions: &[PartitionId]) -> Vec<(usize, usize)> {
+    let mut topics: Vec<TopicId> = partitions.iter().map(|id| id.topic).collect();
     topics.dedup();
 
     let mut pairs = vec![];
@@ -95,7 +91,7 @@ fn former_pairs(
         for topic_id in &topics {
             let Some(own) = kept.get(topic_id) else { continue };
             for partition in own {
-                if let Ok(position) = partitions.binary_search(&(*topic_id, *partition)) {
+                if let Ok(position) = partitions.binary_search(&PartitionId::new(*topic_id, *partition)) {
                     pairs.push((at, position));
                 }
             }

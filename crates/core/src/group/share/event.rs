@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{ErrorCode, Offset, PartitionId, TopicId};
 
 use super::assignor::Target;
 use crate::group::{HeartbeatReply, JobId, NAME_LEN_MAX, Refusal, Slot};
@@ -40,11 +40,8 @@ impl Default for ShareConfig {
     }
 }
 
-/// A partition, by the id of its topic.
-pub type PartitionKey = (TopicId, PartitionIndex);
-
 /// The partitions for which a change has failed.
-pub type Failures = BTreeMap<PartitionKey, ErrorCode>;
+pub type Failures = BTreeMap<PartitionId, ErrorCode>;
 
 /// ShareGroupHeartbeat. The epoch 0 joins, and -1 leaves. `None` stands for an unchanged value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,7 +101,7 @@ pub enum ShareEvent {
     AlterOffsets {
         slot: Slot,
         group: Arc<str>,
-        offsets: BTreeMap<PartitionKey, Option<Offset>>,
+        offsets: BTreeMap<PartitionId, Option<Offset>>,
     },
     DeleteOffsets {
         slot: Slot,
@@ -127,7 +124,7 @@ pub enum ShareEvent {
 
 impl ShareEvent {
     /// Gives these partitions a state that starts at offset 0, unless they have one. Creates a missing group.
-    pub fn add_partitions(slot: Slot, group: Arc<str>, partitions: &[PartitionKey]) -> ShareEvent {
+    pub fn add_partitions(slot: Slot, group: Arc<str>, partitions: &[PartitionId]) -> ShareEvent {
         let offsets = partitions.iter().map(|key| (*key, Some(KEEP_START))).collect();
         ShareEvent::AlterOffsets { slot, group, offsets }
     }
@@ -186,7 +183,7 @@ pub enum StateChange {
 pub enum ShareAction {
     /// Ask the share coordinators for these changes, and report with [`ShareEvent::StatesChanged`]. Each such action directly
     /// follows the commit of a record of its group, whose log position fences earlier calls.
-    ChangeStates { group: Arc<str>, job: JobId, changes: Vec<(PartitionKey, StateChange)> },
+    ChangeStates { group: Arc<str>, job: JobId, changes: Vec<(PartitionId, StateChange)> },
     /// Tell the operator that the group subscribes to more partitions than its record can list.
     ReportOverflow { group: Arc<str> },
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use norn_protocol::{ErrorCode, PartitionIndex};
+use norn_protocol::{ErrorCode, PartitionId, PartitionIndex};
 
 use super::assignor::Subscriber;
 use super::event::{JOIN, LEAVE, ShareEvent, ShareHeartbeat, ShareResponse};
@@ -204,7 +204,8 @@ impl Change<'_> {
             for (topic, count) in
                 new.subscribed.names().take(ENTRIES_MAX).filter_map(|name| step.topics.partitions_of(name))
             {
-                let is_listed = count == 0 || stored.contains(topic, PartitionIndex(count as i32 - 1));
+                let last = PartitionId::new(topic, PartitionIndex(count as i32 - 1));
+                let is_listed = count == 0 || stored.contains(last);
                 self.check(
                     is_listed || stored.deleting.contains(&topic),
                     "the share state of each subscribed partition must be initialized",

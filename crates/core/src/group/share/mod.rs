@@ -21,9 +21,7 @@ mod tests;
 
 pub use assignor::{ASSIGNOR_NAME, Target};
 pub(super) use event::ShareTimer;
-pub use event::{
-    Failures, PartitionKey, ShareAction, ShareConfig, ShareEvent, ShareHeartbeat, ShareResponse, StateChange,
-};
+pub use event::{Failures, ShareAction, ShareConfig, ShareEvent, ShareHeartbeat, ShareResponse, StateChange};
 pub(super) use group::ShareGroup;
 pub(super) use invariants::FormerShare;
 pub use read::{DescribedShareGroup, DescribedShareMember};

@@ -14,9 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use norn_protocol::types::{ErrorCode, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{ErrorCode, Offset, PartitionId, PartitionIndex, TopicId};
 
-use super::event::{Failures, KEEP_START, PartitionKey, ShareAction, ShareResponse, ShareTimer, StateChange};
+use super::event::{Failures, KEEP_START, ShareAction, ShareResponse, ShareTimer, StateChange};
 use super::records::ShareRecord;
 use super::state::{ShareState, records_of};
 use super::stored::{STORED_BYTES_MAX, StoredPartitions};
@@ -35,7 +35,7 @@ const WAITING_MAX: usize = 16;
 /// A request that needs an empty group.
 #[derive(Debug)]
 pub(super) enum Command {
-    AlterOffsets(BTreeMap<PartitionKey, Option<Offset>>),
+    AlterOffsets(BTreeMap<PartitionId, Option<Offset>>),
     DeleteOffsets(BTreeSet<TopicId>),
     DeleteGroup,
 }
@@ -63,7 +63,7 @@ impl Client {
 #[derive(Debug, Default)]
 struct Plan {
     intent: StoredPartitions,
-    changes: Vec<(PartitionKey, StateChange)>,
+    changes: Vec<(PartitionId, StateChange)>,
     /// The partitions of a request that have already failed, and need no call to a share coordinator.
     failures: Failures,
 }
@@ -72,7 +72,7 @@ struct Plan {
 struct Operation {
     client: Option<Client>,
     intent: Arc<StoredPartitions>,
-    changes: Vec<(PartitionKey, StateChange)>,
+    changes: Vec<(PartitionId, StateChange)>,
     failures: Failures,
     /// The call to the share coordinators. `None` until the intent is committed.
     call: Option<JobId>,
@@ -86,7 +86,7 @@ pub(super) struct Storage {
     /// Whether the stored partitions may differ from those that the group needs.
     is_due: bool,
     /// Initialized partitions whose state the share coordinators have yet to confirm.
-    unchecked: BTreeSet<PartitionKey>,
+    unchecked: BTreeSet<PartitionId>,
 }
 
 impl Storage {
@@ -243,7 +243,7 @@ impl Storage {
         }
 
         let mut ensured = std::mem::take(&mut self.unchecked);
-        ensured.retain(|(topic_id, partition)| intent.contains(*topic_id, *partition));
+        ensured.retain(|key| intent.contains(*key));
         ensured.extend(keys(&intent.initializing));
 
         // The partition's leader raises a start offset to the log start.
@@ -288,7 +288,7 @@ impl Storage {
 
     fn stage_result(
         &mut self,
-        changes: &[(PartitionKey, StateChange)],
+        changes: &[(PartitionId, StateChange)],
         failed: &Failures,
         staged: &mut Staged<ShareState>,
         ctx: &StepContext,
@@ -299,13 +299,13 @@ impl Storage {
         let mut deleted = BTreeSet::new();
         for (key, change) in changes {
             if *change == StateChange::Delete {
-                deleted.insert(key.0);
+                deleted.insert(key.topic);
             } else if !failed.contains_key(key) {
-                has_more |= stored.confirm(key.0, key.1);
+                has_more |= stored.confirm(*key);
             }
         }
-        for (topic_id, _) in failed.keys() {
-            deleted.remove(topic_id);
+        for key in failed.keys() {
+            deleted.remove(&key.topic);
         }
         if has_more || !deleted.is_empty() {
             // Members may have subscribed to a topic while its state was still being deleted.
@@ -326,8 +326,8 @@ impl Storage {
 
     fn check_again(
         &mut self,
-        changes: &[(PartitionKey, StateChange)],
-        is_open: impl Fn(&PartitionKey) -> bool,
+        changes: &[(PartitionId, StateChange)],
+        is_open: impl Fn(&PartitionId) -> bool,
     ) {
         let ensured =
             changes.iter().filter(|(key, change)| matches!(change, StateChange::Ensure(_)) && is_open(key));
@@ -345,7 +345,8 @@ fn plan_command(command: Command, stored: &StoredPartitions, topics: &dyn Topics
     deleted.retain(|topic_id| {
         let has_state = plan.intent.begin_deletion(*topic_id);
         if !has_state {
-            plan.failures.insert((*topic_id, PartitionIndex(0)), ErrorCode::UnknownTopicOrPartition);
+            let first = PartitionId::new(*topic_id, PartitionIndex(0));
+            plan.failures.insert(first, ErrorCode::UnknownTopicOrPartition);
         }
         has_state
     });
@@ -355,16 +356,16 @@ fn plan_command(command: Command, stored: &StoredPartitions, topics: &dyn Topics
 
 fn plan_resets(
     mut plan: Plan,
-    offsets: BTreeMap<PartitionKey, Option<Offset>>,
+    offsets: BTreeMap<PartitionId, Option<Offset>>,
     topics: &dyn Topics,
 ) -> Result<Plan, Refusal> {
     let mut space = STORED_BYTES_MAX.saturating_sub(plan.intent.bytes());
     for (key, start_offset) in offsets {
-        let Some(name) = topics.name_of(key.0) else {
+        let Some(name) = topics.name_of(key.topic) else {
             plan.failures.insert(key, ErrorCode::UnknownTopicOrPartition);
             continue;
         };
-        if plan.intent.deleting.contains(&key.0) {
+        if plan.intent.deleting.contains(&key.topic) {
             let message = format!("The earlier offsets of the topic {name} are still being deleted.");
             return Err(Refusal::new(ErrorCode::CoordinatorLoadInProgress, message));
         }
@@ -397,7 +398,7 @@ fn deletions(
     topic_ids: impl Iterator<Item = TopicId>,
     stored: &StoredPartitions,
     topics: &dyn Topics,
-) -> Vec<(PartitionKey, StateChange)> {
+) -> Vec<(PartitionId, StateChange)> {
     let existing = topic_ids.filter_map(|topic_id| topics.partitions_of(stored.names.get(&topic_id)?));
     existing
         .flat_map(|(topic_id, count)| partitions(topic_id, count))
@@ -405,12 +406,10 @@ fn deletions(
         .collect()
 }
 
-fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionKey> {
-    (0..count).map(move |index| (topic_id, PartitionIndex(index as i32)))
+fn partitions(topic_id: TopicId, count: u32) -> impl Iterator<Item = PartitionId> {
+    (0..count).map(move |index| PartitionId::new(topic_id, PartitionIndex(index as i32)))
 }
 
-fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionKey> {
-    partitions
-        .iter()
-        .flat_map(|(topic_id, of_topic)| of_topic.iter().map(move |partition| (*topic_id, *partition)))
+fn keys(partitions: &Assignment) -> impl Iterator<Item = PartitionId> {
+    partitions.iter().flat_map(|(topic, all)| all.iter().map(|index| PartitionId::new(*topic, *index)))
 }

@@ -40,17 +40,16 @@ impl StoredPartitions {
             .copied()
     }
 
-    pub fn contains(&self, topic_id: TopicId, partition: PartitionIndex) -> bool {
+    pub fn contains(&self, id: PartitionId) -> bool {
         let lists = [&self.initialized, &self.initializing];
-        lists.iter().any(|list| list.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition)))
+        lists.iter().any(|list| list.get(&id.topic).is_some_and(|partitions| partitions.contains(&id.index)))
     }
 
     /// Whether the group must get all records of a partition that has no state. Either the topic got the partition when the group
     /// was already reading it, or the state is lost.
     pub(super) fn needs_all_records(&self, id: PartitionId) -> bool {
-        let (topic_id, partition) = id;
-        self.original_counts.get(&topic_id).is_some_and(|count| partition.0 >= *count)
-            || self.initialized.get(&topic_id).is_some_and(|partitions| partitions.contains(&partition))
+        self.original_counts.get(&id.topic).is_some_and(|count| id.index.0 >= *count)
+            || self.initialized.get(&id.topic).is_some_and(|partitions| partitions.contains(&id.index))
     }
 
     /// An upper bound of the encoded size.
@@ -63,8 +62,8 @@ impl StoredPartitions {
     /// Lists one of the `count` partitions of a topic as initializing, unless it is listed. Returns false if that would take more
     /// than `space` bytes.
     pub(super) fn add(&mut self, name: &Arc<str>, count: u32, id: PartitionId, space: &mut usize) -> bool {
-        let (topic_id, partition) = id;
-        if self.contains(topic_id, partition) {
+        let PartitionId { topic: topic_id, index: partition } = id;
+        if self.contains(id) {
             return true;
         }
 
@@ -85,16 +84,16 @@ impl StoredPartitions {
     }
 
     /// Records that a partition's state is initialized. Returns whether this was not known before.
-    pub(super) fn confirm(&mut self, topic_id: TopicId, partition: PartitionIndex) -> bool {
-        let Some(partitions) = self.initializing.get_mut(&topic_id) else { return false };
-        let was_initializing = partitions.remove(&partition);
+    pub(super) fn confirm(&mut self, id: PartitionId) -> bool {
+        let Some(partitions) = self.initializing.get_mut(&id.topic) else { return false };
+        let was_initializing = partitions.remove(&id.index);
         if partitions.is_empty() {
-            self.initializing.remove(&topic_id);
+            self.initializing.remove(&id.topic);
         }
         if !was_initializing {
             return false;
         }
-        self.initialized.entry(topic_id).or_default().insert(partition)
+        self.initialized.entry(id.topic).or_default().insert(id.index)
     }
 
     /// Lists a topic as deleting. Returns false if it is not listed at all.

@@ -1,6 +1,6 @@
 //! The fields of the records about changes of nodes.
 
-use norn_protocol::types::{NodeId, PartitionIndex};
+use norn_protocol::types::{NodeId, PartitionId, PartitionIndex};
 
 use super::super::node_changes::{Balance, Departure, NodeChanges};
 use super::super::retention_defaults::RetentionDefaults;
@@ -54,9 +54,9 @@ impl From<&Record> for NodeChangesFields {
     fn from(record: &Record) -> Self {
         let Record::NodeChanges(changes) = record else { unreachable!("{} has other fields", record.name()) };
         let departures = changes.departures.iter();
-        let moves = changes.moves.iter().map(|((topic, index), target)| MoveFields {
-            topic: bytes(*topic),
-            index: index.0,
+        let moves = changes.moves.iter().map(|(id, target)| MoveFields {
+            topic: bytes(id.topic),
+            index: id.index.0,
             target: target.iter().map(|node| node.0).collect(),
         });
         NodeChangesFields {
@@ -87,7 +87,7 @@ impl TryFrom<NodeChangesFields> for Record {
             changes.departures.insert(NodeId(node), value_of(&DEPARTURES, stage)?);
         }
         for planned in moves {
-            let partition = (topic(&planned.topic)?, PartitionIndex(planned.index));
+            let partition = PartitionId::new(topic(&planned.topic)?, PartitionIndex(planned.index));
             changes.moves.insert(partition, planned.target.into_iter().map(NodeId).collect());
         }
         Ok(Record::NodeChanges(changes))

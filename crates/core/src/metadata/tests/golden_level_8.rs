@@ -1,12 +1,13 @@
 //! The records that feature level 8 adds to the golden logs.
 
-use norn_protocol::types::Offset;
+use norn_protocol::types::{Offset, PartitionId};
 
 use super::*;
 
 /// For the state that the records of level 7 leave, in which only the object store has topic 3.
 pub(super) fn safeguards() -> Batch {
-    let unflushed = |n, index, offsets| Record::unflushed((id(n), PartitionIndex(index)), offsets);
+    let unflushed =
+        |n, index, offsets| Record::unflushed(PartitionId::new(id(n), PartitionIndex(index)), offsets);
     let records = vec![
         Record::FeatureLevel { level: 8 },
         unflushed(3, 0, Offset(10)..Offset(20)),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::controller::{
@@ -251,8 +251,8 @@ impl Cluster {
         self.images.last().expect("the topic was created")
     }
 
-    pub fn topic() -> (TopicId, PartitionIndex) {
-        (TOPIC, PartitionIndex(0))
+    pub fn topic() -> PartitionId {
+        PartitionId::new(TOPIC, PartitionIndex(0))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reassignments in a history: new targets and cancellations at any moment, and the deletion of replicas that have left.
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, PartitionId};
 
 use super::cluster::Cluster;
 use super::conditions::Conditions;
@@ -22,7 +22,7 @@ impl World {
             (0..count).map(|_| nodes.swap_remove(self.dice.index(nodes.len()))).collect();
         let target = (!self.dice.one_in(4)).then_some(target);
         self.note(|_| format!("the partition is to move to {target:?}"));
-        let (topic, partition) = Cluster::topic();
+        let PartitionId { topic, index: partition } = Cluster::topic();
         let moves = vec![PartitionMove { topic, partition, target }];
         self.cluster.ask(Request::Reassign { moves, may_change_factor: true });
         self.totals.moves += 1;

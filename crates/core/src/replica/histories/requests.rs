@@ -1,6 +1,6 @@
 //! Requests of replicas on their way to the controller, and its responses.
 
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId};
 
 use super::cluster::Cluster;
 use super::node::Node;
@@ -147,7 +147,7 @@ impl World {
         log: LogStatus,
         successors: Option<Vec<NodeId>>,
     ) {
-        let (topic, partition) = Cluster::topic();
+        let PartitionId { topic, index: partition } = Cluster::topic();
         let Node { id: node, broker_epoch, incarnation, .. } = self.nodes[at];
         let request = Request::ResignLeadership {
             topic,
@@ -184,7 +184,7 @@ impl World {
         partition_epoch: PartitionEpoch,
         isr: Vec<(NodeId, BrokerEpoch)>,
     ) {
-        let (topic, partition) = Cluster::topic();
+        let PartitionId { topic, index: partition } = Cluster::topic();
         let request = Request::AlterPartition { topic, partition, leader_epoch, partition_epoch, isr };
         let incarnation = self.nodes[at].incarnation;
         self.requests.push(Pending { from: at, incarnation, request, number: Some(number) });

@@ -42,13 +42,14 @@ impl Inputs {
         let mut led = BTreeMap::new();
         for (topic, origin) in image.topics_of_mirror(&mirror.name) {
             for (index, assignment) in topic.partitions() {
-                let Ok(partition) = table.get((topic.id, index)) else { continue };
+                let id = PartitionId::new(topic.id, index);
+                let Ok(partition) = table.get(id) else { continue };
                 let view = partition.view();
                 let leads = assignment.leader == Some(node.controller.node())
                     && assignment.leader_epoch == view.epoch;
                 if leads && origin.is_copying() {
                     let readable = view.log_start..view.high_watermark;
-                    led.insert((topic.id, index), Led { epoch: view.epoch, readable });
+                    led.insert(id, Led { epoch: view.epoch, readable });
                 }
             }
         }
@@ -185,10 +186,10 @@ impl Copier {
         let skipped = metrics.skipped.get_or_create(&label).get();
         let mut lag = 0_i64;
         let mut failing = 0;
-        for (cursor, ((topic, index), led)) in self.cursors.values().zip(&inputs.led) {
+        for (cursor, (id, led)) in self.cursors.values().zip(&inputs.led) {
             let check = |holds: bool, rule: &str| assert!(holds, "{rule}: {}", cursor.local);
             let progress = cursor.progress();
-            let shown = self.node.copying.progress(*topic, *index).unwrap_or_default();
+            let shown = self.node.copying.progress(*id).unwrap_or_default();
             check(shown.contact_at == progress.contact_at, "the supervisor sees the last fetch");
             check(shown.error == progress.error, "the supervisor sees the present error");
 

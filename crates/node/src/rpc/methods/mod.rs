@@ -70,11 +70,10 @@ pub struct PartitionValue {
 
 impl PartitionValue {
     pub fn new(id: PartitionId, value: i64) -> PartitionValue {
-        let (topic, index) = id;
-        PartitionValue { topic: topic.0.as_bytes().to_vec(), partition: index.0, value }
+        PartitionValue { topic: id.topic.0.as_bytes().to_vec(), partition: id.index.0, value }
     }
 
     pub fn id(&self) -> Option<PartitionId> {
-        Some((topic_id(&self.topic)?, PartitionIndex(self.partition)))
+        Some(PartitionId::new(topic_id(&self.topic)?, PartitionIndex(self.partition)))
     }
 }

@@ -10,13 +10,11 @@ use crate::partition::state::PartitionState;
 
 /// Describes all replicas of a partition as the target of a wait.
 pub fn awaits_partition(id: PartitionId) -> Awaited {
-    let (topic, index) = id;
-    Awaited::Partition { topic: topic.0.into_bytes(), index: index.0 }
+    Awaited::Partition { topic: id.topic.0.into_bytes(), index: id.index.0 }
 }
 
 fn awaits_replica(id: PartitionId, node: NodeId) -> Awaited {
-    let (topic, index) = id;
-    Awaited::Replica { topic: topic.0.into_bytes(), index: index.0, node: node.0 }
+    Awaited::Replica { topic: id.topic.0.into_bytes(), index: id.index.0, node: node.0 }
 }
 
 /// Reports the exchanges that a tick at `now` reopens. A throttled follower is silent on purpose, and is not reported.

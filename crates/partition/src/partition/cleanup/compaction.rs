@@ -132,8 +132,8 @@ impl Compaction {
     /// Asks the controller to take this replica out of ISR and ELR, and retries until it has decided.
     pub fn give_up_eligibility(&mut self, context: &PartitionContext) {
         let controller = context.controller.clone();
-        let id = context.id.clone();
-        let request = async move { controller.replica_lost(id.topic_id, id.partition).await };
+        let id = context.id.partition_id();
+        let request = async move { controller.replica_lost(id).await };
         self.leaving.get_or_insert_with(|| request.boxed());
     }
 

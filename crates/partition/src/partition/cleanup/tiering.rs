@@ -9,7 +9,7 @@ use norn_core::{
 };
 use norn_protocol::{
     ErrorCode,
-    types::{LeaderEpoch, Offset},
+    types::{LeaderEpoch, Offset, PartitionId},
 };
 
 use crate::partition::{context::PartitionContext, write::pending_acks::DeletionReply};
@@ -57,7 +57,7 @@ impl Tiering {
         if !image.tier_store().is_some_and(|store| store.is_superseded) {
             return false;
         }
-        let (topic, index) = context.id.partition_id();
+        let PartitionId { topic, index } = context.id.partition_id();
         let latest = image.topic(topic).and_then(|topic| topic.tier(index));
         latest.is_some_and(|latest| latest.generation != tier.generation)
     }
@@ -121,7 +121,7 @@ impl Tiering {
             let _ = reply.send(Err(ErrorCode::RequestTimedOut));
             return;
         };
-        let (topic, partition) = context.id.partition_id();
+        let PartitionId { topic, index: partition } = context.id.partition_id();
         let commit = TierCommit {
             topic,
             partition,

@@ -103,9 +103,9 @@ impl Leadership {
         successors: Option<Vec<NodeId>>,
     ) {
         let controller = context.controller.clone();
-        let (topic, index) = context.id.partition_id();
+        let id = context.id.partition_id();
         let resigning = async move {
-            if controller.resign_at_once(topic, index.0, epoch, log, successors).await {
+            if controller.resign_at_once(id, epoch, log, successors).await {
                 (epoch, ResignOutcome::Accepted)
             } else {
                 (epoch, ResignOutcome::Rejected)

@@ -11,7 +11,7 @@ use norn_core::{
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::{LogSnapshot, WrittenBatch};
 use norn_node::observation::ReplicaObservation;
-use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId};
+use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId};
 use tracing::trace;
 
 use super::throttling::Paces;
@@ -134,7 +134,7 @@ impl Replication {
             isr: isr.clone(),
         });
 
-        let (topic, partition) = context.id.partition_id();
+        let PartitionId { topic, index: partition } = context.id.partition_id();
         let change = IsrChange { topic, partition, leader_epoch, partition_epoch, isr };
         let controller = context.controller.clone();
         let altered = async move {

@@ -35,17 +35,15 @@ impl Background {
 
     pub fn resign(&mut self, id: PartitionId, epoch: LeaderEpoch, log: LogStatus) {
         let controller = self.controller.clone();
-        let (topic, index) = id;
-        let resigning = async move { controller.resign_leadership(topic, index.0, epoch, log).await };
+        let resigning = async move { controller.resign_leadership(id, epoch, log).await };
         self.add(resigning.boxed());
     }
 
     /// Resigns for an offline log, and lets the controller elect no other replica.
     pub fn resign_without_successor(&mut self, id: PartitionId, epoch: LeaderEpoch) {
         let controller = self.controller.clone();
-        let (topic, index) = id;
         let resigning = async move {
-            controller.resign_at_once(topic, index.0, epoch, LogStatus::Offline, Some(vec![])).await;
+            controller.resign_at_once(id, epoch, LogStatus::Offline, Some(vec![])).await;
         };
         self.add(resigning.boxed());
     }
@@ -59,12 +57,11 @@ impl Background {
             norn_env::sometimes!("rare: log is reopened before its resignation is decided");
         }
         let controller = self.controller.clone();
-        let (topic, index) = id;
         let reporting = async move {
             if let Some(epoch) = pending_resignation {
-                controller.resign_leadership(topic, index.0, epoch, LogStatus::Offline).await;
+                controller.resign_leadership(id, epoch, LogStatus::Offline).await;
             }
-            controller.replica_online(topic, index.0).await;
+            controller.replica_online(id).await;
         };
         self.add(reporting.boxed());
     }
@@ -73,7 +70,7 @@ impl Background {
     /// sends it again.
     pub fn report_directory(&mut self, id: PartitionId, directory: Uuid) {
         let controller = self.controller.clone();
-        let (topic, index) = id;
+        let PartitionId { topic, index } = id;
         let node = controller.node();
         let broker_epoch = controller.broker_epoch();
         let request =

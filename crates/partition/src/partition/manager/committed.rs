@@ -122,7 +122,8 @@ impl PartitionService {
                 if assigned.replicas.len() == 1 || !assigned.is_electable(node) {
                     continue;
                 }
-                let Some(partition) = table.find((topic.id, index)) else { continue };
+                let id = PartitionId::new(topic.id, index);
+                let Some(partition) = table.find(id) else { continue };
                 let view = partition.view();
                 // With `flush.mode=async`, a power loss may lose committed records. A log that is being restored has reported
                 // its loss.
@@ -142,7 +143,7 @@ impl PartitionService {
                     last_unclean_epoch: assigned.last_unclean_epoch,
                     others: assigned.replicas.iter().copied().filter(|other| *other != node).collect(),
                 };
-                candidates.insert((topic.id, index), candidate);
+                candidates.insert(id, candidate);
             }
         }
         candidates
@@ -176,11 +177,9 @@ impl PartitionService {
 
     /// Leaves ISR and ELR. Returns false if no other replica may lead.
     async fn resign(&self, id: PartitionId) -> bool {
-        let (topic, index) = id;
-        self.controller.replica_lost(topic, index.0).await;
+        self.controller.replica_lost(id).await;
         let image = self.controller.image();
-        let partition = image.topic(topic).and_then(|topic| topic.partition(index));
-        partition.is_none_or(|partition| !partition.is_electable(self.controller.node()))
+        image.partition(id).is_none_or(|partition| !partition.is_electable(self.controller.node()))
     }
 }
 

@@ -11,7 +11,7 @@ use norn_node::{controller::Controller, metrics::Metrics};
 use norn_protocol::types::Offset;
 use tracing::{error, warn};
 
-use super::{ManagerSetup, assigned};
+use super::ManagerSetup;
 
 /// The broker's knowledge of a log before it was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -101,13 +101,13 @@ impl ReplicaToOpen {
 
     /// Leaves ISR and ELR. Returns false if no other replica has every committed record.
     async fn resign_eligibility(&self, log: &LogId) -> bool {
+        let id = log.partition_id();
         let is_electable = || {
             let image = self.controller.image();
-            assigned(&image, log.partition_id())
-                .is_some_and(|partition| partition.is_electable(self.controller.node()))
+            image.partition(id).is_some_and(|partition| partition.is_electable(self.controller.node()))
         };
         if is_electable() {
-            self.controller.replica_lost(log.topic_id, log.partition).await;
+            self.controller.replica_lost(id).await;
         }
         !is_electable()
     }

@@ -313,17 +313,10 @@ impl PartitionManager {
 
 /// The state of a partition in the image, if it has a replica on `node`.
 fn assigned_to(image: &Image, id: PartitionId, node: NodeId) -> Option<&Arc<metadata::Partition>> {
-    assigned(image, id).filter(|partition| partition.replicas.contains(&node))
-}
-
-/// The state of a partition in the image.
-fn assigned(image: &Image, id: PartitionId) -> Option<&Arc<metadata::Partition>> {
-    let (topic, index) = id;
-    image.topic(topic)?.partition(index)
+    image.partition(id).filter(|partition| partition.replicas.contains(&node))
 }
 
 /// The tier of a partition in the image, if its topic is tiered.
 fn tier_of(image: &Image, id: PartitionId) -> Option<Tier> {
-    let (topic, index) = id;
-    image.topic(topic).filter(|topic| topic.is_tiered())?.tier(index)
+    image.topic(id.topic).filter(|topic| topic.is_tiered())?.tier(id.index)
 }

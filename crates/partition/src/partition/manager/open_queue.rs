@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     fn id(partition: i32) -> PartitionId {
-        (TopicId::NONE, PartitionIndex(partition))
+        PartitionId::new(TopicId::NONE, PartitionIndex(partition))
     }
 
     #[test]
@@ -119,8 +119,7 @@ mod tests {
             queue.insert(id(n));
         }
         while let Some(next) = queue.pop() {
-            let (_, index) = next;
-            let dir = index.0 as usize % 2;
+            let dir = next.index.0 as usize % 2;
             if queue.begin(next, dir) {
                 opened[dir] += 1;
                 if dir == 0 {
@@ -133,7 +132,7 @@ mod tests {
         queue.insert(id(3));
         assert_eq!(queue.pop(), None, "it waits for its directory already");
         queue.end(1);
-        assert_eq!(queue.pop().map(|(_, partition)| partition.0 % 2), Some(1));
+        assert_eq!(queue.pop().map(|id| id.index.0 % 2), Some(1));
     }
 
     #[test]

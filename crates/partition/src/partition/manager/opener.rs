@@ -8,7 +8,7 @@ use norn_env::clock;
 use norn_log::LogId;
 
 use super::{
-    ManagerSetup, assigned,
+    ManagerSetup,
     log_opening::{LogOpening, OpenOutcome},
     logs::StoredLogs,
     lost_records::{Origin, ReplicaToOpen},
@@ -57,7 +57,7 @@ impl Opener {
         if origin == Origin::New {
             self.unopened.creation_began(id, first_dir, clock::now());
         }
-        let is_replicated = assigned(image, id).is_some_and(|partition| partition.replicas.len() > 1);
+        let is_replicated = image.partition(id).is_some_and(|partition| partition.replicas.len() > 1);
         let replica = ReplicaToOpen::new(setup, origin, is_replicated);
         let dirs = dirs.into_iter().map(|dir| (dir, setup.dirs[dir].clone())).collect();
         self.opening.push(LogOpening::new(dirs, replica, log, Arc::unwrap_or_clone(config)));

@@ -5,7 +5,7 @@ use norn_log::{LogId, dir::Health};
 use norn_protocol::types::LeaderEpoch;
 use uuid::Uuid;
 
-use super::{ManagerSetup, assigned, disk_space::DiskSpace, logs::StoredLogs};
+use super::{ManagerSetup, disk_space::DiskSpace, logs::StoredLogs};
 use crate::data_dirs::is_outdated;
 
 /// The data directories in which a log is to be opened or created, best first. None if its directory is missing.
@@ -36,7 +36,7 @@ pub(super) fn dirs_for_new_log(
     logs: &StoredLogs,
     log: &LogId,
 ) -> Vec<usize> {
-    let partition = assigned(image, log.partition_id());
+    let partition = image.partition(log.partition_id());
     let is_in_sync = partition.is_some_and(|partition| partition.isr.contains(&setup.node));
     let assigned_dir = directory_in_image(setup, image, log).filter(|id| !id.is_nil());
     let available =
@@ -74,5 +74,5 @@ fn emptiest_dirs(setup: &ManagerSetup, logs: &StoredLogs) -> Vec<usize> {
 
 /// The id of the data directory that the image names for this node's replica.
 pub(super) fn directory_in_image(setup: &ManagerSetup, image: &Image, log: &LogId) -> Option<Uuid> {
-    assigned(image, log.partition_id())?.directory_on(setup.node)
+    image.partition(log.partition_id())?.directory_on(setup.node)
 }

@@ -14,7 +14,7 @@ use norn_protocol::types::{LeaderEpoch, PartitionId, PartitionIndex};
 use tracing::{error, info};
 
 use super::{
-    PartitionManager, assigned, assigned_to,
+    PartitionManager, assigned_to,
     deletion::RenamedLog,
     log_opening::OpenOutcome,
     offline::OfflineCause,
@@ -41,7 +41,7 @@ impl PartitionManager {
         for topic in &delta.deleted {
             self.configs.remove(&topic.id);
             for (index, _) in topic.partitions() {
-                let id = (topic.id, index);
+                let id = PartitionId::new(topic.id, index);
                 let log = log_id(topic, index);
                 self.table.edit().remove(&log);
                 let was_opened = !self.opener.queue.contains(id);
@@ -65,11 +65,11 @@ impl PartitionManager {
             let all = changed.topic.partitions().map(|(index, _)| index);
             if changed.configs {
                 for index in all {
-                    self.reconcile((changed.topic.id, index));
+                    self.reconcile(PartitionId::new(changed.topic.id, index));
                 }
             } else {
                 for index in indexes {
-                    self.reconcile((changed.topic.id, index));
+                    self.reconcile(PartitionId::new(changed.topic.id, index));
                 }
             }
         }
@@ -84,7 +84,7 @@ impl PartitionManager {
     /// Reconciles one partition with the latest image.
     fn reconcile(&mut self, id: PartitionId) {
         let image = self.image.clone();
-        match image.topic(id.0) {
+        match image.topic(id.topic) {
             None => self.stop_deleted(id),
             Some(topic) => self.reconcile_existing(id, topic),
         }
@@ -93,7 +93,7 @@ impl PartitionManager {
     /// Deletes the replica of a partition that has moved to other brokers, if it is still here. The first image has all partitions
     /// in its delta, and is current, so this also deletes those that left while the broker was stopped.
     fn stop_departed(&mut self, id: PartitionId, topic: &Topic) {
-        let log = log_id(topic, id.1);
+        let log = log_id(topic, id.index);
         let is_on_disk = self.logs.dir_of(&log).is_some();
         let is_known = self.offline.get(id).is_some()
             || self.opener.queue.contains(id)
@@ -188,9 +188,9 @@ impl PartitionManager {
     /// Starts to open logs, as far as their data directories permit.
     pub(super) fn open_next(&mut self) {
         let image = self.image.clone();
-        while let Some((topic_id, partition)) = self.opener.queue.pop() {
-            let Some(topic) = image.topic(topic_id) else { continue };
-            let log = log_id(topic, partition);
+        while let Some(id) = self.opener.queue.pop() {
+            let Some(topic) = image.topic(id.topic) else { continue };
+            let log = log_id(topic, id.index);
             if self.logs.names.is_reserved(&log) {
                 self.logs.names.wait_for(&log);
                 continue;
@@ -331,16 +331,15 @@ impl PartitionManager {
     /// Whether a log that cannot be read may have `acks=1` records that the eligible leader replicas lack. Below feature level 9,
     /// a resignation cannot exclude those replicas.
     fn may_have_only_copy(&self, id: PartitionId) -> bool {
-        let (topic, _) = id;
         let is_unreadable = self.offline.get(id).is_some_and(|offline| offline.cause == OfflineCause::Failed);
-        let is_last = assigned(&self.image, id).is_some_and(|partition| partition.isr.len() == 1);
-        let has_producers = self.image.topic(topic).is_some_and(|topic| !topic.is_internal());
+        let is_last = self.image.partition(id).is_some_and(|partition| partition.isr.len() == 1);
+        let has_producers = self.image.topic(id.topic).is_some_and(|topic| !topic.is_internal());
         is_unreadable && is_last && has_producers && self.image.has_level(FeatureLevel::SAFE_DEFAULTS)
     }
 
     /// The epoch in which the image makes this node the partition's leader.
     fn led_in(&self, id: PartitionId) -> Option<LeaderEpoch> {
-        let led = assigned(&self.image, id).filter(|assigned| assigned.leader == Some(self.setup.node));
+        let led = self.image.partition(id).filter(|assigned| assigned.leader == Some(self.setup.node));
         led.map(|assigned| assigned.leader_epoch)
     }
 

@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn a_queued_partition_is_stalled_only_if_its_directory_makes_no_progress() {
         norn_env::testing::run(|| async {
-            let id = |index| (TopicId::NONE, PartitionIndex(index));
+            let id = |index| PartitionId::new(TopicId::NONE, PartitionIndex(index));
             let began = clock::now();
             let at = |seconds| began + Duration::from_secs(seconds);
             let mut unopened = UnopenedReplicas::new(Duration::from_secs(10));

@@ -38,9 +38,9 @@ pub async fn readable_offsets(
     let is_long = partitions.len() > PARTITIONS_AT_ONCE;
     let mut by_leader: BTreeMap<NodeId, BTreeSet<PartitionId>> = BTreeMap::new();
     task::compute(is_long, || {
-        for &(topic, index) in partitions {
-            if let Some(leader) = image.topic(topic).and_then(|topic| topic.partition(index)?.leader) {
-                by_leader.entry(leader).or_default().insert((topic, index));
+        for &id in partitions {
+            if let Some(leader) = image.partition(id).and_then(|partition| partition.leader) {
+                by_leader.entry(leader).or_default().insert(id);
             }
         }
     });

@@ -261,11 +261,10 @@ impl Searcher {
         epoch: Option<LeaderEpoch>,
         range: &CorruptRange,
     ) -> Option<(ReadRecordsResponse, Permit)> {
-        let (topic, partition) = self.partition;
         let cleaned = self.log.cleaned_for_repair(range).0;
         let request = ReadRecordsRequest {
-            topic: topic.0.as_bytes().to_vec(),
-            partition: partition.0,
+            topic: self.partition.topic.0.as_bytes().to_vec(),
+            partition: self.partition.index.0,
             offset: from.0,
             cleaned,
             leader_epoch: epoch.map(|epoch| epoch.0),

@@ -31,15 +31,14 @@ impl Spread {
     /// Adds a partition to a shard, and returns the shard's index.
     pub fn place(&mut self, id: PartitionId, is_preferred: bool) -> usize {
         self.remove(id);
-        let (topic, _) = id;
         let rank = |shard: &usize| {
-            let of_topic = self.of_topics.get(&(topic, *shard)).copied().unwrap_or_default();
+            let of_topic = self.of_topics.get(&(id.topic, *shard)).copied().unwrap_or_default();
             self.totals[*shard].rank(of_topic, is_preferred)
         };
         let shard = (0..self.totals.len()).min_by_key(rank).expect("a node has at least one shard");
 
         self.totals[shard].add_replica(is_preferred);
-        self.of_topics.entry((topic, shard)).or_default().add_replica(is_preferred);
+        self.of_topics.entry((id.topic, shard)).or_default().add_replica(is_preferred);
         self.placed.insert(id, Placed { shard, is_preferred });
         shard
     }
@@ -47,14 +46,13 @@ impl Spread {
     /// Removes a partition that has stopped.
     pub fn remove(&mut self, id: PartitionId) {
         let Some(Placed { shard, is_preferred }) = self.placed.remove(&id) else { return };
-        let (topic, _) = id;
-        let of_topic = self.of_topics.entry((topic, shard)).or_default();
+        let of_topic = self.of_topics.entry((id.topic, shard)).or_default();
         for count in [&mut self.totals[shard], &mut *of_topic] {
             count.all -= 1;
             count.preferred -= usize::from(is_preferred);
         }
         if of_topic.all == 0 {
-            self.of_topics.remove(&(topic, shard));
+            self.of_topics.remove(&(id.topic, shard));
         }
     }
 }
@@ -67,7 +65,7 @@ mod tests {
     use super::*;
 
     fn id(topic: u128, partition: i32) -> PartitionId {
-        (TopicId(Uuid::from_u128(topic)), PartitionIndex(partition))
+        PartitionId::new(TopicId(Uuid::from_u128(topic)), PartitionIndex(partition))
     }
 
     #[test]

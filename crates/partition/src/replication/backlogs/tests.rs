@@ -6,11 +6,11 @@ use norn_core::{
     throttle::{MOVE_RATE, Rates, Throttle},
 };
 use norn_env::testing::run;
-use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::*;
 
-const P: fn(i32) -> PartitionId = |index| (TopicId::NONE, PartitionIndex(index));
+const P: fn(i32) -> PartitionId = |index| PartitionId::new(TopicId::NONE, PartitionIndex(index));
 
 fn message(partition: i32, attempt: u32) -> ToReplica {
     let id = OpenId { leader_epoch: LeaderEpoch(1), attempt };
@@ -33,8 +33,7 @@ fn with_open_window(dirs: usize) -> Backlogs {
 fn send(backlogs: &mut Backlogs, end: i64) -> Vec<i32> {
     let mut sent = vec![];
     while let Some(append) = backlogs.next() {
-        let (_, index) = append.partition;
-        sent.push(index.0);
+        sent.push(append.partition.index.0);
         assert!(backlogs.sent(append.partition, Offset(end), Some(append)).is_empty());
     }
     sent
@@ -107,7 +106,7 @@ fn paused_appends_wait_for_their_limits_and_go_on_without_any() {
         assert!(backlogs.next().is_none() && backlogs.next_paused(|_| false).is_none());
         assert!(backlogs.add(message(2, 1)).is_none(), "later messages wait too");
         assert_eq!(backlogs.next_paused(|_| true).map(|(append, _)| append.partition), Some(P(1)));
-        backlogs.review_paused(|append| match append.partition.1.0 {
+        backlogs.review_paused(|append| match append.partition.index.0 {
             2 => Some(Limits::default()),
             3 => None,
             _ => Some(limits),
@@ -147,7 +146,7 @@ fn the_parts_of_a_past_epoch_or_a_deleted_partition_hold_up_no_other() {
     run(|| async {
         let began = clock::now();
         let mut backlogs = with_open_window(ALL_PARTS_MAX);
-        let epoch_of = |(_, PartitionIndex(index)): PartitionId| (index < 3).then_some(LeaderEpoch(index));
+        let epoch_of = |id: PartitionId| (id.index.0 < 3).then_some(LeaderEpoch(id.index.0));
         backlogs.sent(P(1), Offset(1), Some(message(1, 1)));
         for outdated in [2, 3] {
             backlogs.sent(P(outdated), Offset(1), Some(message(outdated, 1)));

@@ -57,7 +57,7 @@ fn frames_keep_their_encoding() {
     let (decoded, connection_id) = identity.decode(&frame).unwrap();
     assert_eq!(decoded.encode(connection_id), frame);
 
-    let partition = (TOPIC, PartitionIndex(1));
+    let partition = PartitionId::new(TOPIC, PartitionIndex(1));
     for (name, body) in bodies() {
         let message = Message { id: OpenId { leader_epoch: LeaderEpoch(2), attempt: 3 }, body };
         let frame = encode(partition, &message);
@@ -74,7 +74,7 @@ fn frames_keep_their_encoding() {
 
     // Both brokers compute which connection carries a partition.
     let connections: Vec<_> =
-        (0..16).map(|index| connection_of((TOPIC, PartitionIndex(index)), 4) as u8).collect();
+        (0..16).map(|index| connection_of(PartitionId::new(TOPIC, PartitionIndex(index)), 4) as u8).collect();
     golden.bytes("connections-of-partitions", &connections);
     golden.check();
 }

@@ -174,7 +174,7 @@ impl Desk {
         let mut draw = self.draw(round, version);
         let Some(request) = R::draw(&mut draw) else { return };
 
-        let leader = draw.aim.and_then(|(topic, index)| draw.image.topic(topic)?.partition(index)?.leader);
+        let leader = draw.aim.and_then(|id| draw.image.partition(id)?.leader);
         let host = leader.map_or(&round.host, |node| &self.injector.brokers[node.0 as usize - 1]).clone();
         let Ok(connection) = self.cluster.connect(host.address()).await else {
             round.is_over = true;

@@ -171,7 +171,7 @@ impl Draw {
     pub fn aim_at(&mut self, topic: &str, index: i32) {
         let index = PartitionIndex(index);
         let topic = self.image.topic_by_name(topic).filter(|topic| topic.partition(index).is_some());
-        self.aim = topic.map(|topic| (topic.id, index));
+        self.aim = topic.map(|topic| PartitionId::new(topic.id, index));
     }
 
     /// The replicas for a partition of the operator.

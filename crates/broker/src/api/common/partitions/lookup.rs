@@ -44,8 +44,8 @@ impl PartitionLookup {
 
     /// The lineage of a partition that is mirrored or was promoted.
     pub fn lineage(&self, partition: &Partition) -> Option<Lineage> {
-        let (topic, index) = partition.id();
-        Lineage::of(self.image.topic(topic)?, index)
+        let id = partition.id();
+        Lineage::of(self.image.topic(id.topic)?, id.index)
     }
 
     /// Finds a partition by the topic name of a request, or by the topic id if the request has no name.

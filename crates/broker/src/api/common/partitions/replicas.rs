@@ -55,7 +55,7 @@ impl Replicas {
             return None;
         }
 
-        let led = (topic.id, PartitionIndex(index));
+        let led = PartitionId::new(topic.id, PartitionIndex(index));
         let mut tables = self.tables.clone();
         let mut stopping = self.stopping.clone();
         let mut images = self.controller.images();

@@ -72,16 +72,14 @@ impl ShareRequest {
         if !self.access.is_restricted() {
             return Ok(());
         }
-        let (topic_id, _) = id;
-        let name = self.replicas.controller.image().topic(topic_id).map(|topic| topic.name.clone());
+        let name = self.replicas.controller.image().topic(id.topic).map(|topic| topic.name.clone());
         let name = name.ok_or(ErrorCode::UnknownTopicId)?;
         self.access.check(Operation::Read, Resource::topic(&name)).await
     }
 
     /// The partition with its leader epoch, if this broker leads it.
     pub(super) fn led(&self, id: PartitionId) -> Result<(Arc<Partition>, LeaderEpoch), ErrorCode> {
-        let (topic_id, index) = id;
-        let partition = PartitionLookup::new(&self.replicas).resolve(None, topic_id, index.0)?;
+        let partition = PartitionLookup::new(&self.replicas).resolve(None, id.topic, id.index.0)?;
         let view = partition.view();
         match view.unavailable {
             None => Ok((partition, view.epoch)),

@@ -75,7 +75,7 @@ impl PartitionResults {
         let controller = &request.replicas.controller;
         let mut topics = Vec::<TopicResults>::new();
         let mut leaders = BTreeSet::new();
-        for ((topic_id, index), mut response) in self.0 {
+        for (PartitionId { topic: topic_id, index }, mut response) in self.0 {
             let mut errors = response.error.into_iter().chain(response.unconfirmed.map(Unconfirmed::code));
             let leader = errors.find_map(|error| new_leader(&request.replicas, error, None, topic_id, index));
             if let Some((node, _)) = leader {

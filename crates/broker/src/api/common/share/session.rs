@@ -215,7 +215,8 @@ mod tests {
         let table = ShareSessions::new(Budget::new("sessions", 2), memory);
         let id = SessionId { group: "".into(), member: "".into() };
         let add = |session: &mut Session, index: i32| {
-            session.add((TopicId::NONE, PartitionIndex(index)), &table).err().map(|failure| failure.code)
+            let id = PartitionId::new(TopicId::NONE, PartitionIndex(index));
+            session.add(id, &table).err().map(|failure| failure.code)
         };
         let mut first = Session::new(&id, &table).unwrap();
         let mut second = Session::new(&id, &table).unwrap();

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use norn_protocol::types::{PartitionIndex, TopicId};
+use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use uuid::Uuid;
@@ -19,11 +19,9 @@ fn assignable(counts: &[i32]) -> Assignment {
     existing.map(|(number, count)| (topic(number), (0..*count).map(PartitionIndex).collect())).collect()
 }
 
-fn pairs(assignment: &Assignment) -> Vec<(TopicId, PartitionIndex)> {
-    assignment
-        .iter()
-        .flat_map(|(id, partitions)| partitions.iter().map(move |partition| (*id, *partition)))
-        .collect()
+fn pairs(assignment: &Assignment) -> Vec<PartitionId> {
+    let ids = assignment.iter().flat_map(|(id, all)| all.iter().map(|index| PartitionId::new(*id, *index)));
+    ids.collect()
 }
 
 /// Each member's topics are the bits of a number.
@@ -55,11 +53,11 @@ proptest! {
         let assigned = run(&subscriptions, &run(&earlier, &[], &before), &all);
         let subscribes = |bits: u8, id: TopicId| (0..4).any(|bit| (bits >> bit) & 1 == 1 && topic(bit) == id);
         for (bits, own) in subscriptions.iter().zip(&assigned) {
-            prop_assert!(pairs(own).iter().all(|pair| subscribes(*bits, pair.0) && pairs(&all).contains(pair)));
+            prop_assert!(pairs(own).iter().all(|pair| subscribes(*bits, pair.topic) && pairs(&all).contains(pair)));
             prop_assert_eq!(own.is_empty(), !all.keys().any(|id| subscribes(*bits, *id)));
         }
         for partition in pairs(&all) {
-            let is_wanted = subscriptions.iter().any(|bits| subscribes(*bits, partition.0));
+            let is_wanted = subscriptions.iter().any(|bits| subscribes(*bits, partition.topic));
             prop_assert_eq!(assigned.iter().any(|own| pairs(own).contains(&partition)), is_wanted);
         }
         prop_assert_eq!(run(&subscriptions, &assigned, &all), assigned);

@@ -1,10 +1,10 @@
 //! Start offsets that a mirror copies, among delayed copies, resets and the writes of leaders.
 
-use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex};
+use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use proptest::prelude::*;
 
 use super::rig::{GROUP, Rig, alter, done};
-use crate::group::share::{PartitionKey, ShareEvent};
+use crate::group::share::ShareEvent;
 use crate::group::{Event, LocalOffset};
 use crate::mirror::starts::{copy, local_offset};
 use crate::share_state::{Progress, Request, Snapshot};
@@ -12,12 +12,12 @@ use crate::share_state::{Progress, Request, Snapshot};
 /// The start offset of members and operators here. The copies are lower.
 const OWN: Offset = Offset(100);
 
-fn add(rig: &mut Rig, key: PartitionKey) {
+fn add(rig: &mut Rig, key: PartitionId) {
     let response = rig.ask(|slot| Event::Share(ShareEvent::add_partitions(slot, GROUP.into(), &[key])));
     assert_eq!(response, done());
 }
 
-fn state(rig: &mut Rig, key: PartitionKey) -> Snapshot {
+fn state(rig: &mut Rig, key: PartitionId) -> Snapshot {
     rig.ask_states(key, Request::Read).unwrap().unwrap()
 }
 
@@ -30,9 +30,9 @@ proptest! {
         last in 0..3_i64,
     ) {
         let mut rig = Rig::new();
-        let key = (rig.set_topic("jobs", 1), PartitionIndex(0));
+        let key = PartitionId::new(rig.set_topic("jobs", 1), PartitionIndex(0));
         add(&mut rig, key);
-        prop_assert!(rig.core.share_partitions(GROUP).contains(key.0, key.1));
+        prop_assert!(rig.core.share_partitions(GROUP).contains(key));
 
         let mut expected = LocalOffset::Copied(Offset(last));
         let mut delayed = vec![];
@@ -40,7 +40,7 @@ proptest! {
             let before = state(&mut rig, key);
             match step {
                 0 => {
-                    prop_assert_eq!(rig.ask(alter(key.0, 0, OWN.0)), done());
+                    prop_assert_eq!(rig.ask(alter(key.topic, 0, OWN.0)), done());
                     expected = LocalOffset::Own(OWN);
                 }
                 1 => {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
+use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::Millis;
@@ -37,7 +37,7 @@ impl Topics for Cluster {
 struct Call {
     job: JobId,
     fence: Fence,
-    changes: Vec<(PartitionKey, StateChange)>,
+    changes: Vec<(PartitionId, StateChange)>,
 }
 
 pub struct Rig {
@@ -156,9 +156,8 @@ impl Rig {
         self.step(job.run(&self.topics));
     }
 
-    pub fn ask_states(&mut self, key: PartitionKey, request: Request) -> Outcome {
-        let (topic_id, partition) = key;
-        let requests = vec![(ShareKey { group: GROUP.into(), topic_id, partition }, request)];
+    pub fn ask_states(&mut self, key: PartitionId, request: Request) -> Outcome {
+        let requests = vec![(ShareKey::new(GROUP.into(), key), request)];
         let mut event = share_state::Event::Requests { slot: Slot(0), requests };
         loop {
             let mut actions = vec![];
@@ -175,7 +174,8 @@ impl Rig {
 
     /// `None` without a state.
     pub fn start_offset(&mut self, topic_id: TopicId, partition: i32) -> Option<i64> {
-        let snapshot = self.ask_states((topic_id, PartitionIndex(partition)), Request::Read).ok()??;
+        let id = PartitionId::new(topic_id, PartitionIndex(partition));
+        let snapshot = self.ask_states(id, Request::Read).ok()??;
         Some(snapshot.progress.start_offset.unwrap_or(Offset::NONE).0)
     }
 
@@ -261,7 +261,7 @@ pub fn heartbeat(
 }
 
 pub fn alter(topic_id: TopicId, partition: i32, offset: i64) -> impl FnOnce(Slot) -> Event {
-    let offsets = [((topic_id, PartitionIndex(partition)), Some(Offset(offset)))].into();
+    let offsets = [(PartitionId::new(topic_id, PartitionIndex(partition)), Some(Offset(offset)))].into();
     move |slot| Event::Share(ShareEvent::AlterOffsets { slot, group: GROUP.into(), offsets })
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_protocol::types::{ErrorCode, PartitionIndex};
+use norn_protocol::types::{ErrorCode, PartitionId, PartitionIndex};
 
 use super::rig::{GROUP, Rig, alter, delete_group, delete_offsets, done, heartbeat};
 use crate::group::share::{ShareRecord, ShareResponse, StoredPartitions};
@@ -125,7 +125,7 @@ fn the_next_coordinator_creates_a_lost_state_at_the_start_of_the_log() {
     let topic_id = rig.set_topic("jobs", 1);
     rig.beat("a", 0, JOBS).unwrap();
     let fence = Fence { log: topic_id, ..Fence::default() };
-    rig.ask_states((topic_id, PartitionIndex(0)), Request::Delete { fence }).unwrap();
+    rig.ask_states(PartitionId::new(topic_id, PartitionIndex(0)), Request::Delete { fence }).unwrap();
     rig.fail_over(true);
     rig.complete();
     assert_eq!(rig.start_offset(topic_id, 0), Some(0));

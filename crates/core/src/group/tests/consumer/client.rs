@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use norn_protocol::{ErrorCode, PartitionIndex, TopicId};
+use norn_protocol::{ErrorCode, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::{CLASSIC_TOPIC, assigned_partitions, classic_assignment, classic_subscription, owned_partitions};
@@ -14,7 +14,7 @@ pub(super) const GROUP: &str = "g";
 /// The id of [`CLASSIC_TOPIC`], which is never deleted.
 pub(super) const CLASSIC_TOPIC_ID: TopicId = TopicId(Uuid::from_u128(1));
 
-pub(super) type Partitions = BTreeSet<(TopicId, PartitionIndex)>;
+pub(super) type Partitions = BTreeSet<PartitionId>;
 
 #[derive(Debug, Default)]
 pub(super) struct Client {
@@ -78,8 +78,8 @@ impl Client {
 
     fn heartbeat(&self, sends_all: bool, has_news: bool) -> ConsumerHeartbeat {
         let mut owned = Assignment::new();
-        for (topic, partition) in &self.owned {
-            owned.entry(*topic).or_default().insert(*partition);
+        for id in &self.owned {
+            owned.entry(id.topic).or_default().insert(id.index);
         }
         ConsumerHeartbeat {
             group_id: GROUP.into(),
@@ -95,7 +95,7 @@ impl Client {
     }
 
     fn join(&self, slot: Slot) -> JoinRequest {
-        let owned: Vec<i32> = self.owned.iter().map(|(_, partition)| partition.0).collect();
+        let owned: Vec<i32> = self.owned.iter().map(|id| id.index.0).collect();
         JoinRequest {
             group_id: GROUP.into(),
             member_id: self.id.clone(),
@@ -136,7 +136,7 @@ impl Client {
                 if let Some(assignment) = &reply.assignment {
                     let assigned: Partitions = assignment
                         .iter()
-                        .flat_map(|(id, all)| all.iter().map(move |at| (*id, *at)))
+                        .flat_map(|(id, all)| all.iter().map(move |at| PartitionId::new(*id, *at)))
                         .collect();
                     self.has_missed_assignment =
                         may_miss && !self.has_missed_assignment && assigned != self.assigned;
@@ -161,9 +161,8 @@ impl Client {
             }
             Response::Sync(sync) => {
                 let assigned = assigned_partitions(&sync.assignment).unwrap_or_default();
-                self.assign(
-                    assigned.into_iter().map(|index| (CLASSIC_TOPIC_ID, PartitionIndex(index))).collect(),
-                );
+                let id = |index| PartitionId::new(CLASSIC_TOPIC_ID, PartitionIndex(index));
+                self.assign(assigned.into_iter().map(id).collect());
             }
             _ => {}
         }

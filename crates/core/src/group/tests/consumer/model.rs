@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_protocol::{ErrorCode, PartitionIndex};
+use norn_protocol::{ErrorCode, PartitionId, PartitionIndex};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
@@ -287,7 +287,9 @@ impl Run {
         }
         let shapes = topics.into_iter().filter_map(|name| self.world.topics.partitions_of(name));
         let expected: Partitions = shapes
-            .flat_map(|(id, count)| (0..count as i32).map(move |index| (id, PartitionIndex(index))))
+            .flat_map(|(id, count)| {
+                (0..count as i32).map(move |index| PartitionId::new(id, PartitionIndex(index)))
+            })
             .collect();
         let owned: Partitions =
             self.clients.values().flat_map(|client| client.owned.iter().copied()).collect();

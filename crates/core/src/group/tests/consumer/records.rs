@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_protocol::{PartitionIndex, TopicId};
+use norn_protocol::{PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::Millis;
@@ -69,6 +69,7 @@ fn members_are_kafkas_bytes() {
 
 #[test]
 fn assignments_are_kafkas_bytes() {
+    let id = |index| PartitionId::new(TOPIC, PartitionIndex(index));
     let target = Assignment::from([(TOPIC, BTreeSet::from([PartitionIndex(0), PartitionIndex(2)]))]);
     let value = "000002000000000000000000000000000000010300000000000000020000";
     assert_golden(ConsumerRecord::Target("m".into(), Some(Arc::new(target))), "000700016700016d", value);
@@ -76,8 +77,8 @@ fn assignments_are_kafkas_bytes() {
         epoch: 6,
         previous_epoch: 5,
         state: MemberState::Unrevoked,
-        assigned: Owned::from([((TOPIC, PartitionIndex(0)), 3), ((TOPIC, PartitionIndex(2)), 6)]),
-        revoking: Owned::from([((TOPIC, PartitionIndex(1)), 4)]),
+        assigned: Owned::from([(id(0), 3), (id(2), 6)]),
+        revoking: Owned::from([(id(1), 4)]),
     };
     let value = "00000000000600000005010200000000000000000000000000000001030000000000000002010009030000000300000006\
                  02000000000000000000000000000000010200000001010005020000000400";
