@@ -39,7 +39,9 @@ pub unsafe extern "C" fn syscall(
     e: c_long,
     f: c_long,
 ) -> c_long {
-    if number == libc::SYS_getrandom {
+    // mimalloc seeds a thread's heap at a moment that depends on its addresses. Only its calls have flags, and the kernel serves them.
+    let is_allocator = c as u32 != 0;
+    if number == libc::SYS_getrandom && !is_allocator {
         // A process first requests zero bytes, to probe whether the kernel supports the call. That probe must not affect the
         // simulation.
         let world = match try_world() {

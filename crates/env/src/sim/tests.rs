@@ -293,6 +293,21 @@ fn raw_entropy_comes_from_the_seed() {
 }
 
 #[test]
+fn the_allocator_draws_no_entropy_from_the_seed() {
+    let draw = |allocator_calls| {
+        simulate(1, Options::default(), move || async move {
+            let mut bytes = [0u8; 16];
+            for flags in std::iter::repeat_n(libc::GRND_NONBLOCK, allocator_calls).chain([0]) {
+                // SAFETY: the pointer and the length are of one array.
+                unsafe { libc::syscall(libc::SYS_getrandom, bytes.as_mut_ptr(), bytes.len(), flags) };
+            }
+            bytes
+        })
+    };
+    assert_eq!(draw(0), draw(1));
+}
+
+#[test]
 fn there_is_no_world_outside_of_one() {
     assert!(try_world().is_none());
 }
