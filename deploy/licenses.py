@@ -26,6 +26,8 @@ UNLINKED_FOLDERS = {"benches", "contrib", "examples", "programs", "tests"}
 UNUSED_ALTERNATIVES = {("zstd-sys", "zstd/COPYING")}
 # These bundled files begin with a licence that no licence file repeats.
 LICENSED_SOURCES = {"lz4-sys": ["liblz4/lib/xxhash.c"], "zstd-sys": ["zstd/lib/dictBuilder/divsufsort.c"]}
+# These crates come from one repository with the named crate, and only that has the licence file.
+LICENSED_WITH = {"mimalloc": "libmimalloc-sys"}
 RULE = "=" * 100
 
 
@@ -66,6 +68,8 @@ def texts_without_licence_file(package: Package, folder: Path) -> dict[str, str]
 def texts_of(package: Package) -> dict[str, str]:
     """The licences and notices of a crate, by the names of their files."""
     folder = Path(package["manifest_path"]).parent
+    if sibling := LICENSED_WITH.get(package["name"]):
+        folder = folder.with_name(f"{sibling}-{package['version']}")
     texts = {}
     for path in sorted(folder.rglob("*")):
         if not LEGAL_FILE.match(path.name) or not path.is_file():
