@@ -251,7 +251,8 @@ def test_a_user_is_created_changed_and_deleted(node, cli, tmp_path):
                          [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x04"], "entered"), ([b"\x03"], "")])
 def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):
     ours, theirs = pty.openpty()
-    command = ["setsid", "--wait", "--ctty", NORN, "user", "set", "typist", *cli.flags]
+    # A shell's background job inherits an ignored SIGINT.
+    command = ["setsid", "--wait", "--ctty", "env", "--default-signal=INT", NORN, "user", "set", "typist", *cli.flags]
     with subprocess.Popen(command, stdin=theirs, stdout=PIPE, stderr=subprocess.STDOUT, text=True) as process:
         shown = bytearray()
         os.set_blocking(ours, False)

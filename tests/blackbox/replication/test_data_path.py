@@ -1,5 +1,6 @@
 """How records reach followers: without a read of the log, in several lanes, and never corrupt. The settings of threads."""
 
+import ctypes
 import os
 import pathlib
 import re
@@ -39,11 +40,12 @@ def lanes(broker):
 
 
 def can_ask_page_cache(path):
+    """Calls libc, since a Python that was built for an old glibc has no flags in `os.preadv`."""
+    rwf_nowait = 8
+    buffer = ctypes.create_string_buffer(1)
+    iovec = (ctypes.c_size_t * 2)(ctypes.addressof(buffer), 1)
     with open(path, "rb") as file:
-        try:
-            return os.preadv(file.fileno(), [bytearray(1)], 0, os.RWF_NOWAIT) == 1
-        except OSError:
-            return False
+        return ctypes.CDLL(None).preadv2(file.fileno(), iovec, 1, ctypes.c_long(0), rwf_nowait) == 1
 
 
 def assert_equal_logs(brokers, topic, partitions):
