@@ -6,12 +6,20 @@
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Makes the allocator keep free memory for ten seconds instead of one. Otherwise, under load, the kernel repeatedly reclaims and
+/// Makes the allocator keep free memory for ten seconds. Otherwise, under load, the kernel repeatedly reclaims and
 /// zeroes record buffers, which costs a twelfth of the CPU time. `MIMALLOC_PURGE_DELAY` overrides the delay.
 #[cfg(not(madsim))]
 fn keep_free_memory() {
-    // SAFETY: this call takes no pointers, and runs before any other thread starts.
-    unsafe { mimalloc::sys::mi_option_set_default(mimalloc::sys::mi_option_purge_delay, 10_000) };
+    use mimalloc::sys;
+
+    // SAFETY: these calls take no pointers, and run before any other thread starts.
+    unsafe {
+        sys::mi_option_set_default(sys::mi_option_purge_delay, 10_000);
+        // The library would multiply the delay by four.
+        sys::mi_option_set_default(sys::mi_option_arena_purge_mult, 1);
+        // With its default of 2, the library returns only whole huge pages to the kernel.
+        sys::mi_option_set_default(sys::mi_option_allow_thp, 1);
+    }
 }
 
 #[cfg(not(madsim))]
