@@ -149,7 +149,8 @@ impl PartitionId {
 }
 
 impl From<(TopicId, PartitionIndex)> for PartitionId {
-    fn from((topic, index): (TopicId, PartitionIndex)) -> Self {
+    fn from(pair: (TopicId, PartitionIndex)) -> Self {
+        let (topic, index) = pair;
         PartitionId { topic, index }
     }
 }
