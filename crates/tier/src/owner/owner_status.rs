@@ -168,16 +168,23 @@ impl TierContext {
 
         *self.owner_status.wanted_until.lock() = Some(clock::now() + WANTED_FOR);
         let mut confirmations = self.owner_status.confirmation.subscribe();
-        if !self.may_change() {
-            self.owner_status.changed.notify_one();
-        }
-        while !self.may_change() {
-            let changed = clock::timeout_at(deadline, confirmations.changed());
-            if task::wait(|| "the ownership of the object store".into(), changed).await.is_err() {
-                return Err(self.not_owner());
+        loop {
+            if !self.may_change() {
+                self.owner_status.changed.notify_one();
+            }
+            while !self.may_change() {
+                let changed = clock::timeout_at(deadline, confirmations.changed());
+                if task::wait(|| "the ownership of the object store".into(), changed).await.is_err() {
+                    return Err(self.not_owner());
+                }
+            }
+
+            // A provisional owner steps down for one check before it becomes the owner.
+            let confirmed = self.confirm_owner().await;
+            if confirmed.is_ok() || self.may_change() {
+                return confirmed;
             }
         }
-        self.confirm_owner().await
     }
 
     fn not_owner(&self) -> TierError {
