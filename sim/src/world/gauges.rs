@@ -66,7 +66,7 @@ pub fn record(plan: &Plan, brokers: &[BrokerHost], history: &History, former: &m
     let count = count as u64;
     let clients = plan.clients.len() as u64;
     let connections_max = CONNECTIONS_PER_CLIENT * (clients + count) * count;
-    gauge("connections", NetCtl::current().connections() as u64, connections_max);
+    gauge("connections", NetCtl::current().connections().len() as u64, connections_max);
 
     let tasks_max = (TASKS_MAX + u64::from(plan.idle_partitions.unsigned_abs())) * count;
     gauge("tasks", wait_report::task_count() as u64, tasks_max);

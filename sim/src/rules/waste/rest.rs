@@ -79,9 +79,9 @@ fn totals(nodes: &[BrokerHost], fault_log: &FaultLog) -> Vec<Figure> {
         bound: 0,
     });
     // The brokers of a mirror's source are peers too.
-    let links = NetCtl::current().connected_nodes();
+    let links: Vec<_> = NetCtl::current().connections().iter().map(|connection| connection.nodes).collect();
     for host in nodes {
-        let dialed: BTreeSet<_> = links.iter().filter(|(src, _)| *src == host.key).collect();
+        let dialed: BTreeSet<_> = links.iter().filter(|[src, _]| *src == host.key).collect();
         let peers = dialed.len().max(nodes.len() - 1) as u64;
         let partitions = image.topics().flat_map(|topic| topic.partitions());
         let replicas =

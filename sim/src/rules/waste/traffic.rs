@@ -48,8 +48,8 @@ impl Traffic {
         let mut opened = activity.connections_opened.clone();
         opened.retain(|(src, dst), _| keys.contains(src) && keys.contains(dst));
         let mut closed = opened.clone();
-        for link in NetCtl::current().connected_nodes() {
-            closed.entry(link).and_modify(|count| *count -= 1);
+        for connection in NetCtl::current().connections() {
+            closed.entry(connection.nodes.into()).and_modify(|count| *count -= 1);
         }
         Self {
             opened,

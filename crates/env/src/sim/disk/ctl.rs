@@ -65,6 +65,12 @@ impl DiskCtl {
         self.0.with(node, |node| node.faults.stall(prefix, Some(op), until));
     }
 
+    /// Ends the node's stalls that would last until `until`.
+    pub fn end_stalls(&self, node: u64, until: Instant) {
+        self.0.with(node, |node| node.faults.end_stalls(until));
+        self.0.stalls_changed.notify_waiters();
+    }
+
     /// Ends the node's stalls.
     pub fn clear_stalls(&self, node: u64) {
         self.0.with(node, |node| node.faults.clear_stalls());

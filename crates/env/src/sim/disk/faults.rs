@@ -134,6 +134,10 @@ impl Faults {
         self.capacities.retain(|capacity| capacity.id != id);
     }
 
+    pub(super) fn end_stalls(&mut self, until: Instant) {
+        self.stalls.retain(|stall| stall.until != until);
+    }
+
     pub(super) fn clear_stalls(&mut self) {
         self.stalls.clear();
     }

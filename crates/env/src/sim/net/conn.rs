@@ -8,6 +8,8 @@ use std::time::Instant;
 
 use bytes::{Buf, BufMut, Bytes};
 
+use super::ConnectionInfo;
+
 /// The index of a connection's end: 0 is the client, and 1 is the server. A pipe is indexed by the side of its sender.
 pub(super) type Side = usize;
 
@@ -63,6 +65,8 @@ pub(super) struct Pipe {
     /// Set while the link is cut or the host has no power. The number identifies the stall for the timer that aborts
     /// the connection.
     pub(super) stalled: Option<u64>,
+    /// Whether the network delivers no packet of this direction, although the link is up.
+    pub(super) is_blocked: bool,
     pub(super) fin_sent: bool,
     received: VecDeque<Bytes>,
     received_len: usize,
@@ -81,6 +85,7 @@ impl Pipe {
             wire_free: now,
             delivery: false,
             stalled: None,
+            is_blocked: false,
             fin_sent: false,
             received: VecDeque::new(),
             received_len: 0,
@@ -130,6 +135,12 @@ pub(super) struct Conn {
 }
 
 impl Conn {
+    pub(super) fn info(&self, id: u64) -> ConnectionInfo {
+        let nodes = self.ends.each_ref().map(|end| end.node);
+        let ends = self.ends.each_ref().map(|end| end.addr);
+        ConnectionInfo { id, nodes, ends }
+    }
+
     /// The nodes that the pipe of `side` leads from and to.
     pub(super) fn route(&self, side: Side) -> (u64, u64) {
         (self.ends[side].node, self.ends[1 - side].node)

@@ -5,7 +5,10 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use tokio::sync::oneshot;
+
 use super::NetConfig;
+use super::hold::AwaitedWrite;
 use super::state::State;
 use crate::sim::world::{World, world};
 
@@ -26,6 +29,14 @@ pub struct Cut {
     pub to: u64,
     /// Virtual time.
     pub since: Duration,
+}
+
+/// A connection that a process can still notice. Each array has the client first, and then the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectionInfo {
+    pub id: u64,
+    pub nodes: [u64; 2],
+    pub ends: [SocketAddr; 2],
 }
 
 /// Bytes that a process sends.
@@ -95,11 +106,35 @@ impl NetCtl {
         self.heal(b, a);
     }
 
-    /// Removes the faults of all links, and those of the network as a whole.
+    /// Stops the packets that the end at `side` sends on one connection. Neither end is told, and other connections work.
+    pub fn hold(&self, conn: u64, side: usize) {
+        self.with(|state| state.hold(conn, side));
+    }
+
+    /// Holds the next write that `is_wanted` accepts, and all later packets of its sender on that connection. The receiver
+    /// gets the connection, and dropping it ends the search. `is_wanted` must not use the network.
+    pub fn hold_next(
+        &self,
+        is_wanted: impl FnMut(Segment<'_>) -> bool + Send + 'static,
+    ) -> oneshot::Receiver<ConnectionInfo> {
+        let (held, receiver) = oneshot::channel();
+        self.with(|state| state.awaited_writes.push(AwaitedWrite { is_wanted: Box::new(is_wanted), held }));
+        receiver
+    }
+
+    /// Delivers the held packets of a connection.
+    pub fn release(&self, conn: u64) {
+        self.with(|state| state.release_held(conn));
+    }
+
+    /// Removes the faults of all links and connections, and those of the network as a whole.
     pub fn heal_all(&self) {
         self.with(|state| {
             state.config.heal();
             state.links.clear();
+            for pipe in state.conns.values_mut().flat_map(|conn| &mut conn.pipes) {
+                pipe.is_blocked = false;
+            }
             state.resume(None, None);
         });
     }
@@ -212,14 +247,9 @@ impl NetCtl {
         self.with(|state| state.foreign.push(node));
     }
 
-    /// The number of connections that a process can still notice.
-    pub fn connections(&self) -> usize {
-        self.with(|state| state.conns.len())
-    }
-
-    /// The node that has opened each connection, and the one that has accepted it.
-    pub fn connected_nodes(&self) -> Vec<(u64, u64)> {
-        self.with(|state| state.conns.values().map(|conn| (conn.ends[0].node, conn.ends[1].node)).collect())
+    /// The connections that a process can still notice, oldest first.
+    pub fn connections(&self) -> Vec<ConnectionInfo> {
+        self.with(|state| state.conns.iter().map(|(id, conn)| conn.info(*id)).collect())
     }
 
     /// The statistics of the network so far.

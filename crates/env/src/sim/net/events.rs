@@ -48,7 +48,7 @@ impl State {
         let Some(conn) = self.conns.get_mut(&id) else { return };
         conn.pipes[side].delivery = false;
         let (src, dst) = conn.route(side);
-        if !self.passes(src, dst) {
+        if !self.passes_from(id, side) {
             return self.stall(id, side);
         }
         let is_foreign = self.foreign.contains(&src) || self.foreign.contains(&dst);
@@ -83,12 +83,10 @@ impl State {
 
     /// Data has arrived for a closed connection. If the reset cannot pass, the sender will try again.
     fn respond_with_reset(&mut self, id: u64, sender: Side) {
-        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
-        let (src, dst) = conn.route(sender);
-        if !self.passes(dst, src) {
+        if !self.passes_from(id, 1 - sender) {
             return self.stall(id, sender);
         }
-        let conn = self.conns.get_mut(&id).expect("looked up above");
+        let conn = self.conns.get_mut(&id).expect("the caller checked that the connection exists");
         conn.ends[1 - sender].open = false;
         conn.pipes[sender].flight.clear();
         self.send_reset(id, sender);
@@ -109,8 +107,7 @@ impl State {
         if !conn.ends[to].open {
             return;
         }
-        let (src, dst) = conn.route(1 - to);
-        if self.passes(src, dst) {
+        if self.passes_from(id, 1 - to) {
             self.stats.resets += 1;
             // As in Linux (tcp_reset): after an end of file, a reset is no connection error.
             let ended = self.conns[&id].pipes[1 - to].fin_received;
@@ -146,9 +143,10 @@ impl State {
     }
 
     fn ack(&mut self, id: u64, side: Side) {
-        let Some(conn) = self.conns.get(&id) else { return };
-        let (src, dst) = conn.route(side);
-        let passes = self.passes(dst, src);
+        if !self.conns.contains_key(&id) {
+            return;
+        }
+        let passes = self.passes_from(id, 1 - side);
         let conn = self.conns.get_mut(&id).expect("looked up above");
         let pipe = &mut conn.pipes[side];
         if passes {

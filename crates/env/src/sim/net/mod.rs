@@ -11,6 +11,7 @@ mod conn;
 mod connect;
 mod ctl;
 mod events;
+mod hold;
 mod link;
 mod names;
 pub(crate) mod socket;
@@ -26,7 +27,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use crate::sync::Mutex;
-pub use ctl::{Cut, NetCtl, Segment, Stats};
+pub use ctl::{ConnectionInfo, Cut, NetCtl, Segment, Stats};
 use madsim::time::TimeHandle;
 use serde::{Deserialize, Serialize};
 use state::State;

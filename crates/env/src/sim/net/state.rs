@@ -14,6 +14,7 @@ use super::conn::{Ack, Conn, Item, Side};
 use super::connect::Listening;
 use super::ctl::{Segment, Stats, Tap};
 use super::events::Event;
+use super::hold::AwaitedWrite;
 use super::link::Links;
 use super::{NetConfig, Stream};
 use crate::net::Resolver;
@@ -61,6 +62,7 @@ pub(super) struct State {
     last_id: u64,
     pub(super) stats: Stats,
     pub(super) tap: Option<Tap>,
+    pub(super) awaited_writes: Vec<AwaitedWrite>,
     /// The wakers to call when the state is unlocked.
     pub(super) woken: Vec<Waker>,
     /// The wakers to drop when the state is unlocked.
@@ -95,6 +97,7 @@ impl State {
             last_id: 0,
             stats: Stats::default(),
             tap: None,
+            awaited_writes: vec![],
             woken: vec![],
             dropped: vec![],
         };
@@ -148,6 +151,13 @@ impl State {
         powered(&src) && powered(&dst) && !self.links.is_cut(src, dst)
     }
 
+    /// Returns whether a packet that the end at `side` sends now gets through.
+    pub(super) fn passes_from(&self, id: u64, side: Side) -> bool {
+        let conn = &self.conns[&id];
+        let (src, dst) = conn.route(side);
+        self.passes(src, dst) && !conn.pipes[side].is_blocked
+    }
+
     pub(super) fn delay(&self, src: u64, dst: u64) -> Duration {
         self.links.delay(src, dst, &self.config, &self.random)
     }
@@ -179,6 +189,7 @@ impl State {
             return Poll::Pending;
         }
         pipe.used += n;
+        self.hold_if_awaited(id, side, bufs);
         self.send(id, side, bufs, n);
         Poll::Ready(Ok(()))
     }
@@ -322,7 +333,7 @@ impl State {
     /// makes no visible difference and saves an event per read.
     fn acknowledge(&mut self, id: u64, side: Side) {
         let (src, dst) = self.conns[&id].route(side);
-        let passes = self.passes(dst, src);
+        let passes = self.passes_from(id, 1 - side);
         let pipe = &mut self.conns.get_mut(&id).expect("looked up above").pipes[side];
         if pipe.ack != Ack::None {
             return;

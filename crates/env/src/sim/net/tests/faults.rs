@@ -120,9 +120,9 @@ fn a_power_loss_ends_a_closing_connection_of_a_host_to_itself() {
         // Only the client's FIN is in flight when the power fails.
         drop(client);
         let ctl = NetCtl::current();
-        assert_eq!(ctl.connections(), 1);
+        assert_eq!(ctl.connections().len(), 1);
         ctl.host_power_off(key);
-        assert_eq!(ctl.connections(), 0);
+        assert_eq!(ctl.connections().len(), 0);
     });
 }
 
@@ -326,5 +326,26 @@ fn a_paused_process_applies_back_pressure_and_continues() {
         aw.write_all(&mut bufs).await.unwrap();
         drop(aw);
         assert_eq!(reader.await.unwrap(), 300_000);
+    });
+}
+
+#[test]
+fn a_held_write_outlives_its_sender_and_arrives_before_the_end_of_file() {
+    simulate(1, net(quiet()), || async {
+        let (_a, _b, (reader, mut writer), (mut server, _server_writer)) = pair().await;
+        let held = NetCtl::current().hold_next(|segment| segment.bytes == b"stale");
+        write(&mut writer, "early").await.unwrap();
+        assert_eq!(read_once(&mut server).await.unwrap(), "early");
+
+        write(&mut writer, "stale").await.unwrap();
+        let connection = held.await.unwrap();
+        sleep(ms(1000)).await;
+        drop((reader, writer));
+        assert!(timeout_at(now() + ms(5000), read_once(&mut server)).await.is_err());
+
+        NetCtl::current().release(connection.id);
+        assert_eq!(read_once(&mut server).await.unwrap(), "stale");
+        assert!(timeout_at(now() + ms(100), read_once(&mut server)).await.is_err());
+        assert_eq!(read_all(&mut server).await, (BytesMut::new(), Ok(())));
     });
 }

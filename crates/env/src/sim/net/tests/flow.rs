@@ -100,7 +100,7 @@ fn closing_with_unread_data_resets() {
         assert_eq!(read_once(&mut ar).await, Err(ErrorKind::ConnectionReset));
         drop((ar, aw));
         sleep(ms(10)).await;
-        assert_eq!(NetCtl::current().connections(), 0);
+        assert_eq!(NetCtl::current().connections().len(), 0);
     });
 }
 
@@ -116,7 +116,7 @@ fn closing_after_reading_all_ends_and_forgets() {
         assert_eq!(write(&mut aw, "too late").await.unwrap_err().kind(), ErrorKind::BrokenPipe);
         drop((ar, aw));
         sleep(ms(10)).await;
-        assert_eq!(NetCtl::current().connections(), 0);
+        assert_eq!(NetCtl::current().connections().len(), 0);
     });
 }
 
