@@ -60,14 +60,16 @@ impl Wire {
         let found = self.0.clone();
         let world = world();
         let mut connections: BTreeMap<u64, Option<[Records; 2]>> = BTreeMap::new();
-        NetCtl::current().tap(move |Segment { conn, side, ends: [from, to], bytes }: Segment<'_>| {
+        NetCtl::current().tap(move |Segment { connection, side, bytes }: Segment<'_>| {
+            let [from, to] = connection.ends;
             let is_checked = || {
                 is_secured()
                     && PORTS.contains(&to.port())
                     && from.ip() != visitor::IP
                     && !is_of_source(to.ip())
             };
-            let records = connections.entry(conn).or_insert_with(|| is_checked().then(Default::default));
+            let records =
+                connections.entry(connection.id).or_insert_with(|| is_checked().then(Default::default));
             let Some(records) = records else { return };
             let mut searched = bytes[..bytes.len().min(SEARCHED_BYTES)].windows(VALUE_BEGINS.len());
             let is_tls = records[side].continue_with(bytes);

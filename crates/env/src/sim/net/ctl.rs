@@ -41,12 +41,9 @@ pub struct ConnectionInfo {
 
 /// Bytes that a process sends.
 pub struct Segment<'a> {
-    /// The number of the connection.
-    pub conn: u64,
-    /// The index of the sender in `ends`.
+    pub connection: ConnectionInfo,
+    /// The index of the sender in the connection's arrays.
     pub side: usize,
-    /// The addresses of the client and of the server.
-    pub ends: [SocketAddr; 2],
     pub bytes: &'a [u8],
 }
 

@@ -35,12 +35,12 @@ impl State {
             return;
         }
 
-        let info = self.conns[&id].info(id);
+        let connection = self.conns[&id].info(id);
         let bytes = bufs.iter().map(Bytes::as_ref).collect::<Vec<&[u8]>>().concat();
-        let segment = || Segment { conn: id, side, ends: info.ends, bytes: &bytes };
+        let segment = || Segment { connection, side, bytes: &bytes };
         let wanted = self.awaited_writes.iter_mut().position(|awaited| (awaited.is_wanted)(segment()));
         if let Some(index) = wanted {
-            let sent = self.awaited_writes.remove(index).held.send(info);
+            let sent = self.awaited_writes.remove(index).held.send(connection);
             sent.expect("closed receivers were removed above");
             self.hold(id, side);
         }

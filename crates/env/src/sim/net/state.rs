@@ -202,7 +202,7 @@ impl State {
             self.links.throttled_to(src, dst).map(|rate| (rate / THROTTLED_PIECES_PER_S).max(1) as usize);
         let cuts = piece.map_or_else(|| self.cuts(id, n), |piece| (piece..n).step_by(piece).collect());
 
-        let ends = self.conns[&id].ends.each_ref().map(|end| end.addr);
+        let connection = self.conns[&id].info(id);
         let mut at = 0;
         for cut in cuts.into_iter().chain([n]) {
             let arrival = self.arrival(id, side, cut - at);
@@ -218,7 +218,7 @@ impl State {
                 at += piece.len();
                 if !piece.is_empty() {
                     if let Some(tap) = &mut self.tap {
-                        tap(Segment { conn: id, side, ends, bytes: &piece });
+                        tap(Segment { connection, side, bytes: &piece });
                     }
                     pipe.flight.push_back((arrival, Item::Data(piece)));
                 }
