@@ -9,6 +9,7 @@ use norn_clients::workload::names;
 use tracing::Level;
 
 use crate::cli::{STALL_LIMIT_S, Which, stall_limit};
+use crate::faults::FaultKind;
 use crate::replay::history::RecordPosition;
 use crate::report::Verdict;
 use crate::run::logs::LogLine;
@@ -163,9 +164,10 @@ impl Follower {
 
 /// Returns whether a line announces a fault after which a broker must recover its state.
 fn ends_a_process(line: &LogLine) -> bool {
-    let kind = line.message.split(' ').next().unwrap_or_default();
-    line.target == "norn_sim::fault"
-        && ["kill", "restart", "graceful-stop", "power-loss", "remount", "partial-copy"].contains(&kind)
+    use FaultKind::*;
+    let name = line.message.split(' ').next().unwrap_or_default();
+    let ends = |kind| [Kill, Restart, GracefulStop, PowerLoss, Remount, PartialCopy].contains(&kind);
+    line.target == "norn_sim::fault" && name.parse().is_ok_and(ends)
 }
 
 fn number(line: &LogLine, field: &str) -> Option<i64> {

@@ -37,6 +37,7 @@ use norn_protocol::batch::{BatchHeader, HEADER_LEN};
 use norn_protocol::types::PartitionIndex;
 
 use super::Fault;
+use super::FaultKind::*;
 use super::injector::FaultInjector;
 use crate::world::{BrokerHost, FRAME_AT, segment_name, stored_batches, topic_id};
 
@@ -286,19 +287,19 @@ impl FaultInjector {
     fn needs_all_records(&self) -> bool {
         self.log(|log| {
             log.is_recovering_from(&[
-                "disk-replace",
-                "disk-restore",
-                "file-damage",
-                "log-damage",
-                "bad-start",
-                "lost-majority",
-                "partial-copy",
+                DiskReplace,
+                DiskRestore,
+                FileCorruption,
+                LogCorruption,
+                BadStart,
+                LostMajority,
+                PartialCopy,
             ]) || log.newest.image().reassignments().next().is_some()
                 || log.periods.iter().any(|period| {
-                    period.fault.kind() == "reassign"
+                    period.fault.kind() == Reassign
                         && world().elapsed() < *period.span.end() + MOVE_KNOWN_WITHIN
                 })
-                || log.any(&["balance", "remove"])
+                || log.any(&[Balance, Remove])
         })
     }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use norn_env::sim::DiskCtl;
 
+use super::FaultKind::{self, *};
 use super::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::waits;
@@ -14,7 +15,7 @@ pub const STOP_MAX: Duration = Duration::from_secs(60);
 const MARKER: &str = ".norn-clean-shutdown";
 
 /// Disk faults that may affect any data directory.
-const ANYWHERE: [&str; 4] = ["disk-stall", "write-stall", "log-stall", "disk-slow"];
+const ANYWHERE: [FaultKind; 4] = [DiskStall, WriteStall, LogStall, DiskSlow];
 
 /// Reports a process that has not ended within [`STOP_MAX`].
 pub async fn overdue(host: &BrokerHost) -> Finding {
@@ -36,7 +37,7 @@ pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     let mut own = fault_log.periods.iter().filter(|period| period.fault.broker() == Some(host.index));
     let is_pending = |end| fault_log.aftermath.recovered_from(end) == Duration::MAX;
     if own.any(|period| {
-        ["segment-loss", "log-damage"].contains(&period.fault.kind()) && is_pending(*period.span.end())
+        [SegmentLoss, LogCorruption].contains(&period.fault.kind()) && is_pending(*period.span.end())
     }) {
         return None;
     }

@@ -19,7 +19,7 @@ impl Fault {
 /// this text names them as logs and findings do.
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.kind())?;
+        f.write_str(self.kind().name())?;
         if let Some(node) = self.node_name() {
             write!(f, " {node}")?;
         }

@@ -7,8 +7,8 @@ use norn_clients::check::OUTAGE;
 use norn_env::sim::disk::Latency;
 use norn_protocol::types::PartitionId;
 
+use super::Fault;
 use super::fail_points::{LATE_SWAP, NO_HIGH_WATERMARK};
-use super::{Fault, operator};
 use crate::tape::{Tape, World};
 use crate::world::BrokerHost;
 
@@ -137,7 +137,7 @@ impl Effect {
         let delay = delay(fault, world, hosts);
         let parts = parts(fault, hosts.len());
         let affects_node = parts.iter().any(|part| matches!(part, Part::Node(_) | Part::Peers(..)));
-        let is_rough = (affects_node && delay == OUTAGE) || operator::is_change(fault.kind());
+        let is_rough = (affects_node && delay == OUTAGE) || fault.kind().is_change();
         let outlasts = outlasts(fault, world, delay);
 
         let mut effect = Self { delay, outlasts, client, is_rough, ..Self::outage(parts, severity) };
@@ -224,7 +224,7 @@ fn parts(fault: &Fault, host_count: usize) -> Vec<Part> {
     let client = fault.client().map(|client| client as u32);
     let affected = broker.map_or(0..host_count, |broker| broker..broker + 1);
     match (fault, &fault.isolated()[..]) {
-        _ if client.is_some() || fault.kind().starts_with("link-") => vec![Part::Link(broker, client)],
+        _ if client.is_some() || fault.kind().is_of_links() => vec![Part::Link(broker, client)],
         _ if fault.needs_store() => affected.map(Part::Store).collect(),
         (Fault::ClockJump { .. } | Fault::ClockDrift { .. }, _) => affected.map(Part::Clock).collect(),
         (Fault::Copies { .. }, _) => (0..host_count).map(Part::Background).collect(),

@@ -12,7 +12,7 @@ use norn_env::{clock, sim};
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
-use super::{Fault, Unclean, operator, store, tls};
+use super::{Fault, FaultKind, Unclean};
 use crate::tape::Timed;
 use crate::world::security::Secured;
 use crate::world::{BrokerHost, Clients, Newest, Presence};
@@ -114,19 +114,19 @@ impl FaultLog {
     pub fn counts(&self) -> BTreeMap<String, u64> {
         let mut counts = BTreeMap::new();
         for fault in &self.applied {
-            *counts.entry(fault.kind().to_owned()).or_default() += 1;
+            *counts.entry(fault.kind().to_string()).or_default() += 1;
         }
         counts
     }
 
     /// Returns whether the cluster is still recovering from a fault of one of these kinds.
-    pub fn is_recovering_from(&self, kinds: &[&str]) -> bool {
+    pub fn is_recovering_from(&self, kinds: &[FaultKind]) -> bool {
         let mut periods = self.periods.iter().filter(|period| kinds.contains(&period.fault.kind()));
         periods.any(|period| self.aftermath.recovered_from(*period.span.end()) == Duration::MAX)
     }
 
     /// Whether a fault of one of these kinds was applied.
-    pub fn any(&self, kinds: &[&str]) -> bool {
+    pub fn any(&self, kinds: &[FaultKind]) -> bool {
         self.applied.iter().any(|fault| kinds.contains(&fault.kind()))
     }
 }
@@ -211,8 +211,7 @@ impl FaultInjector {
     pub async fn run(&self, faults: Vec<Timed>) {
         let start = clock::now();
         let mut running = Tasks::new();
-        for Timed { at_ms, role, fault } in
-            faults.into_iter().filter(|fault| !operator::is_change(fault.fault.kind()))
+        for Timed { at_ms, role, fault } in faults.into_iter().filter(|fault| !fault.fault.kind().is_change())
         {
             clock::sleep_until(start + Duration::from_millis(at_ms)).await;
             let injector = self.clone();
@@ -327,7 +326,7 @@ impl FaultInjector {
         // Faults of a host that is not a member are skipped, because they would only relax the checks. Faults of peer links still
         // apply, because the host may join while a link is slow or cut.
         let is_absent = fault.broker().is_some_and(|broker| !self.brokers[broker].is_member());
-        if is_absent && !fault.kind().starts_with("peer-") {
+        if is_absent && !fault.kind().is_of_peers() {
             return;
         }
 
@@ -340,8 +339,7 @@ impl FaultInjector {
         });
 
         // A stall ends on its own, after the call.
-        let is_stall =
-            matches!(fault, Fault::DiskStall { .. } | Fault::LogStall { .. } | Fault::WriteStall { .. });
+        let is_stall = fault.kind().is_disk_stall();
         self.log(|log| log.disruptions.set_applying(index, true));
         self.apply(&fault).await;
         self.log(|log| log.disruptions.set_applying(index, false));
@@ -385,8 +383,8 @@ impl FaultInjector {
             Fault::AcceptError { broker, .. }
             | Fault::SlowResolver { broker, .. }
             | Fault::DeadAddress { broker, .. } => self.hinder_connections(fault, broker).await,
-            _ if fault.kind().starts_with(store::PREFIX) => self.store_fault(fault).await,
-            _ if tls::KINDS.contains(&fault.kind()) => self.tls_fault(fault).await,
+            _ if fault.kind().is_of_store() => self.store_fault(fault).await,
+            _ if fault.kind().is_of_tls() => self.tls_fault(fault).await,
             _ => self.link_fault(fault).await,
         }
     }

@@ -15,6 +15,7 @@ pub mod effect;
 pub mod fail_points;
 mod files;
 pub mod injector;
+mod kind;
 mod links;
 pub mod log_corruption;
 mod metadata;
@@ -34,6 +35,7 @@ use std::collections::BTreeMap;
 
 use norn_clients::broker_name;
 use serde::{Deserialize, Serialize};
+use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 
 pub use self::aimed::ProbeFault;
 pub use self::directories::Mistake;
@@ -50,9 +52,11 @@ use self::tls::{KeyHarm, UnknownPeer};
 
 /// A fault of a tape. Brokers and clients are counted from 0. Faults of clients that the world does not have are
 /// ignored.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, strum::IntoStaticStr, strum::VariantNames)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
-#[strum(serialize_all = "kebab-case")]
+#[strum_discriminants(name(FaultKind), strum(serialize_all = "kebab-case"))]
+#[strum_discriminants(doc = "A fault without its parameters. Tapes, reports and forks have its name.")]
+#[strum_discriminants(derive(PartialOrd, Ord, Display, EnumString, IntoStaticStr, VariantArray))]
 pub enum Fault {
     /// The process is killed (SIGKILL) and restarted later.
     Kill { broker: usize, down_ms: u64 },
@@ -117,7 +121,7 @@ pub enum Fault {
     },
     /// The process stops. After `down_ms`, some files of one replica are corrupted, if another replica is intact. `choice`
     /// selects the files. If they are replaced by an older copy, that copy is made `age_ms` earlier.
-    #[strum(serialize = "log-damage")]
+    #[strum_discriminants(strum(serialize = "log-damage"))]
     #[serde(rename = "log-damage")]
     LogCorruption {
         broker: usize,
@@ -166,12 +170,12 @@ pub enum Fault {
     WriteStall { broker: usize, dir: usize, for_ms: u64 },
     /// The process stops, and an auxiliary file gets a bit flip or is deleted before the restart. The broker can rebuild each of
     /// these files. `choice` selects the file and the bit.
-    #[strum(serialize = "file-damage")]
+    #[strum_discriminants(strum(serialize = "file-damage"))]
     #[serde(rename = "file-damage")]
     FileCorruption { broker: usize, file: FileKind, is_lost: bool, choice: u64, down_ms: u64 },
     /// The process is killed, and its metadata log is corrupted before the restart, if the other voters can restore it. `choice`
     /// selects the file and the position.
-    #[strum(serialize = "metadata-damage")]
+    #[strum_discriminants(strum(serialize = "metadata-damage"))]
     #[serde(rename = "metadata-damage")]
     MetadataCorruption { broker: usize, harm: MetadataHarm, choice: u64, down_ms: u64 },
     /// The broker is restarted after an operator error, and may refuse to start. Later the operator fixes the error and restarts
@@ -232,13 +236,13 @@ pub enum Fault {
     TlsExpiry { broker: usize, for_ms: u64 },
     /// The broker's key files are half written. `choice` selects how far.
     #[serde(rename = "tls-file-damage")]
-    #[strum(serialize = "tls-file-damage")]
+    #[strum_discriminants(strum(serialize = "tls-file-damage"))]
     TlsFileCorruption { broker: usize, harm: KeyHarm, choice: u64, for_ms: u64 },
     /// Another host begins `count` TLS handshakes, and never completes them.
     TlsStall { broker: usize, at_peer_port: bool, count: u64, for_ms: u64 },
     /// Another host tries a port with wrong credentials.
     #[serde(rename = "tls-stranger")]
-    #[strum(serialize = "tls-stranger")]
+    #[strum_discriminants(strum(serialize = "tls-stranger"))]
     TlsUnknownPeer {
         broker: usize,
         at_peer_port: bool,
@@ -266,7 +270,7 @@ pub enum Fault {
     /// The next upload within `for_ms` is corrupted in the store, if the disks are certain to keep its records. `choice` selects
     /// the byte.
     #[serde(rename = "store-damage")]
-    #[strum(serialize = "store-damage")]
+    #[strum_discriminants(strum(serialize = "store-damage"))]
     ObjectCorruption { harm: ObjectHarm, choice: u64, for_ms: u64 },
     /// The process is killed, and its file systems are mounted again without a reboot. Unsynced writes are lost or torn.
     Remount { broker: usize, down_ms: u64 },
@@ -286,10 +290,7 @@ pub enum Unclean {
 }
 
 impl Fault {
-    /// The names of all kinds, as tapes, reports and forks have them.
-    pub const KINDS: &'static [&'static str] = <Self as strum::VariantNames>::VARIANTS;
-
-    pub fn kind(&self) -> &'static str {
+    pub fn kind(&self) -> FaultKind {
         self.into()
     }
 
@@ -298,17 +299,16 @@ impl Fault {
         match self {
             Self::FailPoint { point, .. } => point == fail_points::LATE_COMMIT.name,
             Self::SwitchTier { .. } => true,
-            _ => self.kind().starts_with(store::PREFIX),
+            _ => self.kind().is_of_store(),
         }
     }
 
     /// Whether the fault ends at once, and so has no effect.
     pub fn lasts_no_time(&self) -> bool {
-        let is_timed = ["pause", "disk-slow", "disk-stall", "disk-error", "disk-full", "address-change"]
-            .contains(&self.kind())
-            || ["-slow", "-loss", "-cut"]
-                .iter()
-                .any(|end| ["link", "peer"].contains(&self.kind().trim_end_matches(end)));
+        use FaultKind::*;
+        let of_nodes = [Pause, DiskSlow, DiskStall, DiskError, DiskFull, AddressChange];
+        let of_links = [LinkSlow, LinkLoss, LinkCut, PeerSlow, PeerLoss, PeerCut];
+        let is_timed = of_nodes.contains(&self.kind()) || of_links.contains(&self.kind());
         is_timed && self.lasts_ms() == 0
     }
 
@@ -384,7 +384,7 @@ impl Fault {
             }
             Self::Remove { is_dead: true, .. } | Self::Throttle { is_kafkas: true, .. } => Some(None),
             Self::TlsExpiry { .. } | Self::Recreate { .. } | Self::LostMajority { .. } => Some(None),
-            _ if operator::is_change(self.kind()) || tls::KINDS.contains(&self.kind()) => None,
+            _ if self.kind().is_change() || self.kind().is_of_tls() => None,
             _ => Some(None),
         }
     }

@@ -6,6 +6,7 @@ use madsim::runtime::Handle;
 use norn_env::clock;
 use norn_env::sim::{ClockCtl, node, world};
 
+use super::FaultKind::*;
 use super::active::Target;
 use super::injector::{FaultInjector, FaultPeriod};
 use super::operator::{LEVEL_MAX, level_max};
@@ -44,7 +45,7 @@ impl FaultInjector {
         let Fault::Reconfigure { broker, ref settings, down_ms } = *fault else { return };
         // There is no way back to the old build once the level may have risen.
         let fault_log = self.fault_log();
-        let needed = if fault_log.any(&["upgrade"]) {
+        let needed = if fault_log.any(&[Upgrade]) {
             level_max(&self.brokers[broker])
         } else {
             fault_log.newest.image().feature_level().0
@@ -106,8 +107,7 @@ impl FaultInjector {
         let tolerates = |period: &FaultPeriod| {
             let kind = period.fault.kind();
             let holds_up =
-                ["disk-stall", "write-stall", "log-stall", "disk-slow", "disk-error", "disk-full", "pause"]
-                    .contains(&kind);
+                [DiskStall, WriteStall, LogStall, DiskSlow, DiskError, DiskFull, Pause].contains(&kind);
             // Logs that a disk fault took offline stay so until the process restarts.
             let here = period.fault.broker() == Some(broker);
             holds_up && here && period.meets(requested_at, world().elapsed())

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use norn_env::sim::{NetCtl, Stream};
 
-use super::Fault;
 use super::injector::FaultInjector;
+use super::{Fault, FaultKind};
 
 /// The kinds of these faults. Only clusters have them.
-pub const KINDS: [&str; 3] = ["peer-throttle", "slow-resolver", "dead-address"];
+pub const KINDS: [FaultKind; 3] = [FaultKind::PeerThrottle, FaultKind::SlowResolver, FaultKind::DeadAddress];
 
 /// A fault of one of [`KINDS`].
-pub fn draw(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
+pub fn draw(kind: FaultKind, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
     match kind {
-        "peer-throttle" => Fault::PeerThrottle { broker, other, bytes_per_s: 1 << rng.range(10..17), for_ms },
-        "slow-resolver" => Fault::SlowResolver { broker, delay_ms: rng.range(100..6_000), for_ms },
+        FaultKind::PeerThrottle => {
+            Fault::PeerThrottle { broker, other, bytes_per_s: 1 << rng.range(10..17), for_ms }
+        }
+        FaultKind::SlowResolver => Fault::SlowResolver { broker, delay_ms: rng.range(100..6_000), for_ms },
         _ => Fault::DeadAddress { broker, for_ms },
     }
 }

@@ -8,12 +8,9 @@ use norn_env::sim::{Stream, world};
 use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
-use super::Fault;
 use super::injector::FaultInjector;
+use super::{Fault, FaultKind};
 use crate::world::tier::store;
-
-/// The prefix of the names of all faults of the store.
-pub const PREFIX: &str = "store-";
 
 /// A kind of corruption of a stored object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, VariantArray)]
@@ -25,17 +22,19 @@ pub enum ObjectHarm {
 }
 
 /// A random fault of this kind.
-pub fn draw(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
+pub fn draw(kind: FaultKind, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
     let percent = *rng.pick(&[20, 50, 100]);
     match kind {
-        "store-slow" => Fault::StoreSlow { broker, delay_ms: rng.range(100..2_500), for_ms },
-        "store-stall" => Fault::StoreStall { broker, for_ms },
-        "store-error" => Fault::StoreError { broker, percent, takes_effect: rng.chance(0.5), for_ms },
-        "store-corruption" => Fault::StoreCorruption { broker, percent, for_ms },
-        "store-late-put" => Fault::StoreLatePut { broker, percent, delay_ms: rng.range(1..3_000), for_ms },
-        "store-full" => Fault::StoreFull { for_ms },
-        "store-false-miss" => Fault::StoreFalseMiss { percent, for_ms },
-        "store-damage" => {
+        FaultKind::StoreSlow => Fault::StoreSlow { broker, delay_ms: rng.range(100..2_500), for_ms },
+        FaultKind::StoreStall => Fault::StoreStall { broker, for_ms },
+        FaultKind::StoreError => Fault::StoreError { broker, percent, takes_effect: rng.chance(0.5), for_ms },
+        FaultKind::StoreCorruption => Fault::StoreCorruption { broker, percent, for_ms },
+        FaultKind::StoreLatePut => {
+            Fault::StoreLatePut { broker, percent, delay_ms: rng.range(1..3_000), for_ms }
+        }
+        FaultKind::StoreFull => Fault::StoreFull { for_ms },
+        FaultKind::StoreFalseMiss => Fault::StoreFalseMiss { percent, for_ms },
+        FaultKind::ObjectCorruption => {
             Fault::ObjectCorruption { harm: *rng.pick(ObjectHarm::VARIANTS), choice: rng.u64(), for_ms }
         }
         other => unreachable!("{other} is not an object store fault"),

@@ -22,7 +22,7 @@ pub(super) use self::causes::QuorumMoment;
 use self::causes::{Change, Transition};
 use super::{Checked, Process, ensure};
 use crate::faults::injector::FaultLog;
-use crate::faults::{Direction, Fault};
+use crate::faults::{Direction, Fault, FaultKind};
 
 /// How long a broker may take to notice that its connections are silent, however short its session is.
 const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
@@ -254,7 +254,8 @@ impl LeaderAckCheck {
         let allowed = (moment.session)().max(SILENCE_NOTICED_WITHIN) + REACTS_WITHIN;
         // A process that was suspended finds requests and expired timers at the same moment.
         let mut periods = moment.fault_log.periods.iter().filter(|period| period.meets(since, moment.now));
-        let was_suspended = periods.any(|period| matches!(period.fault.kind(), "pause" | "at-probe"));
+        let was_suspended =
+            periods.any(|period| matches!(period.fault.kind(), FaultKind::Pause | FaultKind::AtProbe));
         ensure(isolated_for <= allowed || was_suspended, "isolated-leader", || {
             format!(
                 "node {} acknowledged offset {} in the stale leader epoch {}, after being isolated from \

@@ -47,6 +47,7 @@ use self::restarts::{DISK_FAULTS, RestartCheck};
 use self::shares::ShareCheck;
 use self::stored::StoredCheck;
 use self::tier::TierCheck;
+use crate::faults::FaultKind::{self, *};
 use crate::faults::injector::FaultLog;
 use crate::faults::operator::Rebootstrapped;
 use crate::faults::{Fault, Unclean};
@@ -58,8 +59,8 @@ use crate::world::{BrokerHost, Exit};
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
 
 /// The faults that destroy flushed records on a disk.
-const CORRUPTIONS: [&str; 7] =
-    ["bit-flip", "disk-replace", "disk-restore", "file-damage", "log-damage", "partial-copy", "segment-loss"];
+const CORRUPTIONS: [FaultKind; 7] =
+    [BitFlip, DiskReplace, DiskRestore, FileCorruption, LogCorruption, PartialCopy, SegmentLoss];
 
 /// A broken invariant is an error.
 ///
@@ -477,5 +478,5 @@ fn former_leader_stops_at(fault_log: &FaultLog, now: Duration) -> Duration {
 /// Whether a node may have missed what others did in this time, although it has heard from them.
 fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
     let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
-    periods.any(|period| matches!(period.fault.kind(), "pause" | "peer-slow" | "peer-loss" | "peer-throttle"))
+    periods.any(|period| [Pause, PeerSlow, PeerLoss, PeerThrottle].contains(&period.fault.kind()))
 }

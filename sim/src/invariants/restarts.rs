@@ -11,24 +11,25 @@ use norn_core::replica::ReplicaState;
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 
 use super::{Checked, Process, ensure};
+use crate::faults::FaultKind::{self, *};
 
 /// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
-pub(super) const DISK_FAULTS: [&str; 15] = [
-    "bad-start",
-    "bit-flip",
-    "disk-error",
-    "disk-full",
-    "disk-replace",
-    "disk-restore",
-    "disk-slow",
-    "disk-stall",
-    "fail-point",
-    "file-damage",
-    "log-damage",
-    "log-stall",
-    "partial-copy",
-    "segment-loss",
-    "write-stall",
+pub(super) const DISK_FAULTS: [FaultKind; 15] = [
+    BadStart,
+    BitFlip,
+    DiskError,
+    DiskFull,
+    DiskReplace,
+    DiskRestore,
+    DiskSlow,
+    DiskStall,
+    FailPoint,
+    FileCorruption,
+    LogCorruption,
+    LogStall,
+    PartialCopy,
+    SegmentLoss,
+    WriteStall,
 ];
 
 #[derive(Default)]

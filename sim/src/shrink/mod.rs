@@ -139,7 +139,7 @@ fn removed(before: &Tape, small: &Tape) -> String {
     for timed in
         before.faults.iter().filter(|timed| small.faults.iter().all(|kept| kept.fault != timed.fault))
     {
-        *kinds.entry(timed.fault.kind().to_owned()).or_default() += 1;
+        *kinds.entry(timed.fault.kind().to_string()).or_default() += 1;
     }
 
     let mut all: Vec<String> = kinds.into_iter().map(|(kind, count)| format!("{count} {kind}")).collect();
@@ -165,7 +165,7 @@ mod tests {
         assert_eq!(removed(&tape, &tape), "nothing");
         let small = Part::Clients.keep(&Part::Faults.keep(&tape, &[]), &[0]);
         let output = removed(&tape, &small);
-        assert!(output.contains(tape.faults[0].fault.kind()), "{output}");
+        assert!(output.contains(tape.faults[0].fault.kind().name()), "{output}");
         assert!(output.contains("client 1") && !output.contains("client 0"), "{output}");
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::operations;
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::tape::Tape;
 
 /// The tried durations from the last fault to the end of chaos, in milliseconds.
@@ -77,7 +77,7 @@ impl Part {
     }
 }
 
-fn kinds(tape: &Tape) -> Vec<&'static str> {
+fn kinds(tape: &Tape) -> Vec<FaultKind> {
     let kinds: BTreeSet<_> = tape.faults.iter().map(|timed| timed.fault.kind()).collect();
     kinds.into_iter().collect()
 }

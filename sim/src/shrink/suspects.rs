@@ -81,7 +81,7 @@ fn suspects(tape: &Tape, count: usize, number: u64, rng: &Stream) -> Vec<usize> 
             // An early fault may have left damage that the last one exposes.
             2 => earlier.sort_by_cached_key(|index| rng.below(100 * (3 + *last - *index) as u64)),
             // Whole kinds, because in another schedule a different fault of that kind may hit the right node.
-            _ => earlier.sort_by_cached_key(|index| Stream::detached(number, kind(*index)).u64()),
+            _ => earlier.sort_by_cached_key(|index| Stream::detached(number, kind(*index).name()).u64()),
         }
     }
     ranked.truncate(count);

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use norn_env::sim::Stream;
 
-use crate::faults::Fault;
+use crate::faults::FaultKind;
 use crate::probes;
 use crate::report::{Report, RunId, Verdict};
 use crate::tape::{Aim, Fork, More, Reseed, Tape, World, focus};
@@ -107,7 +107,7 @@ impl Guide {
     }
 
     fn dense(&self, world: &World) -> More {
-        let permitted: Vec<_> = Fault::KINDS.iter().copied().filter(|kind| world.permits(kind)).collect();
+        let permitted: Vec<_> = FaultKind::ALL.iter().copied().filter(|kind| world.permits(*kind)).collect();
         let kinds: BTreeSet<_> = (0..KINDS_DRAWN).map(|_| *self.rng.pick(&permitted)).collect();
         More { kinds: kinds.into_iter().collect::<Vec<_>>(), ..More::default() }
     }
@@ -183,7 +183,7 @@ mod tests {
             let More { focus, kinds, .. } = more.clone();
             let has_focus = focus.and_then(focus::named).is_some_and(|focus| focus.suits(&tape.world));
             assert_eq!(has_focus, kinds.is_empty(), "{seed}: {focus:?}, {kinds:?}");
-            assert!(kinds.iter().all(|kind| tape.world.permits(kind)), "{seed}: {kinds:?}");
+            assert!(kinds.iter().all(|kind| tape.world.permits(*kind)), "{seed}: {kinds:?}");
             Fork { reseed: Reseed { at_ms: 0, salt: 0 }, aim: Some(Aim::More(more)) }.apply(&mut tape);
             assert_eq!(tape.contradictions(), [""; 0], "{seed}: {focus:?}, {kinds:?}");
         }

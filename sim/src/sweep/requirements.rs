@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::tally::FaultCount;
+use crate::faults::FaultKind::{self, *};
 
 /// The highest probability that chance alone fails a requirement whose share is only just met. Most are met by far.
 const SIGNIFICANCE: f64 = 1e-4;
@@ -22,19 +23,19 @@ const RARE_SHARE: f64 = 0.005;
 /// The least share of seeds for a fault or probe that is common.
 const COMMON_SHARE: f64 = 0.05;
 /// The kinds that a tenth of the tapes have, and that need no special state of the world. Any other kind, also a new one, counts as rare.
-const COMMON_KINDS: [&str; 12] = [
-    "kill",
-    "disk-stall",
-    "pause",
-    "graceful-stop",
-    "reconfigure",
-    "power-loss",
-    "disk-slow",
-    "write-stall",
-    "peer-slow",
-    "peer-cut",
-    "fail-point",
-    "at-probe",
+const COMMON_KINDS: [FaultKind; 12] = [
+    Kill,
+    DiskStall,
+    Pause,
+    GracefulStop,
+    Reconfigure,
+    PowerLoss,
+    DiskSlow,
+    WriteStall,
+    PeerSlow,
+    PeerCut,
+    FailPoint,
+    AtProbe,
 ];
 /// One probe in this number may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;
@@ -62,9 +63,14 @@ pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
 
 /// The kinds of faults that too few of the seeds have applied.
 pub(super) fn lacking_kinds(faults: &BTreeMap<String, FaultCount>, seeds: usize) -> Vec<(&str, u64)> {
-    let share = |kind: &str| if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { KIND_SHARE };
     let counts = faults.iter().map(|(kind, count)| (kind.as_str(), count.seeds));
     counts.filter(|(kind, hits)| is_too_few(*hits, seeds, share(kind))).collect()
+}
+
+/// The least share of seeds that apply the kind with this name.
+fn share(kind: &str) -> f64 {
+    let is_common = kind.parse().is_ok_and(|kind| COMMON_KINDS.contains(&kind));
+    if is_common { COMMON_SHARE } else { KIND_SHARE }
 }
 
 /// Returns the probes that no seed hit, unless chance explains that.
@@ -86,7 +92,6 @@ mod tests {
     use norn_env::sim::Stream;
 
     use super::*;
-    use crate::faults::Fault;
     use crate::tape::Tape;
 
     fn lacks(kind: &str, applied_in: u64, seeds: usize) -> bool {
@@ -111,7 +116,6 @@ mod tests {
     #[test]
     fn a_common_kind_is_missed_by_two_hundred_seeds() {
         assert!(lacks("kill", 0, 200) && !lacks("kill", 0, 100) && !lacks("kill", 5, 200));
-        assert!(COMMON_KINDS.iter().all(|kind| Fault::KINDS.contains(kind)));
     }
 
     #[test]
@@ -136,10 +140,10 @@ mod tests {
     #[test]
     fn tapes_draw_each_kind_more_often_than_sweeps_must_apply_it() {
         let tapes: Vec<_> = (0..3_000).map(Tape::draw).collect();
-        for &kind in Fault::KINDS {
+        for &kind in FaultKind::ALL {
             let has_kind = |tape: &&Tape| tape.faults.iter().any(|timed| timed.fault.kind() == kind);
             let drawn = tapes.iter().filter(has_kind).count();
-            let share = if COMMON_KINDS.contains(&kind) { COMMON_SHARE } else { KIND_SHARE };
+            let share = share(kind.name());
             assert!(drawn as f64 >= 1.5 * share * tapes.len() as f64, "{kind} is drawn by {drawn} tapes");
         }
     }

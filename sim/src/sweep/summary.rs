@@ -355,7 +355,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::Fault;
+    use crate::faults::FaultKind;
     use crate::tape::MIXED_FROM;
 
     fn again(report: &Report) -> String {
@@ -369,7 +369,7 @@ mod tests {
         report.judged_percent = 80;
         report.virtual_s = 80.0;
         report.cpu_s = 0.5;
-        report.faults = Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), 1)).collect();
+        report.faults = FaultKind::ALL.iter().map(|kind| (kind.to_string(), 1)).collect();
         report.probes = crate::probes::names().map(|name| (name.to_owned(), 1)).collect();
         report
     }

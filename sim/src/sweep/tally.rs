@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use crate::faults::Fault;
+use crate::faults::FaultKind;
 use crate::report::Report;
 
 /// Statistics of a kind of fault.
@@ -29,7 +29,7 @@ impl Tally {
     pub fn new<'a>(reports: impl Iterator<Item = &'a Report>) -> Self {
         let mut tally = Self {
             runs: 0,
-            faults: Fault::KINDS.iter().map(|kind| ((*kind).to_owned(), FaultCount::default())).collect(),
+            faults: FaultKind::ALL.iter().map(|kind| (kind.to_string(), FaultCount::default())).collect(),
             probes: crate::probes::names().map(|name| (name.to_owned(), 0)).collect(),
             probe_seeds: BTreeMap::new(),
         };

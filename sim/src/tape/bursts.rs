@@ -118,13 +118,14 @@ fn pauses(rng: &Stream, quiet_ms: Range<u64>, pause_ms: &Range<u64>) -> Vec<Rang
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::FaultKind;
 
     #[test]
     fn the_first_producer_works_at_each_fault_and_no_client_pauses_for_long() {
         for tape in (0..100).map(Tape::draw) {
             let clients = &tape.clients.clients;
             // The random requests are drawn after the bursts.
-            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() != "requests") {
+            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() != FaultKind::Requests) {
                 let at_ms = tape.world.phases.chaos().start + timed.at_ms;
                 assert!(!clients[0].idle_ms.iter().any(|pause| pause.contains(&at_ms)), "seed {}", tape.seed);
             }

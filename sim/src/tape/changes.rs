@@ -10,7 +10,7 @@ use super::features::Feature;
 use super::schedule::QUIET_MS;
 use super::subject::Subject;
 use super::{BrokerNode, Tape, Timed, World, broker_ip, levels};
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 
 pub const BOOTSTRAP_SERVERS: &str = "controller.quorum.bootstrap.servers";
 pub(super) const ROLES: &str = "process.roles";
@@ -165,7 +165,7 @@ fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
     let mut at_ms = rng.below(1_000);
     while at_ms < end {
         // A reassignment has neither a broker nor a duration.
-        let reassignment = Subject::draw_unlimited(rng, tape).fault("reassign", rng, tape, 0, 0);
+        let reassignment = Subject::draw_unlimited(rng, tape).fault(FaultKind::Reassign, rng, tape, 0, 0);
         changes.push(Timed::new(at_ms, reassignment));
         at_ms += rng.below(2 * MOVES_EVERY_MS);
     }
@@ -179,17 +179,17 @@ fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
 }
 
 /// A change of this kind, which concerns `broker` and lasts `for_ms`, as far as its kind has a node and a duration.
-pub(super) fn change(kind: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
+pub(super) fn change(kind: FaultKind, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
     match kind {
-        "join" => Fault::Join { broker },
-        "promote" => Fault::Promote { broker },
-        "demote" => Fault::Demote { broker },
-        "remove" => {
+        FaultKind::Join => Fault::Join { broker },
+        FaultKind::Promote => Fault::Promote { broker },
+        FaultKind::Demote => Fault::Demote { broker },
+        FaultKind::Remove => {
             Fault::Remove { broker, is_dead: rng.chance(DEAD), cancel_after_ms: cancel_after_ms(rng) }
         }
-        "balance" => balance(rng),
-        "requests" => requests(rng),
-        "throttle" => throttle(rng, for_ms),
+        FaultKind::Balance => balance(rng),
+        FaultKind::Requests => requests(rng),
+        FaultKind::Throttle => throttle(rng, for_ms),
         _ => Fault::Upgrade,
     }
 }
@@ -297,8 +297,9 @@ mod tests {
             let mut initial_voters =
                 tape.world.brokers.iter().enumerate().filter(|(_, host)| !host.is_newcomer());
             initial_voters.all(|(index, _)| {
-                let is_removal =
-                    |timed: &Timed| timed.fault.kind() == "remove" && timed.fault.broker() == Some(index);
+                let is_removal = |timed: &Timed| {
+                    timed.fault.kind() == FaultKind::Remove && timed.fault.broker() == Some(index)
+                };
                 tape.faults.iter().any(is_removal)
             })
         };

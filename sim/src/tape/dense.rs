@@ -3,7 +3,7 @@
 //! A broad world combines features and leaves quiet periods, so it has few elections, truncations and recoveries per CPU second. A
 //! dense world spends its time on those. Most have no feature. The others have exactly one, whose operations go on during all faults.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use norn_clients::workload::{Plan, Role, TopicPlan, TrimPlan};
@@ -18,6 +18,7 @@ use super::{Tape, throughput, tiering, transactions};
 use super::{
     class, compaction, groups, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
 };
+use crate::faults::FaultKind::{self, *};
 
 /// All lower seeds are broad, and have no throughput limits. The gate, the demonstration and the searches for mutants begin at seed 1,
 /// and rely on those worlds.
@@ -34,11 +35,15 @@ const FAULT_EVERY_MS: u64 = 1_000;
 const KIND_COUNT: Range<u64> = 3..8;
 /// The fault kinds from which a world selects. A kind that is listed twice is twice as likely. None of them waits for a quiet
 /// period.
-const KINDS: &str = "kill kill kill restart graceful-stop graceful-stop reconfigure power-loss power-loss power-loss pause pause \
-    peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-throttle \
-    disk-slow disk-slow disk-stall log-stall write-stall write-stall disk-error disk-error disk-full \
-    at-probe at-probe at-probe at-probe at-unsynced at-unsynced \
-    metadata-damage metadata-damage disk-replace disk-replace disk-restore file-damage log-damage bit-flip segment-loss";
+#[rustfmt::skip]
+const KINDS: &[FaultKind] = &[
+    Kill, Kill, Kill, Restart, GracefulStop, GracefulStop, Reconfigure, PowerLoss, PowerLoss, PowerLoss, Pause, Pause,
+    PeerCut, PeerCut, PeerCut, PeerCut, PeerSlow, PeerSlow, PeerReset, PeerLoss, PeerThrottle,
+    DiskSlow, DiskSlow, DiskStall, LogStall, WriteStall, WriteStall, DiskError, DiskError, DiskFull,
+    AtProbe, AtProbe, AtProbe, AtProbe, AtUnsynced, AtUnsynced,
+    MetadataCorruption, MetadataCorruption, DiskReplace, DiskReplace, DiskRestore, FileCorruption, LogCorruption,
+    BitFlip, SegmentLoss,
+];
 /// The number of targets that a step tries until it finds one that permits it.
 const SUBJECTS_TRIED: usize = 16;
 /// The longest pause of the clients of a feature.
@@ -74,18 +79,20 @@ impl DenseFeature {
     }
 
     /// The kinds of steps that accompany the faults, and the mean time between two of them.
-    fn operations(self) -> (&'static str, u64) {
+    fn operations(self) -> (&'static [FaultKind], u64) {
         match self {
-            Self::Deletions => ("trim", 500),
-            Self::Administration => ("requests", 3_000),
-            Self::Changes => ("reassign reassign reassign reassign balance throttle", 700),
-            Self::Cleaner => ("configure trim at-probe at-probe", 1_500),
+            Self::Deletions => (&[Trim], 500),
+            Self::Administration => (&[Requests], 3_000),
+            Self::Changes => (&[Reassign, Reassign, Reassign, Reassign, Balance, Throttle], 700),
+            Self::Cleaner => (&[Configure, Trim, AtProbe, AtProbe], 1_500),
             Self::Transactions => {
-                ("client-crash client-crash client-pause client-pause configure trim", 1_500)
+                (&[ClientCrash, ClientCrash, ClientPause, ClientPause, Configure, Trim], 1_500)
             }
-            Self::ConsumerGroups | Self::ShareGroups => ("client-crash client-pause", 1_500),
-            Self::Tiering => ("switch-tier trim trim reassign store-slow store-error store-late-put", 1_000),
-            Self::Mirror => ("at-probe fail-point", 2_000),
+            Self::ConsumerGroups | Self::ShareGroups => (&[ClientCrash, ClientPause], 1_500),
+            Self::Tiering => {
+                (&[SwitchTier, Trim, Trim, Reassign, StoreSlow, StoreError, StoreLatePut], 1_000)
+            }
+            Self::Mirror => (&[AtProbe, FailPoint], 2_000),
         }
     }
 
@@ -140,8 +147,7 @@ impl Tape {
         let kinds = draw_kinds(&stream("kinds"), &tape);
         add_steps(&stream("faults"), &mut tape, &kinds, FAULT_EVERY_MS);
         if let Some((kinds, every_ms)) = feature.map(DenseFeature::operations) {
-            let kinds: Vec<_> = kinds.split(' ').collect();
-            add_steps(&stream("operations"), &mut tape, &kinds, every_ms);
+            add_steps(&stream("operations"), &mut tape, kinds, every_ms);
         }
         single_faults::arm(&mut tape, 0..end_ms / 2);
         single_faults::arm(&mut tape, end_ms / 2..end_ms);
@@ -226,19 +232,20 @@ fn shorten_cycles(rng: &Stream, tape: &mut Tape) {
     tape.clients.topics[0].configs.insert("internal.segment.bytes".to_owned(), segment_bytes);
 }
 
-/// Draws the kinds of faults of a world.
-fn draw_kinds(rng: &Stream, tape: &Tape) -> Vec<&'static str> {
-    let permitted: Vec<_> = KINDS.split(' ').filter(|kind| tape.world.permits(kind)).collect();
+/// Draws the kinds of faults of a world, in the order of their names.
+fn draw_kinds(rng: &Stream, tape: &Tape) -> Vec<FaultKind> {
+    let permitted: Vec<_> = KINDS.iter().copied().filter(|kind| tape.world.permits(*kind)).collect();
     let count = rng.range(KIND_COUNT) as usize;
-    let mut kinds = BTreeSet::new();
+    let mut kinds = BTreeMap::new();
     while kinds.len() < count {
-        kinds.insert(*rng.pick(&permitted));
+        let kind = *rng.pick(&permitted);
+        kinds.insert(kind.name(), kind);
     }
-    kinds.into_iter().collect()
+    kinds.into_values().collect()
 }
 
 /// Adds steps of these kinds throughout the chaos phase. None waits for the end of another.
-fn add_steps(rng: &Stream, tape: &mut Tape, kinds: &[&'static str], every_ms: u64) {
+fn add_steps(rng: &Stream, tape: &mut Tape, kinds: &[FaultKind], every_ms: u64) {
     let mut at_ms = rng.below(every_ms);
     while at_ms < tape.world.phases.chaos_ms - QUIET_MS {
         let kind = *rng.pick(kinds);
@@ -255,7 +262,6 @@ fn add_steps(rng: &Stream, tape: &mut Tape, kinds: &[&'static str], every_ms: u6
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::Fault;
     use crate::tape::{broker_count, has_mirror, is_tiered};
 
     fn dense_tapes() -> impl Iterator<Item = Tape> {
@@ -317,16 +323,8 @@ mod tests {
             for quarter in 0..4 {
                 let span_ms = quarter * 6_000..(quarter + 1) * 6_000;
                 let mut faults = tape.faults.iter().filter(|timed| span_ms.contains(&timed.at_ms));
-                assert!(faults.any(|timed| timed.fault.kind() != "fail-point"), "seed {}", tape.seed);
+                assert!(faults.any(|timed| timed.fault.kind() != FailPoint), "seed {}", tape.seed);
             }
-        }
-    }
-
-    #[test]
-    fn all_named_kinds_exist() {
-        let operations = DenseFeature::VARIANTS.iter().map(|feature| feature.operations().0);
-        for kind in operations.chain([KINDS]).flat_map(|kinds| kinds.split(' ')) {
-            assert!(Fault::KINDS.contains(&kind), "{kind:?}");
         }
     }
 }

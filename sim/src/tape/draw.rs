@@ -18,7 +18,7 @@ use super::sequence::Weather;
 use super::{
     BrokerNode, Class, DiskSpeed, Phases, Tape, World, config, limits, replication_factor, single_faults,
 };
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 
 impl Tape {
     /// The tape of a default seed.
@@ -128,8 +128,8 @@ impl Tape {
     /// followers.
     pub(super) fn fit_unclean_elections(&mut self, rng: &Stream) {
         let has = |kind| self.faults.iter().any(|timed| timed.fault.kind() == kind);
-        let has_election = has("unclean-election");
-        let has_recovery = has("lost-majority");
+        let has_election = has(FaultKind::UncleanElection);
+        let has_recovery = has(FaultKind::LostMajority);
         // A transaction that its coordinator has lost stays open for this long.
         if has_recovery || (has_election && rng.chance(0.3)) {
             self.world

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::schedule::{self, QUIET_MS};
 use super::subject::Subject;
 use super::{Reseed, Tape, Timed, focus};
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::probes;
 
 /// The time for which each fault of a fork waits for its probe. The next one begins then.
@@ -49,7 +49,7 @@ pub struct More {
     /// The name of a focus, which stands for its kinds.
     pub focus: Option<&'static str>,
     /// The kinds of which faults are added.
-    pub kinds: Vec<&'static str>,
+    pub kinds: Vec<FaultKind>,
     /// Whether the clients send fewer requests, which makes a run cheaper.
     pub is_light: bool,
 }
@@ -58,9 +58,11 @@ impl More {
     fn apply(&self, rng: &Stream, tape: &mut Tape, span_ms: Range<u64>) {
         let focus = self.focus.and_then(focus::named).filter(|focus| focus.suits(&tape.world));
         tape.focus = focus.map(|focus| focus.name.to_owned());
-        let kinds = focus.iter().flat_map(|focus| focus.kinds()).chain(self.kinds.iter().copied());
+        let kinds = focus.iter().flat_map(|focus| focus.kinds).chain(&self.kinds).copied();
         add_kinds(rng, tape, span_ms, &kinds.collect::<Vec<_>>());
-        if self.kinds.contains(&"unclean-election") && tape.reseeds.iter().all(|reseed| reseed.at_ms == 0) {
+        if self.kinds.contains(&FaultKind::UncleanElection)
+            && tape.reseeds.iter().all(|reseed| reseed.at_ms == 0)
+        {
             tape.fit_unclean_elections(rng);
         }
         tape.fit_journals();
@@ -105,8 +107,8 @@ fn add_injections(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, probe: &st
     }
 }
 
-fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[&str]) {
-    let kinds: Vec<_> = kinds.iter().copied().filter(|kind| tape.world.permits(kind)).collect();
+fn add_kinds(rng: &Stream, tape: &mut Tape, span_ms: Range<u64>, kinds: &[FaultKind]) {
+    let kinds: Vec<_> = kinds.iter().copied().filter(|kind| tape.world.permits(*kind)).collect();
     let mut jumped_ms = vec![0; tape.world.brokers.len()];
     let mut at_ms = span_ms.start + rng.below(MORE_EVERY_MS);
     while at_ms < span_ms.end && !kinds.is_empty() {
@@ -148,7 +150,8 @@ impl fmt::Display for Fork {
             None => Ok(()),
             Some(Aim::Probe(probe)) => write!(f, "/{}", dashed(probe)),
             Some(Aim::More(More { focus, kinds, is_light })) => {
-                let words = focus.iter().chain(kinds).copied().chain(is_light.then_some(LIGHT));
+                let kinds = kinds.iter().map(|kind| kind.name());
+                let words = focus.iter().copied().chain(kinds).chain(is_light.then_some(LIGHT));
                 write!(f, "/{}", words.collect::<Vec<_>>().join("+"))
             }
         }
@@ -182,7 +185,7 @@ impl FromStr for Aim {
         }
         let mut more = More::default();
         for word in text.split('+') {
-            match (Fault::KINDS.iter().copied().find(|kind| *kind == word), focus::named(word)) {
+            match (word.parse().ok(), focus::named(word)) {
                 (Some(kind), _) => more.kinds.push(kind),
                 (None, Some(focus)) if more.focus.is_none() => more.focus = Some(focus.name),
                 (None, Some(_)) => {
@@ -261,9 +264,10 @@ mod tests {
 
     #[test]
     fn a_fork_with_any_kind_or_focus_reads_back_from_its_text() {
-        let kinds = Fault::KINDS.iter().map(|kind| More { kinds: vec![kind], ..More::default() });
+        let kinds = FaultKind::ALL.iter().map(|kind| More { kinds: vec![*kind], ..More::default() });
         let foci = focus::ALL.iter().map(|focus| More { focus: Some(focus.name), ..More::default() });
-        let all = More { focus: Some("new-disk"), kinds: vec!["kill", "pause"], is_light: true };
+        let all =
+            More { focus: Some("new-disk"), kinds: vec![FaultKind::Kill, FaultKind::Pause], is_light: true };
         for aim in kinds.chain(foci).chain([all]).map(|more| Some(Aim::More(more))) {
             let fork = Fork { reseed: Reseed { at_ms: 0, salt: 7 }, aim };
             assert_eq!(fork.to_string().parse(), Ok(fork));
@@ -279,7 +283,10 @@ mod tests {
             assert_eq!(tape.faults.len(), own.faults.len() + added.len());
             assert!(added[0].at_ms + own.world.phases.chaos().start >= 30_000);
             let has = |kind| added.iter().any(|timed| timed.fault.kind() == kind);
-            assert_eq!([has("disk-full"), has("peer-cut")], [true, own.world.brokers.len() > 1]);
+            assert_eq!(
+                [has(FaultKind::DiskFull), has(FaultKind::PeerCut)],
+                [true, own.world.brokers.len() > 1]
+            );
             assert_eq!(tape.contradictions(), [""; 0]);
         }
     }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sequence::{self, Weather};
 use super::{BrokerNode, Tape, Timed, World, config};
+use crate::faults::FaultKind::{self, *};
 use crate::faults::{Fault, Role};
 
 pub const CONFIG_DIR: &str = "/etc/mirrors";
@@ -19,12 +20,14 @@ pub const LOGIN_PORT: u16 = 9094;
 pub const PASSWORD: &str = "s3cret-of-the-mirror";
 
 /// The fault kinds that can be injected into a source. Its `link-` faults affect the links to the brokers that mirror it.
-const SOURCE_KINDS: &str = "kill restart graceful-stop power-loss pause disk-slow disk-stall log-stall write-stall disk-error \
-    disk-full disk-replace bit-flip peer-cut peer-slow peer-reset peer-loss link-slow link-loss link-cut link-reset accept-error \
-    fail-point clock-jump reassign configure trim recreate unclean-election";
+#[rustfmt::skip]
+pub(super) const SOURCE_KINDS: &[FaultKind] = &[
+    Kill, Restart, GracefulStop, PowerLoss, Pause, DiskSlow, DiskStall, LogStall, WriteStall, DiskError,
+    DiskFull, DiskReplace, BitFlip, PeerCut, PeerSlow, PeerReset, PeerLoss, LinkSlow, LinkLoss, LinkCut,
+    LinkReset, AcceptError, FailPoint, ClockJump, Reassign, Configure, Trim, Recreate, UncleanElection,
+];
 /// The fault kinds that matter especially for a source. Each source gets some of them in addition to its sequences.
-const OWN_KINDS: [&str; 7] =
-    ["link-cut", "link-cut", "link-slow", "link-reset", "trim", "recreate", "unclean-election"];
+const OWN_KINDS: [FaultKind; 7] = [LinkCut, LinkCut, LinkSlow, LinkReset, Trim, Recreate, UncleanElection];
 /// The share of sources with three nodes. They cost far more than one node, but only they can diverge.
 const REPLICATED: f64 = 0.35;
 /// The share of replicated sources with faults that lose copied records on purpose.
@@ -110,10 +113,6 @@ pub fn at_source(text: &str) -> String {
     text.replace("broker-", "source-")
 }
 
-pub(super) fn affects_source(kind: &str) -> bool {
-    SOURCE_KINDS.split(' ').any(|known| known == kind)
-}
-
 impl BrokerNode {
     /// Whether the host belongs to the source of a mirror, which its addresses tell.
     pub fn is_source(&self) -> bool {
@@ -146,7 +145,7 @@ impl Mirror {
         found.extend(
             kinds
                 .iter()
-                .filter(|kind| !affects_source(kind))
+                .filter(|kind| !SOURCE_KINDS.contains(kind))
                 .map(|kind| format!("{kind} cannot be injected into a mirror's source")),
         );
         let misnamed =
@@ -231,7 +230,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
         // A divergence takes the time of the sequences, and needs the other two nodes.
         match divergence {
             Some(election) => source.faults.push(election),
-            None if rng.chance(FALLS_SILENT) => sequence::add_step(rng, &mut source, "power-loss"),
+            None if rng.chance(FALLS_SILENT) => sequence::add_step(rng, &mut source, FaultKind::PowerLoss),
             None => sequence::draw(rng, &mut source, Weather::Showers),
         }
         for _ in 0..rng.range(0..3) {
@@ -241,15 +240,15 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     }
     // The checks tolerate a lagging mirror if the source has corrupt records, so few sources have any.
     if rng.chance(0.8) {
-        source.faults.retain(|timed| timed.fault.kind() != "bit-flip");
+        source.faults.retain(|timed| timed.fault.kind() != BitFlip);
     }
     // A reassignment may give an original that third replica too.
     if is_small && tape.world.is_changing() {
-        source.faults.retain(|timed| timed.fault.kind() != "reassign");
+        source.faults.retain(|timed| timed.fault.kind() != Reassign);
     }
     source.fit_unclean_elections(rng);
     // With the default of three nodes no leader commits alone, so an unclean election would lose nothing.
-    if source.faults.iter().any(|timed| timed.fault.kind() == "unclean-election") {
+    if source.faults.iter().any(|timed| timed.fault.kind() == UncleanElection) {
         source.world.configure(&settings(&[("min.insync.replicas", "1")]));
     }
     source.fit_timeouts(false);
@@ -291,7 +290,7 @@ fn prepare_divergence(rng: &Stream, mirror: &mut Mirror, start_ms: u64) -> Timed
 fn draw_dialect(rng: &Stream, mirror: &mut Mirror) {
     // Old versions know no share groups. They also fetch by name, and so cannot tell a topic from its successor.
     let needs_new =
-        mirror.acts.has_share_group || mirror.faults.iter().any(|timed| timed.fault.kind() == "recreate");
+        mirror.acts.has_share_group || mirror.faults.iter().any(|timed| timed.fault.kind() == Recreate);
     let oldest = if needs_new { Dialect::Kafka } else { Dialect::OldKafka };
     mirror.dialect = *rng.pick(&[Dialect::Norn, Dialect::Kafka, oldest]);
     if mirror.dialect != Dialect::Norn {
@@ -412,7 +411,7 @@ mod tests {
         let faults = tapes.iter().flat_map(|tape| &tape.mirror).flat_map(|mirror| &mirror.faults);
         assert_eq!(
             faults.map(|timed| timed.fault.kind()).collect::<BTreeSet<_>>(),
-            SOURCE_KINDS.split(' ').collect::<BTreeSet<_>>()
+            SOURCE_KINDS.iter().copied().collect::<BTreeSet<_>>()
         );
     }
 
@@ -422,7 +421,7 @@ mod tests {
         let diverging = mirrors.filter(|mirror| {
             let commits_alone =
                 mirror.source[0].config.get("min.insync.replicas").is_some_and(|count| count == "1");
-            commits_alone && mirror.faults.iter().any(|timed| timed.fault.kind() == "unclean-election")
+            commits_alone && mirror.faults.iter().any(|timed| timed.fault.kind() == UncleanElection)
         });
         assert!(diverging.count() >= 20);
     }

@@ -8,6 +8,7 @@ use norn_clients::workload::{ClientMisbehaviour, Role};
 use norn_env::sim::Stream;
 
 use super::Tape;
+use crate::faults::FaultKind::{self, *};
 
 /// The share of the worlds with duplicates and lost responses: of those with transactions, consumer or share groups, and of the others.
 const MISBEHAVING_WITH_EPOCHS: f64 = 0.7;
@@ -19,8 +20,8 @@ const FICKLE_MEMBERS: f64 = 0.4;
 /// The share of the suitable worlds in which a transaction outlasts the faults.
 const LASTING: f64 = 0.4;
 /// The faults after which brokers may have lost or expired the state of a producer, a transaction or a group.
-const FORGETFUL: [&str; 7] =
-    ["unclean-election", "lost-majority", "recreate", "trim", "bit-flip", "segment-loss", "clock-jump"];
+const FORGETFUL: [FaultKind; 7] =
+    [UncleanElection, LostMajority, Recreate, Trim, BitFlip, SegmentLoss, ClockJump];
 
 /// Generates the clients' misbehaviour for a world whose faults and settings are complete.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
@@ -34,7 +35,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
     tape.misbehaviour.has_steady_groups = plan.groups.is_some() && rng.chance(STEADY_GROUPS);
 
     // A replica that begins at a new log start knows no transaction below it, in Kafka too.
-    let is_trimmed = tape.faults.iter().any(|timed| timed.fault.kind() == "trim");
+    let is_trimmed = tape.faults.iter().any(|timed| timed.fault.kind() == Trim);
     let is_limited = tape.world.brokers[0].config.contains_key("transaction.max.timeout.ms");
     if plan.transactions.is_some() && !is_trimmed && !is_limited && rng.chance(LASTING) {
         let protocols = vec![Protocol::V1, Protocol::V2];

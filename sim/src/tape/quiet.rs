@@ -95,6 +95,7 @@ pub(super) fn total_ms(spans: &[Range<u64>]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::FaultKind;
 
     #[test]
     fn spans_that_touch_become_one() {
@@ -113,7 +114,7 @@ mod tests {
     #[test]
     fn quiet_follows_each_kill() {
         for tape in (0..200).map(Tape::draw) {
-            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() == "kill") {
+            for timed in tape.faults.iter().filter(|timed| timed.fault.kind() == FaultKind::Kill) {
                 let quiet_end_ms = timed.span_ms().end + FINAL_QUIET_MS.start;
                 assert!(quiet_end_ms <= tape.world.phases.chaos_ms, "seed {}", tape.seed);
             }

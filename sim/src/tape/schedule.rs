@@ -4,8 +4,8 @@ use norn_env::sim::Stream;
 
 use super::{BrokerNode, World, config};
 use crate::faults::{
-    Direction, DiskVerb, Fault, FileKind, MetadataHarm, Mistake, ProbeFault, fail_points, log_corruption,
-    operator, slow_network, store, tls,
+    Direction, DiskVerb, Fault, FaultKind, FileKind, MetadataHarm, Mistake, ProbeFault, log_corruption,
+    slow_network, store,
 };
 
 /// The time from the last fault to the end of chaos, so that clients are still active after it.
@@ -17,23 +17,31 @@ const LASTS_MS_MAX: u64 = 15_000;
 
 impl World {
     /// Whether the world has what a kind of fault needs.
-    pub fn permits(&self, kind: &str) -> bool {
+    pub fn permits(&self, kind: FaultKind) -> bool {
         let is_cluster = self.brokers.len() > 1;
         match kind {
-            "disk-replace" => replaceable(self).next().is_some(),
-            "metadata-damage" => self.brokers.iter().any(BrokerNode::can_lose_metadata),
-            "disk-restore" => is_cluster && self.brokers[0].dir_count() > 1,
-            "segment-loss" | "log-damage" | "fail-point" | "address-change" => is_cluster,
-            "reassign" | "balance" | "throttle" | "unclean-election" => is_cluster,
-            "configure" | "trim" | "recreate" | "requests" => true,
+            FaultKind::DiskReplace => replaceable(self).next().is_some(),
+            FaultKind::MetadataCorruption => self.brokers.iter().any(BrokerNode::can_lose_metadata),
+            FaultKind::DiskRestore => is_cluster && self.brokers[0].dir_count() > 1,
+            FaultKind::SegmentLoss
+            | FaultKind::LogCorruption
+            | FaultKind::FailPoint
+            | FaultKind::AddressChange => is_cluster,
+            FaultKind::Reassign | FaultKind::Balance | FaultKind::Throttle | FaultKind::UncleanElection => {
+                is_cluster
+            }
+            FaultKind::Configure | FaultKind::Trim | FaultKind::Recreate | FaultKind::Requests => true,
             // In a changing cluster, these requests may have become legal by the time they arrive.
-            "blunder" | "lost-majority" => is_cluster && !self.is_changing() && !self.has_old_build(),
+            FaultKind::Blunder | FaultKind::LostMajority => {
+                is_cluster && !self.is_changing() && !self.has_old_build()
+            }
             // The clones would need their own certificates.
-            "copies" => is_cluster && self.security.tls.is_none(),
-            kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => self.store.is_some(),
-            kind if operator::is_change(kind) => self.is_changing(),
-            kind if tls::KINDS.contains(&kind) => super::tls::permits(self, kind),
-            kind => is_cluster || (!kind.starts_with("peer-") && !slow_network::KINDS.contains(&kind)),
+            FaultKind::Copies => is_cluster && self.security.tls.is_none(),
+            kind if kind.is_of_store() || kind == FaultKind::SwitchTier => self.store.is_some(),
+            kind if kind.is_change() => self.is_changing(),
+            FaultKind::SecureCluster => false,
+            kind if kind.is_of_tls() => self.security.tls.is_some(),
+            kind => is_cluster || (!kind.is_of_peers() && !slow_network::KINDS.contains(&kind)),
         }
     }
 }
@@ -116,23 +124,23 @@ fn another(broker: usize, rng: &Stream, world: &World) -> usize {
 }
 
 /// A fault of the link between two brokers.
-fn peer_fault(kind: &str, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
+fn peer_fault(kind: FaultKind, rng: &Stream, broker: usize, other: usize, for_ms: u64) -> Fault {
     match kind {
-        "peer-slow" => Fault::PeerSlow { broker, other, factor: rng.range(2..100) as u32, for_ms },
-        "peer-loss" => Fault::PeerLoss { broker, other, percent: rng.range(1..40) as u32, for_ms },
-        "peer-cut" => {
+        FaultKind::PeerSlow => Fault::PeerSlow { broker, other, factor: rng.range(2..100) as u32, for_ms },
+        FaultKind::PeerLoss => Fault::PeerLoss { broker, other, percent: rng.range(1..40) as u32, for_ms },
+        FaultKind::PeerCut => {
             let cut = *rng.pick(&[Direction::Both, Direction::ToBroker, Direction::FromBroker]);
             Fault::PeerCut { broker, other, cut, for_ms }
         }
-        "peer-reset" => Fault::PeerReset { broker, other },
+        FaultKind::PeerReset => Fault::PeerReset { broker, other },
         kind if slow_network::KINDS.contains(&kind) => slow_network::draw(kind, rng, broker, other, for_ms),
-        other => unreachable!("{other} is not a kind of fault"),
+        other => unreachable!("{other} is not a fault of a link"),
     }
 }
 
 /// Generates a fault of a kind that needs no target partition. It affects `broker` or `client` for at most `for_ms`.
 pub(super) fn fault(
-    kind: &str,
+    kind: FaultKind,
     rng: &Stream,
     world: &World,
     some_client: usize,
@@ -143,21 +151,21 @@ pub(super) fn fault(
     let down_ms = for_ms.min(8_000);
     let dir_from = |first| rng.range(first..world.brokers[broker].dir_count() as u64) as usize;
     match kind {
-        "kill" => Fault::Kill { broker, down_ms },
-        "restart" => Fault::Restart { broker },
-        "pause" => Fault::Pause { broker, for_ms },
-        "graceful-stop" => Fault::GracefulStop { broker, down_ms },
-        "reconfigure" => Fault::Reconfigure { broker, settings: config::changes(rng), down_ms },
-        "power-loss" => Fault::PowerLoss { broker, down_ms },
-        "remount" => Fault::Remount { broker, down_ms },
-        "partial-copy" => Fault::PartialCopy { broker, dir: dir_from(0), down_ms: for_ms.min(1_000) },
-        "disk-slow" => Fault::DiskSlow { broker, factor: slowdown(rng, world), for_ms },
-        "disk-stall" => {
+        FaultKind::Kill => Fault::Kill { broker, down_ms },
+        FaultKind::Restart => Fault::Restart { broker },
+        FaultKind::Pause => Fault::Pause { broker, for_ms },
+        FaultKind::GracefulStop => Fault::GracefulStop { broker, down_ms },
+        FaultKind::Reconfigure => Fault::Reconfigure { broker, settings: config::changes(rng), down_ms },
+        FaultKind::PowerLoss => Fault::PowerLoss { broker, down_ms },
+        FaultKind::Remount => Fault::Remount { broker, down_ms },
+        FaultKind::PartialCopy => Fault::PartialCopy { broker, dir: dir_from(0), down_ms: for_ms.min(1_000) },
+        FaultKind::DiskSlow => Fault::DiskSlow { broker, factor: slowdown(rng, world), for_ms },
+        FaultKind::DiskStall => {
             let dirs = world.brokers[broker].dir_count();
             let dir = rng.chance(0.7).then(|| rng.below(dirs as u64) as usize);
             Fault::DiskStall { broker, dir, for_ms: for_ms.min(8_000) }
         }
-        "disk-error" => {
+        FaultKind::DiskError => {
             let op = [DiskVerb::Sync, DiskVerb::SegmentSync, DiskVerb::Write, DiskVerb::Read, DiskVerb::Meta];
             let op = op[rng.below(5) as usize];
             Fault::DiskError {
@@ -168,56 +176,55 @@ pub(super) fn fault(
                 stays_ms: stays_ms(rng),
             }
         }
-        "disk-full" => {
+        FaultKind::DiskFull => {
             let room_bytes = rng.range(0..64) << 10;
             Fault::DiskFull { broker, room_bytes, for_ms: for_ms.min(5_000) }
         }
-        "link-slow" => {
+        FaultKind::LinkSlow => {
             Fault::LinkSlow { broker, client: client(rng), factor: rng.range(2..100) as u32, for_ms }
         }
-        "link-loss" => {
+        FaultKind::LinkLoss => {
             Fault::LinkLoss { broker, client: client(rng), percent: rng.range(1..40) as u32, for_ms }
         }
-        "link-cut" => {
+        FaultKind::LinkCut => {
             let cut = *rng.pick(&[Direction::Both, Direction::ToBroker, Direction::FromBroker]);
             Fault::LinkCut { broker, client: client(rng), cut, for_ms }
         }
-        "link-reset" => Fault::LinkReset { broker, client: client(rng) },
-        "client-crash" => Fault::ClientCrash { client: some_client, down_ms },
-        "clock-jump" => Fault::ClockJump { broker, by_ms: rng.range(0..600_000) as i64 - 300_000 },
-        "clock-drift" => Fault::ClockDrift { broker, ppm: rng.range(0..20_000) as i64 - 10_000 },
-        "client-pause" => Fault::ClientPause { client: some_client, for_ms },
-        "disk-replace" => disk_replace(rng, world, broker),
-        "log-damage" => log_corruption::draw(rng, broker, for_ms),
-        "write-stall" => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
-        "file-damage" => {
+        FaultKind::LinkReset => Fault::LinkReset { broker, client: client(rng) },
+        FaultKind::ClientCrash => Fault::ClientCrash { client: some_client, down_ms },
+        FaultKind::ClockJump => Fault::ClockJump { broker, by_ms: rng.range(0..600_000) as i64 - 300_000 },
+        FaultKind::ClockDrift => Fault::ClockDrift { broker, ppm: rng.range(0..20_000) as i64 - 10_000 },
+        FaultKind::ClientPause => Fault::ClientPause { client: some_client, for_ms },
+        FaultKind::DiskReplace => disk_replace(rng, world, broker),
+        FaultKind::LogCorruption => log_corruption::draw(rng, broker, for_ms),
+        FaultKind::WriteStall => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
+        FaultKind::FileCorruption => {
             // A start reads only some journal files and snapshots, so their corruption is drawn more often.
             let kinds = [FileKind::ALL, &[FileKind::Journal, FileKind::ProducerSnapshot][..]].concat();
             let file = *rng.pick(&kinds);
             let is_lost = rng.chance(0.4);
             Fault::FileCorruption { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
         }
-        "bad-start" => Fault::BadStart {
+        FaultKind::BadStart => Fault::BadStart {
             broker,
             mistake: mistake(rng, &world.brokers[broker]),
             choice: rng.u64(),
             for_ms: rng.range(500..5_000),
         },
-        "metadata-damage" => metadata_corruption(rng, world, broker, for_ms),
-        "disk-restore" => {
+        FaultKind::MetadataCorruption => metadata_corruption(rng, world, broker, for_ms),
+        FaultKind::DiskRestore => {
             Fault::DiskRestore { broker, dir: dir_from(1), age_ms: for_ms, down_ms: rng.range(1_000..5_000) }
         }
-        "address-change" => Fault::AddressChange { broker, for_ms },
-        "accept-error" => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
-        "peer-misresolved" => {
+        FaultKind::AddressChange => Fault::AddressChange { broker, for_ms },
+        FaultKind::AcceptError => Fault::AcceptError { broker, for_ms: for_ms.min(5_000) },
+        FaultKind::PeerMisresolved => {
             let other = another(broker, rng, world);
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
-        "at-unsynced" => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
-        kind if kind.starts_with(store::PREFIX) => store::draw(kind, rng, broker, for_ms),
-        kind if operator::is_change(kind) => super::changes::change(kind, rng, broker, for_ms),
-        kind => fail_points::draw(kind, rng, broker, for_ms)
-            .unwrap_or_else(|| peer_fault(kind, rng, broker, another(broker, rng, world), for_ms)),
+        FaultKind::AtUnsynced => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
+        kind if kind.is_of_store() => store::draw(kind, rng, broker, for_ms),
+        kind if kind.is_change() => super::changes::change(kind, rng, broker, for_ms),
+        kind => peer_fault(kind, rng, broker, another(broker, rng, world), for_ms),
     }
 }
 

@@ -17,59 +17,53 @@ use norn_env::sim::Stream;
 use super::schedule::{QUIET_MS, lasts_ms};
 use super::subject::Subject;
 use super::{Tape, Timed};
-use crate::faults::{Direction, Fault, Role, operator, store};
+use crate::faults::FaultKind::{self, *};
+use crate::faults::{Direction, Fault, Role};
 
-/// The classes of steps with their weights, which are high for classes that few subjects or worlds permit. A kind that is listed
-/// twice is twice as likely.
-const CLASSES: [(u64, &str); 11] = [
-    (
-        18,
-        "kill kill kill restart graceful-stop reconfigure power-loss power-loss power-loss pause address-change",
-    ),
-    (13, "disk-slow disk-slow disk-stall log-stall write-stall disk-error disk-full"),
-    (
-        20,
-        "peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-cut peer-slow peer-slow peer-reset peer-loss peer-misresolved peer-throttle slow-resolver dead-address",
-    ),
-    (8, "link-slow link-loss link-cut link-reset client-crash client-crash client-pause accept-error"),
-    (
-        26,
-        "bit-flip bit-flip bit-flip segment-loss segment-loss segment-loss file-damage log-damage log-damage metadata-damage disk-replace disk-restore disk-restore bad-start",
-    ),
-    (15, "at-probe at-probe at-probe fail-point fail-point fail-point fail-point at-unsynced"),
-    (2, "clock-jump clock-drift"),
-    (11, "reassign reassign reassign balance throttle blunder blunder"),
-    (20, "configure configure trim recreate"),
-    (8, "unclean-election unclean-election unclean-election lost-majority lost-majority copies copies"),
-    (45, "tls-rotation tls-expiry tls-file-damage tls-stall tls-stranger"),
+/// A weight, and some kinds of steps. A kind that is listed twice is twice as likely.
+type Class = (u64, &'static [FaultKind]);
+
+/// The classes of steps. The weights are high for classes that few subjects or worlds permit.
+#[rustfmt::skip]
+const CLASSES: [Class; 11] = [
+    (18, &[Kill, Kill, Kill, Restart, GracefulStop, Reconfigure, PowerLoss, PowerLoss, PowerLoss, Pause, AddressChange]),
+    (13, &[DiskSlow, DiskSlow, DiskStall, LogStall, WriteStall, DiskError, DiskFull]),
+    (20, &[
+        PeerCut, PeerCut, PeerCut, PeerCut, PeerCut, PeerCut, PeerCut, PeerSlow, PeerSlow, PeerReset, PeerLoss,
+        PeerMisresolved, PeerThrottle, SlowResolver, DeadAddress,
+    ]),
+    (8, &[LinkSlow, LinkLoss, LinkCut, LinkReset, ClientCrash, ClientCrash, ClientPause, AcceptError]),
+    (26, &[
+        BitFlip, BitFlip, BitFlip, SegmentLoss, SegmentLoss, SegmentLoss, FileCorruption, LogCorruption,
+        LogCorruption, MetadataCorruption, DiskReplace, DiskRestore, DiskRestore, BadStart,
+    ]),
+    (15, &[AtProbe, AtProbe, AtProbe, FailPoint, FailPoint, FailPoint, FailPoint, AtUnsynced]),
+    (2, &[ClockJump, ClockDrift]),
+    (11, &[Reassign, Reassign, Reassign, Balance, Throttle, Blunder, Blunder]),
+    (20, &[Configure, Configure, Trim, Recreate]),
+    (8, &[UncleanElection, UncleanElection, UncleanElection, LostMajority, LostMajority, Copies, Copies]),
+    (45, &[TlsRotation, TlsExpiry, TlsFileCorruption, TlsStall, TlsUnknownPeer]),
 ];
 /// The additional classes of a world with an object store. The faults of the first class delay no local work, so they also suit
 /// worlds that only have delays. The second class blocks an upload or changes its partition's leader. The third is for tiered
 /// subjects.
-const OF_TIERS: [(u64, &str); 3] = [
-    (45, "store-slow store-stall store-error store-error store-corruption store-late-put"),
-    (45, "graceful-stop graceful-stop disk-stall disk-stall write-stall write-stall peer-slow pause"),
-    (
-        45,
-        "switch-tier switch-tier switch-tier trim trim recreate recreate reassign at-probe at-probe unclean-election lost-majority",
-    ),
+#[rustfmt::skip]
+const OF_TIERS: [Class; 3] = [
+    (45, &[StoreSlow, StoreStall, StoreError, StoreError, StoreCorruption, StoreLatePut]),
+    (45, &[GracefulStop, GracefulStop, DiskStall, DiskStall, WriteStall, WriteStall, PeerSlow, Pause]),
+    (45, &[
+        SwitchTier, SwitchTier, SwitchTier, Trim, Trim, Recreate, Recreate, Reassign, AtProbe, AtProbe,
+        UncleanElection, LostMajority,
+    ]),
 ];
 /// The fault kinds of a world whose faults only cause delays. A wait cycle turns such a delay into a full timeout.
-const DELAYS: [(u64, &str); 1] =
-    [(1, "disk-slow disk-stall log-stall write-stall peer-slow link-slow fail-point fail-point fail-point")];
+const DELAYS: [Class; 1] =
+    [(1, &[DiskSlow, DiskStall, LogStall, WriteStall, PeerSlow, LinkSlow, FailPoint, FailPoint, FailPoint])];
 /// The fault kinds that leave work half done, so that a crash during them tests its recovery.
-const INTERRUPTED: [&str; 11] = [
-    "store-slow",
-    "store-late-put",
-    "peer-cut",
-    "peer-slow",
-    "disk-slow",
-    "disk-stall",
-    "write-stall",
-    "log-stall",
-    "graceful-stop",
-    "fail-point",
-    "pause",
+#[rustfmt::skip]
+const INTERRUPTED: &[FaultKind] = &[
+    StoreSlow, StoreLatePut, PeerCut, PeerSlow, DiskSlow, DiskStall, WriteStall, LogStall, GracefulStop,
+    FailPoint, Pause,
 ];
 /// Most faults are brief, because the checks are relaxed during an outage.
 const BRIEF_MS_MAX: u64 = 1_500;
@@ -115,7 +109,7 @@ enum Next {
 }
 
 struct Step {
-    kind: &'static str,
+    kind: FaultKind,
     target: Target,
     /// How many times in a row the fault is injected, like a link that flaps.
     times: u64,
@@ -125,11 +119,11 @@ struct Step {
 }
 
 /// Whether a step can be of this kind.
-pub(super) fn is_step(kind: &str) -> bool {
-    CLASSES.iter().chain(&OF_TIERS).any(|(_, kinds)| kinds.split(' ').any(|known| known == kind))
+pub(super) fn is_step(kind: FaultKind) -> bool {
+    CLASSES.iter().chain(&OF_TIERS).any(|(_, kinds)| kinds.contains(&kind))
 }
 
-fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
+fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> FaultKind {
     let classes: &[_] = if subject.only_delays { &DELAYS } else { &CLASSES };
     let of_tiers: &[_] = match tape.world.store {
         None => &[],
@@ -145,11 +139,11 @@ fn draw_kind(rng: &Stream, tape: &Tape, subject: &Subject) -> &'static str {
     loop {
         let kinds: Vec<_> = rng
             .pick(&lots)
-            .split(' ')
-            .filter(|kind| tape.world.permits(kind) && subject.permits(kind, tape))
+            .iter()
+            .filter(|kind| tape.world.permits(**kind) && subject.permits(**kind, tape))
             .collect();
         if !kinds.is_empty() {
-            return rng.pick::<&str>(&kinds);
+            return **rng.pick(&kinds);
         }
     }
 }
@@ -159,16 +153,15 @@ impl Step {
         Self::for_kind(draw_kind(rng, tape, subject), rng, tape, subject)
     }
 
-    fn for_kind(kind: &'static str, rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
+    fn for_kind(kind: FaultKind, rng: &Stream, tape: &Tape, subject: &Subject) -> Self {
         use {Next::*, Target::*};
-        let is_single = operator::is_change(kind)
-            || ["at-probe", "at-unsynced", "copies", "tls-rotation"].contains(&kind);
+        let is_single = kind.is_change() || [AtProbe, AtUnsynced, Copies, TlsRotation].contains(&kind);
         let target = match kind {
-            "client-crash" | "client-pause" if rng.chance(0.7) => Node,
+            FaultKind::ClientCrash | FaultKind::ClientPause if rng.chance(0.7) => Node,
             _ if is_single || tape.world.brokers.len() == 1 => Node,
             // Any node may reach the fail point.
-            "fail-point" => All,
-            _ if kind.starts_with(store::PREFIX) => *rng.pick(&[All, All, Leader]),
+            FaultKind::FailPoint => All,
+            _ if kind.is_of_store() => *rng.pick(&[All, All, Leader]),
             _ => *rng.pick(&[
                 Node, Node, Node, Leader, Leader, Leader, Follower, Follower, Controller, Others, All, InTurn,
             ]),
@@ -185,8 +178,8 @@ impl Step {
         while steps.len() < count {
             let step = Self::draw(rng, tape, subject);
             // Damage spreads when a replica catches up.
-            if ["bit-flip", "segment-loss"].contains(&step.kind) && rng.chance(0.6) {
-                let kind = *rng.pick(&["kill", "graceful-stop", "pause"]);
+            if [BitFlip, SegmentLoss].contains(&step.kind) && rng.chance(0.6) {
+                let kind = *rng.pick(&[Kill, GracefulStop, Pause]);
                 steps.push(Self {
                     kind,
                     target: Target::Follower,
@@ -200,10 +193,10 @@ impl Step {
                 continue;
             }
 
-            let next = if step.kind == "graceful-stop" { Next::AtOnce } else { Next::During };
-            let kind = *rng.pick(&["kill", "power-loss", "power-loss"]);
+            let next = if step.kind == GracefulStop { Next::AtOnce } else { Next::During };
+            let kind = *rng.pick(&[Kill, PowerLoss, PowerLoss]);
             let other = *rng.pick(&[Target::Leader, Target::Controller, Target::All]);
-            let target = if rng.chance(0.6) && step.kind != "fail-point" { step.target } else { other };
+            let target = if rng.chance(0.6) && step.kind != FailPoint { step.target } else { other };
             steps.extend([
                 Self { next, ..step },
                 Self { kind, target, times: 1, outlasts: false, next: Next::After },
@@ -221,13 +214,15 @@ impl Step {
         let lag_ms = setting("replica.lag.time.max.ms", 2_000);
         let timeout_ms = match self.kind {
             _ if self.times > 1 || self.target == Target::InTurn => return rng.range(50..700),
-            "fail-point" => rng.range(500..3_000),
+            FaultKind::FailPoint => rng.range(500..3_000),
             // These faults relax so few checks that they need not be brief.
-            kind if kind.starts_with(store::PREFIX) || kind == "switch-tier" => rng.range(200..4_000),
+            kind if kind.is_of_store() || kind == SwitchTier => rng.range(200..4_000),
             _ if !self.outlasts => return lasts_ms(rng) % BRIEF_MS_MAX + 20,
             // The timeout of a session in a group, a transaction or a lock.
-            kind if kind.starts_with("client-") || kind.starts_with("link-") => rng.range(2_000..8_000),
-            kind if kind.ends_with("-stall") => *rng.pick(&[setting("log.dir.stall.timeout.ms", 0), lag_ms]),
+            kind if kind.is_of_clients() => rng.range(2_000..8_000),
+            kind if kind.is_disk_stall() || kind == TlsStall => {
+                *rng.pick(&[setting("log.dir.stall.timeout.ms", 0), lag_ms])
+            }
             _ => *rng.pick(&[session_ms, session_ms, lag_ms, rng.range(3_000..6_000)]),
         };
         (timeout_ms + rng.range(300..1_000)).min(tape.world.phases.chaos_ms / 2)
@@ -253,8 +248,11 @@ impl Step {
         let isolates = brokers.len() == 1 && rng.chance(0.6);
         let mut end_ms = at_ms;
         for broker in brokers {
-            let kind = if self.kind == "fail-point" { fail_point } else { self.kind };
-            let faults = match subject.fault(kind, rng, tape, broker, for_ms) {
+            let fault = match self.kind {
+                FaultKind::FailPoint => subject.fault_at(fail_point, rng, tape, broker, for_ms),
+                kind => subject.fault(kind, rng, tape, broker, for_ms),
+            };
+            let faults = match fault {
                 Fault::PeerCut { .. } if isolates => {
                     let others = (0..count).filter(|other| *other != broker);
                     others
@@ -296,7 +294,7 @@ fn play(rng: &Stream, tape: &mut Tape, subject: &Subject, steps: &[Step], mut at
 }
 
 /// Adds one step of this kind at a random time, if the world permits it.
-pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
+pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: FaultKind) {
     let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
     let subject = Subject::draw_unlimited(rng, tape);
     if tape.world.permits(kind) && subject.permits(kind, tape) {
@@ -308,7 +306,7 @@ pub(super) fn add_step(rng: &Stream, tape: &mut Tape, kind: &'static str) {
 }
 
 /// Adds one step of this kind at `at_ms`. It is injected once, and may affect several nodes.
-pub(super) fn add_step_at(rng: &Stream, tape: &mut Tape, subject: &Subject, kind: &'static str, at_ms: u64) {
+pub(super) fn add_step_at(rng: &Stream, tape: &mut Tape, subject: &Subject, kind: FaultKind, at_ms: u64) {
     let step = Step { times: 1, ..Step::for_kind(kind, rng, tape, subject) };
     play(rng, tape, subject, &[step], at_ms);
 }
@@ -318,17 +316,15 @@ pub(super) fn inject_once(
     rng: &Stream,
     tape: &mut Tape,
     subject: &Subject,
-    kind: &'static str,
+    kind: FaultKind,
     at_ms: u64,
 ) -> u64 {
     let mut step = Step { times: 1, ..Step::for_kind(kind, rng, tape, subject) };
-    if matches!(step.target, Target::Others | Target::All | Target::InTurn)
-        && !kind.starts_with(store::PREFIX)
-    {
+    if matches!(step.target, Target::Others | Target::All | Target::InTurn) && !kind.is_of_store() {
         step.target = Target::Node;
     }
     // Replicas compare their disks only over some time.
-    step.outlasts |= kind == "disk-slow";
+    step.outlasts |= kind == DiskSlow;
     play(rng, tape, subject, &[step], at_ms);
     tape.faults.last().map_or(at_ms, |timed| timed.span_ms().end)
 }
@@ -375,8 +371,7 @@ pub(super) fn draw_from(rng: &Stream, tape: &mut Tape, weather: Weather, from_ms
     for count in 0..storm_faults {
         let subject = Subject::draw_unlimited(rng, tape);
         let step = Step { times: 1, outlasts: false, ..Step::draw(rng, tape, &subject) };
-        let step =
-            if count % 2 == 0 { Step { kind: "at-probe", target: Target::Node, ..step } } else { step };
+        let step = if count % 2 == 0 { Step { kind: AtProbe, target: Target::Node, ..step } } else { step };
         play(rng, tape, &subject, &[step], hastened(rng.range(first_ms..last_ms)));
     }
     tape.faults.retain(|timed| timed.at_ms < end_ms);
@@ -392,9 +387,7 @@ mod tests {
 
     #[test]
     fn each_class_of_steps_follows_each_other_one_and_meets_each_feature() {
-        let class = |timed: &Timed| {
-            CLASSES.iter().position(|(_, kinds)| kinds.split(' ').any(|kind| kind == timed.fault.kind()))
-        };
+        let class = |timed: &Timed| CLASSES.iter().position(|(_, kinds)| kinds.contains(&timed.fault.kind()));
         let mut pairs = BTreeSet::new();
         let mut met = BTreeSet::new();
         for tape @ Tape { clients, world, .. } in &(0..3_000).map(Tape::draw).collect::<Vec<_>>() {

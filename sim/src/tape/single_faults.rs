@@ -9,29 +9,32 @@ use norn_env::sim::Stream;
 use super::sequence::{self, RECOVERS_MS, Weather};
 use super::subject::Subject;
 use super::{Tape, Timed, cluster_restart, is_dense};
+use crate::faults::FaultKind::{self, *};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
     FAIL_POINTS, FailPoint, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
 };
-use crate::faults::{Fault, ProbeFault, store};
+use crate::faults::{Fault, ProbeFault};
 use crate::probes::KNOWN;
 
-/// The probability that a seed enables a kind or a fail point that [`odds`] does not name, also a new one.
+/// The probability that a seed enables a kind or a fail point that has no odds of its own, also a new one.
 const ENABLED: f64 = 0.025;
 /// The probability that a dense world enables a fail point, or a failed sync after a probe.
 const ENABLED_IF_DENSE: f64 = 0.3;
+/// The probability that a broad world enables a failed sync after a probe.
+const SYNC_ERROR_ENABLED: f64 = 0.05;
+/// The probability that a world enables a [`cluster_restart`].
+const RESTART_ENABLED: f64 = 0.5;
 /// These kinds destroy data only in a healthy cluster. They come first, so that the sequences overlap their repair.
-const FIRST: [&str; 3] = ["disk-restore", "disk-replace", "metadata-damage"];
-/// The name under which a seed enables a [`cluster_restart`].
-const CLUSTER_RESTART: &str = "cluster restart";
+const FIRST: [FaultKind; 3] = [DiskRestore, DiskReplace, MetadataCorruption];
 /// These kinds need a node that serves, and the files that it has written in some time.
-const LAST: [&str; 3] = ["file-damage", "bad-start", "partial-copy"];
+const LAST: [FaultKind; 3] = [FileCorruption, BadStart, PartialCopy];
 /// No sequence has these kinds, which are variants of its steps.
-const VARIANTS: [&str; 1] = ["remount"];
+const VARIANTS: [FaultKind; 1] = [Remount];
 /// These kinds change the same key files, so each waits for the one before it.
-const OF_KEYS: [&str; 3] = ["tls-file-damage", "tls-expiry", "tls-rotation"];
+const OF_KEYS: [FaultKind; 3] = [TlsFileCorruption, TlsExpiry, TlsRotation];
 /// These kinds disturb no client, so they also suit a world whose faults only delay.
-const HARMLESS: [&str; 4] = ["tls-file-damage", "tls-rotation", "tls-stall", "tls-stranger"];
+const HARMLESS: [FaultKind; 4] = [TlsFileCorruption, TlsRotation, TlsStall, TlsUnknownPeer];
 /// The number of subjects that an injection tries until it finds one that permits it.
 const SUBJECTS_TRIED: usize = 8;
 /// How long a fail point waits for the sequences to lead a broker to it.
@@ -44,33 +47,47 @@ const BEFORE_SYNC: [&str; 2] = ["before it is durable", "before its record"];
 /// The longest stall timeout that the clients' burst at the start of a fault outlasts.
 const SHORT_STALL_TIMEOUT_MS: u64 = 1_000;
 
-/// The probability that a world which permits a kind or a fail point enables it. It is high where few worlds do, or few runs reach it.
-fn odds(name: &str, tape: &Tape) -> f64 {
-    match name {
-        _ if is_dense(tape.seed) => ENABLED_IF_DENSE,
-        "tls-expiry" | "tls-rotation" | "tls-stall" => 0.7,
-        "tls-file-damage" | "tls-stranger" | "mirror append is late" | "mirror round is late" => 0.5,
-        "verification is late" | "tier commit is late" => 0.33,
-        CLUSTER_RESTART => 0.5,
-        "switch-tier" | "disk-restore" => 0.25,
-        "recreate" if tape.world.store.is_some() => 0.25,
-        "disk-slow" if compares_disks_soon(tape) => 0.25,
-        "snapshot is lost" => 0.2,
-        "file-damage" => 0.18,
-        "partial-copy" => 0.1,
+/// The probability that a world which permits a kind enables it. It is high where few worlds do, or few runs reach it.
+fn odds(kind: FaultKind, tape: &Tape) -> f64 {
+    match kind {
+        FaultKind::TlsExpiry | FaultKind::TlsRotation | FaultKind::TlsStall => 0.7,
+        FaultKind::TlsFileCorruption | FaultKind::TlsUnknownPeer => 0.5,
+        FaultKind::SwitchTier | FaultKind::DiskRestore => 0.25,
+        FaultKind::Recreate if tape.world.store.is_some() => 0.25,
+        FaultKind::DiskSlow if compares_disks_soon(tape) => 0.25,
+        FaultKind::FileCorruption => 0.18,
+        FaultKind::PartialCopy => 0.1,
         // Only unsynced records depend on the page cache.
-        "remount" if tape.clients.topics.iter().any(|topic| !topic.sync) => 0.3,
-        "remount" => 0.08,
-        "bad-start" if tape.world.brokers[0].dir_count() > 1 => 0.08,
-        "order to truncate is late" | "peer-reset" => 0.12,
-        "disk-replace" | "metadata-damage" | "lost-majority" | "disk-slow" => 0.07,
-        "log-damage" | "segment-loss" | "peer-misresolved" => 0.06,
-        "blunder" | "accept-error" | "link-loss" | "AlterPartition is lost" | "marker is late" => 0.05,
-        "client-pause" | "copies" | "peer-throttle" | "slow-resolver" | "address-change" => 0.04,
+        FaultKind::Remount if tape.clients.topics.iter().any(|topic| !topic.sync) => 0.3,
+        FaultKind::Remount => 0.08,
+        FaultKind::BadStart if tape.world.brokers[0].dir_count() > 1 => 0.08,
+        FaultKind::PeerReset => 0.12,
+        FaultKind::DiskReplace
+        | FaultKind::MetadataCorruption
+        | FaultKind::LostMajority
+        | FaultKind::DiskSlow => 0.07,
+        FaultKind::LogCorruption | FaultKind::SegmentLoss | FaultKind::PeerMisresolved => 0.06,
+        FaultKind::Blunder | FaultKind::AcceptError | FaultKind::LinkLoss => 0.05,
+        FaultKind::ClientPause
+        | FaultKind::Copies
+        | FaultKind::PeerThrottle
+        | FaultKind::SlowResolver
+        | FaultKind::AddressChange => 0.04,
         // Each fail point has odds of its own. An unclean election is common, and costs its world a replica.
-        "fail-point" | "unclean-election" => 0.0,
-        _ if name.starts_with(store::PREFIX) => 0.14,
-        _ if BEFORE_SYNC.iter().any(|end| name.ends_with(*end)) => 0.05,
+        FaultKind::FailPoint | FaultKind::UncleanElection => 0.0,
+        _ if kind.is_of_store() => 0.14,
+        _ => ENABLED,
+    }
+}
+
+/// As [`odds`], for the fail point with this name.
+fn fail_point_odds(name: &str) -> f64 {
+    match name {
+        "mirror append is late" | "mirror round is late" => 0.5,
+        "verification is late" | "tier commit is late" => 0.33,
+        "snapshot is lost" => 0.2,
+        "order to truncate is late" => 0.12,
+        "AlterPartition is lost" | "marker is late" => 0.05,
         _ => ENABLED,
     }
 }
@@ -83,9 +100,9 @@ fn compares_disks_soon(tape: &Tape) -> bool {
 }
 
 /// The random stream of a kind or a fail point, if the seed enables it. A new kind leaves the choice of the others as it is.
-fn enabled(name: &str, tape: &Tape) -> Option<Stream> {
+fn enabled(name: &str, odds: f64, tape: &Tape) -> Option<Stream> {
     let rng = Stream::detached(tape.seed, &format!("tape/strikes/{name}"));
-    rng.chance(odds(name, tape)).then_some(rng)
+    rng.chance(if is_dense(tape.seed) { ENABLED_IF_DENSE } else { odds }).then_some(rng)
 }
 
 /// Adds the sequences of a seed, which `rng` draws, and the single faults before, among and after them.
@@ -97,7 +114,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
     // A fault that begins in the first half of the sequences mostly ends with them.
     let early_ms = burst_ms.start..(burst_ms.start + burst_ms.end).div_ceil(2);
     let placed = [&FIRST[..], &LAST[..], &OF_KEYS[..]].concat();
-    for kind in Fault::KINDS.iter().copied().filter(|kind| sequence::is_step(kind)).chain(VARIANTS) {
+    for kind in FaultKind::ALL.iter().copied().filter(|kind| sequence::is_step(*kind)).chain(VARIANTS) {
         if !placed.contains(&kind) {
             inject(tape, weather, kind, early_ms.clone());
         }
@@ -115,7 +132,7 @@ fn restart_cluster(tape: &mut Tape, weather: Weather) -> Option<u64> {
     if weather == Weather::Delays || tape.world.brokers.len() == 1 || tape.world.is_source() {
         return None;
     }
-    let rng = enabled(CLUSTER_RESTART, tape)?;
+    let rng = enabled("cluster restart", RESTART_ENABLED, tape)?;
     Some(cluster_restart::add(&rng, tape))
 }
 
@@ -126,7 +143,7 @@ pub(super) fn arm(tape: &mut Tape, span_ms: Range<u64>) {
 }
 
 /// Adds a fault of each enabled kind after the end of the one before it, and returns the end of the last.
-fn inject_in_turn(tape: &mut Tape, weather: Weather, kinds: &[&'static str], mut at_ms: u64) -> u64 {
+fn inject_in_turn(tape: &mut Tape, weather: Weather, kinds: &[FaultKind], mut at_ms: u64) -> u64 {
     for kind in kinds.iter().copied() {
         at_ms = inject(tape, weather, kind, at_ms + 100..at_ms + 500).unwrap_or(at_ms);
     }
@@ -134,13 +151,13 @@ fn inject_in_turn(tape: &mut Tape, weather: Weather, kinds: &[&'static str], mut
 }
 
 /// Adds a fault that begins within `span_ms`, if its kind is permitted and enabled. Returns its end.
-fn inject(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<u64>) -> Option<u64> {
+fn inject(tape: &mut Tape, weather: Weather, kind: FaultKind, span_ms: Range<u64>) -> Option<u64> {
     let suits_weather = weather != Weather::Delays || HARMLESS.contains(&kind);
     if !suits_weather || !tape.world.permits(kind) {
         return None;
     }
 
-    let rng = enabled(kind, tape)?;
+    let rng = enabled(kind.name(), odds(kind, tape), tape)?;
     let subject = (0..SUBJECTS_TRIED)
         .map(|_| Subject::draw_unlimited(&rng, tape))
         .find(|subject| subject.permits(kind, tape))?;
@@ -149,7 +166,7 @@ fn inject(tape: &mut Tape, weather: Weather, kind: &'static str, span_ms: Range<
 
 /// Arms the enabled fail points on all nodes during the sequences. Most lie on paths that only another fault opens.
 fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
-    if !tape.world.permits("fail-point") {
+    if !tape.world.permits(FaultKind::FailPoint) {
         return;
     }
 
@@ -163,11 +180,11 @@ fn arm_fail_points(tape: &mut Tape, weather: Weather, burst_ms: &Range<u64>) {
     ];
     let present = families.into_iter().filter(|(_, is_present)| *is_present).flat_map(|(points, _)| points);
     for point in present.filter(|point| !only_delays || LATE_POINTS.contains(&point.name)) {
-        let Some(rng) = enabled(point.name, tape) else { continue };
+        let Some(rng) = enabled(point.name, fail_point_odds(point.name), tape) else { continue };
         let subject = Subject::draw(&rng, tape, only_delays);
         let for_ms = if BUSY_POINTS.contains(&point.name) { BUSY_ARMED_MS } else { for_ms };
         for broker in 0..tape.world.brokers.len() {
-            let fault = subject.fault(point.name, &rng, tape, broker, for_ms);
+            let fault = subject.fault_at(point.name, &rng, tape, broker, for_ms);
             tape.faults.push(Timed::new(burst_ms.start, fault));
         }
     }
@@ -181,7 +198,7 @@ fn arm_sync_errors(tape: &mut Tape, weather: Weather, at_ms: u64) {
     }
 
     for name in KNOWN.iter().filter(|name| BEFORE_SYNC.iter().any(|end| name.ends_with(*end))) {
-        let Some(rng) = enabled(name, tape) else { continue };
+        let Some(rng) = enabled(name, SYNC_ERROR_ENABLED, tape) else { continue };
         let probe = name.to_string();
         let for_ms = rng.range(100..500);
         let fault =
@@ -194,7 +211,7 @@ fn arm_sync_errors(tape: &mut Tape, weather: Weather, at_ms: u64) {
 mod tests {
     use super::*;
 
-    fn kinds(seed: u64, weather: Weather) -> Vec<&'static str> {
+    fn kinds(seed: u64, weather: Weather) -> Vec<FaultKind> {
         let mut tape = Tape::draw(seed).without_faults();
         draw(&Stream::detached(seed, "sequences"), &mut tape, weather);
         tape.faults.iter().map(|timed| timed.fault.kind()).collect()
@@ -202,8 +219,10 @@ mod tests {
 
     #[test]
     fn an_enabled_kind_is_injected_unless_the_faults_of_its_world_only_delay() {
-        for kind in ["disk-restore", "peer-reset", "file-damage", "tls-expiry"] {
-            let has_kind = |tape: &Tape| tape.world.permits(kind) && enabled(kind, tape).is_some();
+        for kind in [DiskRestore, PeerReset, FileCorruption, TlsExpiry] {
+            let has_kind = |tape: &Tape| {
+                tape.world.permits(kind) && enabled(kind.name(), odds(kind, tape), tape).is_some()
+            };
             for tape in (0..).map(Tape::draw).filter(has_kind).take(3) {
                 assert!(kinds(tape.seed, Weather::Showers).contains(&kind), "{kind} in seed {}", tape.seed);
                 assert!(!kinds(tape.seed, Weather::Delays).contains(&kind), "{kind} in seed {}", tape.seed);

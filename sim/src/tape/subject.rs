@@ -9,7 +9,7 @@ use super::{Tape, changes, is_dense, schedule};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, LATE_SWAP, OF_MIRRORS, OF_TRANSACTIONS};
 use crate::faults::operator::{OperatorError, TierMode};
-use crate::faults::{Fault, tls};
+use crate::faults::{Fault, FaultKind, fail_points};
 use crate::probes::KNOWN;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -131,18 +131,18 @@ impl Subject {
     }
 
     /// Returns whether the checkers support a step of this kind for this subject.
-    pub fn permits(&self, kind: &str, tape: &Tape) -> bool {
+    pub fn permits(&self, kind: FaultKind, tape: &Tape) -> bool {
         let of_transactions = txn_plan::TOPICS.contains(&self.topic.as_str());
         match kind {
-            _ if self.feature == Feature::Source && !super::mirror::affects_source(kind) => false,
-            "configure" if self.feature == Feature::Source => tape.clients.is_compacted(&self.topic),
-            "recreate" if self.feature == Feature::Source => self.topic != OFFSETS_TOPIC,
-            "switch-tier" => self.is_tiered(tape),
+            _ if self.feature == Feature::Source && !super::mirror::SOURCE_KINDS.contains(&kind) => false,
+            FaultKind::Configure if self.feature == Feature::Source => tape.clients.is_compacted(&self.topic),
+            FaultKind::Recreate if self.feature == Feature::Source => self.topic != OFFSETS_TOPIC,
+            FaultKind::SwitchTier => self.is_tiered(tape),
             // A tiered topic cannot be compacted.
-            "configure" if self.is_tiered(tape) => false,
+            FaultKind::Configure if self.is_tiered(tape) => false,
             // Only these topics have keys.
-            "configure" => self.feature == Feature::Transactions || self.feature == Feature::Cleaner,
-            "trim" => {
+            FaultKind::Configure => self.feature == Feature::Transactions || self.feature == Feature::Cleaner,
+            FaultKind::Trim => {
                 of_transactions
                     || tape
                         .clients
@@ -151,8 +151,8 @@ impl Subject {
                         .any(|topic| topic.name == self.topic && topic.trim == TrimPlan::Records)
             }
             // The offsets of the copiers would go with their input.
-            "recreate" => [txn_plan::TOPICS[1], share_plan::TOPIC].contains(&self.topic.as_str()),
-            "lost-majority" => !tape.is_secured_later(),
+            FaultKind::Recreate => [txn_plan::TOPICS[1], share_plan::TOPIC].contains(&self.topic.as_str()),
+            FaultKind::LostMajority => !tape.is_secured_later(),
             _ => true,
         }
     }
@@ -220,17 +220,16 @@ impl Subject {
         }
     }
 
-    /// Generates a fault of this kind, or at the fail point with this name. It affects `broker` for at most `for_ms`, if its kind
-    /// has a broker and a duration.
-    pub fn fault(&self, kind: &str, rng: &Stream, tape: &Tape, broker: usize, for_ms: u64) -> Fault {
+    /// Generates a fault of this kind. It affects `broker` for at most `for_ms`, if its kind has a broker and a duration.
+    pub fn fault(&self, kind: FaultKind, rng: &Stream, tape: &Tape, broker: usize, for_ms: u64) -> Fault {
         let topic = self.topic.clone();
         let partition = self.partition;
         let world = &tape.world;
         let own_log = || rng.chance(OWN).then(|| self.log());
-        let mut fault = match kind {
-            "fail-point" => return self.fault(self.fail_point(rng), rng, tape, broker, for_ms),
-            "log-stall" => Fault::LogStall { broker, log: self.log(), for_ms },
-            "bit-flip" => Fault::BitFlip {
+        let fault = match kind {
+            FaultKind::FailPoint => return self.fault_at(self.fail_point(rng), rng, tape, broker, for_ms),
+            FaultKind::LogStall => Fault::LogStall { broker, log: self.log(), for_ms },
+            FaultKind::BitFlip => Fault::BitFlip {
                 broker,
                 file: rng.u64(),
                 batch: rng.u64(),
@@ -240,58 +239,70 @@ impl Subject {
                 in_frame: for_ms.is_multiple_of(3),
                 within_ms: if world.brokers.len() > 2 && rng.chance(0.6) { 8_000 } else { 0 },
             },
-            "segment-loss" => Fault::SegmentLoss {
+            FaultKind::SegmentLoss => Fault::SegmentLoss {
                 broker,
                 of_offsets: rng.chance(0.5),
                 file: rng.u64(),
                 down_ms: for_ms.min(1_000),
                 log: own_log(),
             },
-            "at-probe" => schedule::at_probe(
+            FaultKind::AtProbe => schedule::at_probe(
                 self.probe(rng, tape),
                 6_000,
                 rng,
                 &world.brokers[broker],
                 for_ms.min(4_000),
             ),
-            "reassign" => changes::reassign(rng, &topic),
-            "configure" if topic == TRANSACTION_STATE_TOPIC => Fault::Configure {
+            FaultKind::Reassign => changes::reassign(rng, &topic),
+            FaultKind::Configure if topic == TRANSACTION_STATE_TOPIC => Fault::Configure {
                 topic,
                 name: "max.message.bytes".to_owned(),
                 value: rng.range(100..260).to_string(),
                 for_ms,
             },
-            "configure" => {
+            FaultKind::Configure => {
                 let value = rng.pick(&["delete", "compact", "compact,delete"]).to_string();
                 Fault::Configure { topic, name: "cleanup.policy".to_owned(), value, for_ms }
             }
-            "trim" => Fault::Trim { topic, partition, kept: rng.below(12) as i64 },
-            "recreate" => Fault::Recreate { topic },
-            "switch-tier" => {
-                let may_delete = self.permits("trim", tape) && rng.chance(0.8);
+            FaultKind::Trim => Fault::Trim { topic, partition, kept: rng.below(12) as i64 },
+            FaultKind::Recreate => Fault::Recreate { topic },
+            FaultKind::SwitchTier => {
+                let may_delete = self.permits(FaultKind::Trim, tape) && rng.chance(0.8);
                 Fault::SwitchTier {
                     topic,
                     mode: if may_delete { TierMode::Off } else { TierMode::Paused },
                     for_ms,
                 }
             }
-            "unclean-election" => Fault::UncleanElection {
+            FaultKind::UncleanElection => Fault::UncleanElection {
                 topic,
                 partition,
                 lag_ms: rng.range(800..3_000),
                 down_ms: rng.range(1_000..4_000),
             },
-            "lost-majority" => Fault::LostMajority { broker, is_wiped: rng.chance(0.5) },
-            "copies" => Fault::Copies {
+            FaultKind::LostMajority => Fault::LostMajority { broker, is_wiped: rng.chance(0.5) },
+            FaultKind::Copies => Fault::Copies {
                 broker,
                 count: *rng.pick(&[1, 2, 2]),
                 is_stopped: rng.chance(0.6),
                 for_ms: rng.range(1_500..5_000),
             },
-            "blunder" => Fault::Blunder { broker, blunder: OperatorError::Demote },
-            kind if tls::KINDS.contains(&kind) => super::tls::fault(kind, rng, world, broker, for_ms),
+            FaultKind::Blunder => Fault::Blunder { broker, blunder: OperatorError::Demote },
+            kind if kind.is_of_tls() => super::tls::fault(kind, rng, world, broker, for_ms),
             kind => schedule::fault(kind, rng, world, self.client(rng, tape), broker, for_ms),
         };
+        self.limited(fault, rng)
+    }
+
+    /// Generates a fault at the fail point with this name.
+    pub fn fault_at(&self, point: &str, rng: &Stream, tape: &Tape, broker: usize, for_ms: u64) -> Fault {
+        // A fail point needs no client, but without this draw each seed would get other faults.
+        self.client(rng, tape);
+        self.limited(fail_points::draw(point, rng, broker, for_ms), rng)
+    }
+
+    /// Weakens the fault, if the faults of this world only delay.
+    fn limited(&self, mut fault: Fault, rng: &Stream) -> Fault {
         match &mut fault {
             _ if !self.only_delays => {}
             Fault::DiskSlow { factor, .. }

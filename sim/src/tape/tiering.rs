@@ -11,7 +11,7 @@ use strum::VariantArray;
 use super::schedule::QUIET_MS;
 use super::{Tape, Timed};
 use crate::faults::operator::TierMode;
-use crate::faults::{self, Fault, store};
+use crate::faults::{self, Fault, FaultKind, store};
 
 /// The setting that names the store, and its value in all worlds.
 pub const STORE_URL: (&str, &str) = ("remote.log.storage.url", "s3://sim");
@@ -39,7 +39,8 @@ const CONFIRMED_MS: u64 = 200;
 /// The probability that a world ends with a disaster recovery scenario.
 const SCENARIO: f64 = 0.5;
 /// The faults of the whole store, each with the probability that a world has it.
-const MISHAPS: [(&str, f64); 3] = [("store-full", 0.22), ("store-false-miss", 0.22), ("store-damage", 1.0)];
+const MISHAPS: [(FaultKind, f64); 3] =
+    [(FaultKind::StoreFull, 0.22), (FaultKind::StoreFalseMiss, 0.22), (FaultKind::ObjectCorruption, 1.0)];
 /// The probability that a cluster is cloned, beside the copies that its sequences draw.
 const CLONED: f64 = 0.15;
 
@@ -176,7 +177,7 @@ pub(super) fn draw_mishaps(rng: &Stream, tape: &mut Tape, only_delays: bool) {
             faults.push(store::draw(kind, rng, 0, rng.range(1_000..5_000)));
         }
     }
-    if !only_delays && tape.world.permits("copies") && rng.chance(CLONED) {
+    if !only_delays && tape.world.permits(FaultKind::Copies) && rng.chance(CLONED) {
         faults.push(Fault::Copies {
             broker: 0,
             count: 2,

@@ -6,8 +6,8 @@ use norn_env::sim::Stream;
 use serde::{Deserialize, Serialize};
 
 use super::{Tape, Timed, World};
-use crate::faults::Fault;
 use crate::faults::tls::{self, KeyHarm, UnknownPeer};
+use crate::faults::{Fault, FaultKind};
 
 /// The share of small worlds with TLS that begin without it.
 const SECURED_LATER: f64 = 0.55;
@@ -61,25 +61,22 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
-/// Whether a fault of one of [`tls::KINDS`] can be added to the world at any time.
-pub(super) fn permits(world: &World, kind: &str) -> bool {
-    world.security.tls.is_some() && kind != Fault::SecureCluster.kind()
-}
-
-/// A fault of a kind that the world [`permits`].
-pub(super) fn fault(kind: &str, rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
+/// A TLS fault of a kind that the world permits.
+pub(super) fn fault(kind: FaultKind, rng: &Stream, world: &World, broker: usize, for_ms: u64) -> Fault {
     let reloaded_ms = world.security.tls.as_ref().map_or(0, |tls| tls.reloaded_within().as_millis() as u64);
     let at_peer_port = world.brokers.len() > 1 && rng.chance(0.7);
     match kind {
-        "tls-rotation" => Fault::TlsRotation { is_new_authority: rng.chance(0.7) },
-        "tls-expiry" => Fault::TlsExpiry { broker, for_ms: 2 * reloaded_ms + tls::EXPIRES_AFTER_MS + for_ms },
-        "tls-file-damage" => {
+        FaultKind::TlsRotation => Fault::TlsRotation { is_new_authority: rng.chance(0.7) },
+        FaultKind::TlsExpiry => {
+            Fault::TlsExpiry { broker, for_ms: 2 * reloaded_ms + tls::EXPIRES_AFTER_MS + for_ms }
+        }
+        FaultKind::TlsFileCorruption => {
             let harm = *rng.pick(&KeyHarm::ALL);
             let choice = rng.u64();
             Fault::TlsFileCorruption { broker, harm, choice, for_ms: reloaded_ms + for_ms }
         }
-        "tls-stall" => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
-        "tls-stranger" => {
+        FaultKind::TlsStall => Fault::TlsStall { broker, at_peer_port, count: rng.range(1..16), for_ms },
+        FaultKind::TlsUnknownPeer => {
             Fault::TlsUnknownPeer { broker, at_peer_port, unknown_peer: *rng.pick(&UnknownPeer::ALL) }
         }
         other => unreachable!("{other} is never generated on its own"),

@@ -15,6 +15,7 @@ use norn_log::LogId;
 use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
 use super::stored::{self, StoredLog};
+use crate::faults::FaultKind;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
@@ -194,8 +195,8 @@ fn unfinished(
 
     let retention_ms = setting("delete.retention.ms").and_then(|ms| ms.parse::<u128>().ok());
     // A clock that has jumped back delays the expiry by minutes.
-    let expires =
-        retention_ms.is_some_and(|ms| ms < AGREED_WITHIN.as_millis() / 2) && !fault_log.any(&["clock-jump"]);
+    let expires = retention_ms.is_some_and(|ms| ms < AGREED_WITHIN.as_millis() / 2)
+        && !fault_log.any(&[FaultKind::ClockJump]);
     let mut keys = BTreeSet::new();
     let closed =
         log.records().into_iter().filter(|(offset, _)| (everywhere.start..log.active_base).contains(offset));

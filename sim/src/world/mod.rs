@@ -253,7 +253,7 @@ fn start_operator(
     injector: &FaultInjector,
     history: &History,
 ) -> impl Future<Output = Vec<Finding>> + use<> {
-    let operator = tape.faults.iter().any(|timed| operator::is_change(timed.fault.kind())).then(|| {
+    let operator = tape.faults.iter().any(|timed| timed.fault.kind().is_change()).then(|| {
         let work = operator::run(injector.clone(), tape.clone(), history.clone());
         task::spawn("operator", on_host("operator", host_numbers::OPERATOR, work))
     });

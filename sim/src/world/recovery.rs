@@ -26,6 +26,7 @@ use norn_protocol::types::PartitionIndex;
 
 use super::BrokerHost;
 use super::idle::Busy;
+use crate::faults::FaultKind;
 use crate::faults::injector::FaultLog;
 
 /// The interval between health checks of a cluster that should be fully healthy.
@@ -311,7 +312,7 @@ fn may_lack_records(log: &FaultLog) -> bool {
 fn has_bad_keys(log: &FaultLog, now: Duration) -> bool {
     let mut recent =
         log.periods.iter().filter(|period| period.meets(now.saturating_sub(KEYS_LOADED_WITHIN), now));
-    recent.any(|period| period.fault.kind() == "tls-file-damage")
+    recent.any(|period| period.fault.kind() == FaultKind::TlsFileCorruption)
 }
 
 #[cfg(test)]

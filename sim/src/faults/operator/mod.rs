@@ -39,20 +39,21 @@ pub use self::operator_errors::OperatorError;
 pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;
 use super::Fault;
+use super::FaultKind::{self, *};
 use super::injector::{FaultInjector, FaultLog, FaultPeriod};
 use crate::report::Finding;
 use crate::tape::{Tape, Timed};
 use crate::world::{BrokerHost, Newest, Scope, addresses};
 
 /// The kinds of operator actions. Actions in the same row run one after another.
-pub const KINDS: [&[&str]; 7] = [
-    &["join", "promote", "demote", "remove", "upgrade", "blunder", "lost-majority"],
-    &["reassign", "balance"],
-    &["throttle"],
-    &["configure", "recreate", "switch-tier"],
-    &["trim"],
-    &["unclean-election"],
-    &[requests::KIND],
+pub const KINDS: [&[FaultKind]; 7] = [
+    &[Join, Promote, Demote, Remove, Upgrade, Blunder, LostMajority],
+    &[Reassign, Balance],
+    &[Throttle],
+    &[Configure, Recreate, SwitchTier],
+    &[Trim],
+    &[UncleanElection],
+    &[Requests],
 ];
 /// The setting that caps a node's feature level, so that it behaves like an older build.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
@@ -64,11 +65,6 @@ const LATE_BY: Duration = Duration::from_secs(5);
 /// The operator abandons no request that is answered within this time.
 const PROMPT_MAX: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// Returns whether this kind of fault is an operator action.
-pub fn is_change(kind: &str) -> bool {
-    KINDS.iter().any(|kinds| kinds.contains(&kind))
-}
 
 /// The highest feature level of the host's next process.
 pub fn level_max(host: &BrokerHost) -> u16 {
@@ -110,14 +106,13 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
             tape.faults.iter().filter(|fault| kinds.contains(&fault.fault.kind())).cloned().collect();
         rows.spawn(
             format!("operator for {}", kinds[0]),
-            Operator::new(&injector, &tape, &history, kinds[0]).run(start, changes),
+            Operator::new(&injector, &tape, &history, kinds[0].name()).run(start, changes),
         );
     }
 
     // These faults would start work that the final checks do not expect.
     let may_be_late = tape.faults.iter().any(|fault| {
-        ["reassign", "balance", "throttle", "configure", "remove", "switch-tier"]
-            .contains(&fault.fault.kind())
+        [Reassign, Balance, Throttle, Configure, Remove, SwitchTier].contains(&fault.fault.kind())
     });
     clock::sleep_until(injector.end).await;
     if may_be_late && !has_been_quiet(&injector, &tape) {
@@ -146,9 +141,9 @@ impl Operator {
             plan: tape.clients.clone(),
             history: history.clone(),
             brokers_min: usize::from(tape.clients.replication_factor.unsigned_abs()),
-            removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == "remove"),
+            removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == Remove),
             period: None,
-            desk: if name == requests::KIND { requests::Desk::new(injector, tape) } else { None },
+            desk: if name == Requests.name() { requests::Desk::new(injector, tape) } else { None },
         }
     }
 

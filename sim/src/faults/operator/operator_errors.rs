@@ -11,7 +11,7 @@ use norn_env::sim::world;
 use serde::{Deserialize, Serialize};
 
 use super::Operator;
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::report::Finding;
 use crate::world::BrokerHost;
 
@@ -47,7 +47,9 @@ impl Operator {
             OperatorError::Demote => {
                 voters.len() == 3
                     && voters.contains(&node)
-                    && !self.log(|log| log.is_recovering_from(&["metadata-damage", "disk-replace"]))
+                    && !self.log(|log| {
+                        log.is_recovering_from(&[FaultKind::MetadataCorruption, FaultKind::DiskReplace])
+                    })
             }
             _ => image.topic_by_name("t0").is_some(),
         };

@@ -13,15 +13,12 @@ use super::injector::FaultInjector;
 use crate::world::security::{BrokerClock, Keys, Visitor};
 pub use crate::world::security::{KeyHarm, UnknownPeer};
 
-pub const KINDS: [&str; 6] =
-    ["tls-rotation", "tls-expiry", "tls-file-damage", "tls-stall", "tls-stranger", "secure-cluster"];
-
 /// How long a certificate that is about to expire stays valid after the broker has loaded it. Certificates count whole seconds.
 pub const EXPIRES_AFTER_MS: u64 = 2_000;
 const POLL_MS: u64 = 50;
 
 impl FaultInjector {
-    /// Applies a fault of one of [`KINDS`], unless the world is still being secured.
+    /// Applies a TLS fault, unless the world is still being secured.
     pub(super) async fn tls_fault(&self, fault: &Fault) {
         let Some(keys) = self.security.keys.as_ref() else { return };
         if !self.security.is_complete() {

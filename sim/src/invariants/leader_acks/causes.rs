@@ -9,25 +9,26 @@ use std::time::Duration;
 use norn_protocol::types::NodeId;
 
 use super::{Ack, Moment, SILENCE_NOTICED_WITHIN};
+use crate::faults::FaultKind::{self, *};
 use crate::faults::injector::FaultPeriod;
-use crate::faults::{Fault, Unclean, operator};
+use crate::faults::{Fault, Unclean};
 
 /// How long a shutdown waits for followers that make no progress.
 const DRAINS_FOR: Duration = Duration::from_secs(10);
 /// The faults of processes whose effect ends once the cluster has recovered. Others may leave damage that shows much later.
-const OUTAGES: [&str; 6] = ["kill", "restart", "power-loss", "remount", "graceful-stop", "reconfigure"];
+const OUTAGES: [FaultKind; 6] = [Kill, Restart, PowerLoss, Remount, GracefulStop, Reconfigure];
 /// The faults that delay the requests to a running node, in addition to those of its links to other nodes.
-const DELAYS: [&str; 10] = [
-    "pause",
-    "disk-slow",
-    "disk-stall",
-    "write-stall",
-    "log-stall",
-    "accept-error",
-    "address-change",
-    "dead-address",
-    "slow-resolver",
-    "tls-expiry",
+const DELAYS: [FaultKind; 10] = [
+    Pause,
+    DiskSlow,
+    DiskStall,
+    WriteStall,
+    LogStall,
+    AcceptError,
+    AddressChange,
+    DeadAddress,
+    SlowResolver,
+    TlsExpiry,
 ];
 
 /// The cause of a new leader epoch.
@@ -133,7 +134,7 @@ impl Faults<'_> {
         self.begun().any(|period| {
             let fault = &period.fault;
             let kind = fault.kind();
-            let is_transient = OUTAGES.contains(&kind) || DELAYS.contains(&kind) || kind.starts_with("peer-");
+            let is_transient = OUTAGES.contains(&kind) || DELAYS.contains(&kind) || kind.is_of_peers();
             let is_on_leader = nodes_of(fault).contains(&leader) || is_on_all(fault);
             is_on_leader && may_lose_records(fault, leader) && (!is_transient || self.is_recent(period))
         })
@@ -175,17 +176,16 @@ fn may_lose_records(fault: &Fault, leader: NodeId) -> bool {
             *broker as i32 + 1 != leader.0
         }
         _ if fault.needs_store() => false,
-        _ if operator::is_change(fault.kind()) || fault.kind().starts_with("tls-") => {
-            fault.affected_client().is_some()
-        }
-        _ => !["link-", "client-", "clock-"].iter().any(|family| fault.kind().starts_with(family)),
+        _ if fault.kind().is_change() || fault.kind().is_of_tls() => fault.affected_client().is_some(),
+        Fault::ClockJump { .. } | Fault::ClockDrift { .. } => false,
+        _ => !fault.kind().is_of_clients(),
     }
 }
 
 /// Returns whether the fault may make writes hang or fail on this node, or damage its log.
 fn may_stop_writes(fault: &Fault, node: NodeId) -> bool {
     let is_on_node = fault.broker().is_none_or(|broker| broker as i32 + 1 == node.0);
-    let is_of_network = fault.kind().starts_with("peer-");
+    let is_of_network = fault.kind().is_of_peers();
     is_on_all(fault) || (is_on_node && !is_of_network && may_lose_records(fault, node))
 }
 

@@ -34,6 +34,7 @@ use self::objects::{Expected, Verified, end_of};
 use self::requests::RequestCheck;
 use self::written::Written;
 use super::{Checked, ensure, in_partition};
+use crate::faults::FaultKind;
 use crate::faults::Unclean;
 use crate::faults::injector::FaultLog;
 use crate::report::Finding;
@@ -264,7 +265,7 @@ impl PartitionTier {
             )
         })?;
 
-        let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == "disk-full");
+        let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == FaultKind::DiskFull);
         let is_own = |name: &str, index: i32| *name == *topic.name && index == manifest.prefix.partition;
         if had_full_disk || may_have_lost_records(faults, is_own) {
             return Ok(());

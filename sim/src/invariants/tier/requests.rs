@@ -8,6 +8,7 @@ use norn_env::sim::{node, world};
 use super::delay::Delays;
 use super::owner::{Owners, Party};
 use super::{COMPLETE, may_have_lost_records};
+use crate::faults::FaultKind;
 use crate::faults::injector::FaultLog;
 use crate::invariants::{Checked, ensure};
 use crate::report::Finding;
@@ -60,7 +61,7 @@ impl RequestCheck {
         }
         let manifest =
             Manifest::decode(content).map_err(|error| Finding::new(COMPLETE, format!("{name}: {error}")))?;
-        self.delays.written(&manifest, faults.any(&["clock-jump"]));
+        self.delays.written(&manifest, faults.any(&[FaultKind::ClockJump]));
 
         // No clone of this cluster ever becomes the owner, so only lost records can make its log diverge from a manifest.
         let is_explained = !is_fork(manifest.prefix.topic_id)

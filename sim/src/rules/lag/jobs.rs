@@ -8,6 +8,7 @@ use norn_clients::check::OUTAGE;
 
 use super::history::{SLACK, Work};
 use crate::faults::Fault;
+use crate::faults::FaultKind::{Copies, ObjectCorruption, StoreFalseMiss, StoreFull};
 use crate::faults::fail_points::{LATE_COMMIT, LATE_SWAP, OF_MIRRORS};
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
@@ -174,9 +175,7 @@ impl Need {
                 OF_MIRRORS.iter().any(|late| late.name == point)
             }
             (Self::Store, Fault::FailPoint { point, .. }) => point == LATE_COMMIT.name,
-            (Self::Store, _) => {
-                ["copies", "store-damage", "store-false-miss", "store-full"].contains(&fault.kind())
-            }
+            (Self::Store, _) => [Copies, ObjectCorruption, StoreFalseMiss, StoreFull].contains(&fault.kind()),
             _ => false,
         }
     }

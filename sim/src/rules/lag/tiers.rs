@@ -11,6 +11,7 @@ use norn_protocol::types::PartitionId;
 use super::history::{Lag, SLACK};
 use super::scan::{ClusterScan, Replica};
 use super::storage::{Limits, due_deletion};
+use crate::faults::FaultKind;
 use crate::world::BrokerHost;
 use crate::world::tier::times::Times;
 use crate::world::tier::{manifest, prefix, store};
@@ -128,7 +129,7 @@ impl Deletions {
         let index = leader.id.index;
         // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
         if scan.log.partition_may_have_lost(&leader.topic.name, index.0, false)
-            || scan.log.any(&["clock-jump"])
+            || scan.log.any(&[FaultKind::ClockJump])
         {
             return false;
         }

@@ -9,6 +9,7 @@
 use norn_core::metadata::Topic;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
+use crate::faults::FaultKind;
 use crate::faults::injector::FaultLog;
 
 /// Work that reads stored records.
@@ -36,7 +37,8 @@ fn uploaders(log: &FaultLog) -> Vec<NodeId> {
         let Some(topic) = image.topic_by_name(&flip.topic) else { continue };
         let tier = topic.tier(PartitionIndex(flip.partition));
         // A corrupted object is uploaded again.
-        let is_ahead = tier.is_none_or(|tier| tier.end.0 <= flip.last_offset) || log.any(&["store-damage"]);
+        let is_ahead =
+            tier.is_none_or(|tier| tier.end.0 <= flip.last_offset) || log.any(&[FaultKind::ObjectCorruption]);
         if topic.is_internal() {
             // The snapshots of groups need their coordinators.
             nodes.extend(image.brokers().map(|broker| broker.node));

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use crate::faults::injector::{FaultLog, FaultPeriod};
-use crate::faults::{DiskVerb, Fault, FileKind};
+use crate::faults::{DiskVerb, Fault, FaultKind, FileKind};
 use crate::run::logs::Logged;
 use crate::world::Exit;
 
@@ -19,7 +19,7 @@ const RESERVE_RENEWED_WITHIN: Duration = Duration::from_secs(2);
 /// The causes that explain an error with this code. No fault explains a code that is not listed.
 pub(super) fn for_code(code: &str) -> &'static [Cause] {
     use Cause::*;
-    const BAD_DISK: Cause = Passing(&["disk-error", "disk-full", "bad-start"]);
+    const BAD_DISK: Cause = Passing(&[FaultKind::DiskError, FaultKind::DiskFull, FaultKind::BadStart]);
 
     match code {
         "directory-open-failed" | "directory-offline" | "log-open-failed" | "log-offline" => &[BAD_DISK],
@@ -30,14 +30,14 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "coordinator-load-failed" => &[BAD_DISK, CorruptRecords],
 
         "journal-corrupt" => &[CorruptFile(FileKind::Journal)],
-        Exit::JOURNAL_LOST => &[Passing(&["partial-copy"]), CorruptFile(FileKind::Journal)],
+        Exit::JOURNAL_LOST => &[Passing(&[FaultKind::PartialCopy]), CorruptFile(FileKind::Journal)],
         "partition-metadata-corrupt" => &[CorruptFile(FileKind::PartitionMetadata), CorruptReplica],
         "log-start-corrupt" => &[CorruptReplica],
         "segment-missing" => &[LostSegment, CorruptReplica],
         "segment-corrupt" => &[CorruptRecords, CorruptLog, LostTruncation, FailedSync],
         "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptLog],
         // A failed sync may drop bytes that a reader still expects.
-        "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&["disk-error"])],
+        "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&[FaultKind::DiskError])],
         "repair-impossible" | "group-state-lost" | "share-state-lost" | "transaction-state-unreadable" => {
             &[CorruptRecords, CorruptLeader]
         }
@@ -53,7 +53,9 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "metadata-log-lost" => &[CorruptMetadata],
         Exit::SNAPSHOT_CORRUPT => &[FlippedFollowerSnapshot],
         Exit::WAL_FULL => &[TakenReserve],
-        "certificate-expired" | Exit::KEYS_UNUSABLE => &[Passing(&["tls-expiry", "tls-file-damage"])],
+        "certificate-expired" | Exit::KEYS_UNUSABLE => {
+            &[Passing(&[FaultKind::TlsExpiry, FaultKind::TlsFileCorruption])]
+        }
         _ => &[],
     }
 }
@@ -62,7 +64,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Cause {
     /// The node has a fault of one of these kinds, or had one within [`REPORTED_WITHIN`].
-    Passing(&'static [&'static str]),
+    Passing(&'static [FaultKind]),
     /// Nodes are returning from a lost majority with empty disks, and the metadata still count on their replicas.
     WipedNodes,
     /// A file of this kind was corrupted on the node.
@@ -151,13 +153,13 @@ impl Cause {
             }),
             Self::DeclaredLoss => declared.any(|loss| error.concerns(&loss.topic, loss.partition)),
             Self::LostCoordinatorState => {
-                declared.any(|loss| loss.topic.starts_with("__") || log.any(&["lost-majority"]))
+                declared.any(|loss| loss.topic.starts_with("__") || log.any(&[FaultKind::LostMajority]))
             }
             Self::LostAsyncMarker => {
                 let is_async = error.topic.as_ref().is_some_and(|topic| log.async_txn_topics.contains(topic));
                 let mut losses = log.losses.iter().map(|(_, loss)| loss.start()).chain(log.blackout.get());
                 // The loss of a failing disk is recorded only at the end of its fault.
-                let is_failing = Self::Passing(&["disk-error"]).explains(error, log);
+                let is_failing = Self::Passing(&[FaultKind::DiskError]).explains(error, log);
                 is_async && (is_failing || losses.any(|at| *at <= error.at))
             }
         }

@@ -10,20 +10,21 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::PartitionIndex;
 
 use super::store;
+use crate::faults::FaultKind::{self, *};
 use crate::faults::store::ObjectHarm;
 use crate::tape::Tape;
 
 /// The faults that may destroy committed records on the disks. Together with a corrupt object, they could leave no copy.
-const LOSSES: [&str; 9] = [
-    "bit-flip",
-    "disk-replace",
-    "disk-restore",
-    "file-damage",
-    "log-damage",
-    "lost-majority",
-    "partial-copy",
-    "segment-loss",
-    "unclean-election",
+const LOSSES: [FaultKind; 9] = [
+    BitFlip,
+    DiskReplace,
+    DiskRestore,
+    FileCorruption,
+    LogCorruption,
+    LostMajority,
+    PartialCopy,
+    SegmentLoss,
+    UncleanElection,
 ];
 
 #[derive(Debug, Default)]

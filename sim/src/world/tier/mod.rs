@@ -64,9 +64,9 @@ use self::corruption::StoreCorruptions;
 use self::offsets::GroupOffsets;
 use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
+use crate::faults::Fault;
 use crate::faults::injector::FaultLog;
 use crate::faults::store::ObjectHarm;
-use crate::faults::{Fault, store as store_faults};
 use crate::report::Finding;
 use crate::tape::{STORE_URL, Tape};
 
@@ -270,9 +270,7 @@ impl Observed {
 
 /// When faults could delay or fail a read of each broker, by its index.
 fn read_faults(log: &FaultLog) -> Vec<(usize, RangeInclusive<Duration>)> {
-    let of_reads = |fault: &Fault| {
-        fault.kind().starts_with(store_faults::PREFIX) && !matches!(fault, Fault::StoreLatePut { .. })
-    };
+    let of_reads = |fault: &Fault| fault.kind().is_of_store() && !matches!(fault, Fault::StoreLatePut { .. });
     let faults = log.periods.iter().filter(|period| of_reads(&period.fault)).filter_map(|period| {
         let delay = Duration::from_millis(period.fault.number("delay_ms").unwrap_or_default());
         Some((period.fault.broker()?, *period.span.start()..=*period.span.end() + delay))

@@ -12,6 +12,7 @@ use norn_protocol::types::PartitionId;
 
 use super::times::Times;
 use super::{ATTEMPT_PAUSE_MAX, RETRIES_WITHIN, read_faults};
+use crate::faults::FaultKind;
 use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::BrokerHost;
@@ -87,7 +88,7 @@ fn present(hosts: &[BrokerHost], log: &FaultLog, image: &Image) -> Vec<Wait> {
             let Some(state) = topic.partition(index) else { continue };
             let Some(leader) = hosts.iter().find(|host| Some(host.node()) == state.leader) else { continue };
             let partition = PartitionId::new(topic.id, index);
-            let is_recovered = tier.is_outdated && log.any(&["lost-majority"]);
+            let is_recovered = tier.is_outdated && log.any(&[FaultKind::LostMajority]);
             let reads = is_recovered || log.tiers.lacks_producers(leader.key, partition);
             if reads || awaits_store(leader) == Some(true) {
                 waits.push(Wait { partition, leader: leader.index, needs_store: reads || !can_vouch });

@@ -86,7 +86,7 @@ impl Desk {
         let request_timeout_ms = timing::TIMEOUT_MS as u64 + 1_000;
         let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
         let brokers = addresses(injector.brokers.iter());
-        let rng = Stream::detached(tape.seed, super::KIND);
+        let rng = Stream::detached(tape.seed, "requests");
         Some(Self {
             witness: Witness::current()?,
             injector: injector.clone(),

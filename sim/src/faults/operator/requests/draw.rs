@@ -10,7 +10,7 @@ use norn_protocol::types::{PartitionId, PartitionIndex};
 use norn_quorum::Members;
 
 use super::apis::{OpenTransaction, OwnGroup};
-use crate::faults::Fault;
+use crate::faults::{Fault, FaultKind};
 use crate::tape::Tape;
 
 /// A name that no topic, group, user or mirror has.
@@ -42,7 +42,9 @@ pub struct Setup {
 
 impl Setup {
     pub fn new(tape: &Tape) -> Self {
-        let lacks = |kinds: &[&str]| tape.faults.iter().all(|timed| !kinds.contains(&timed.fault.kind()));
+        use FaultKind::*;
+        let lacks =
+            |kinds: &[FaultKind]| tape.faults.iter().all(|timed| !kinds.contains(&timed.fault.kind()));
         let topics = tape.clients.topics.iter().cloned().chain(tape.clients.txn_topics());
         let recreated = tape.faults.iter().filter_map(|timed| match &timed.fault {
             Fault::Recreate { topic } => Some(topic.clone()),
@@ -52,8 +54,8 @@ impl Setup {
         Self {
             topics: topics.map(|topic| topic.name).collect(),
             factor: tape.clients.replication_factor.max(1),
-            keeps_nodes: !has_spares && lacks(&["promote", "demote", "remove", "blunder", "lost-majority"]),
-            keeps_topics: lacks(&["reassign", "recreate"]),
+            keeps_nodes: !has_spares && lacks(&[Promote, Demote, Remove, Blunder, LostMajority]),
+            keeps_topics: lacks(&[Reassign, Recreate]),
             recreated: recreated.collect(),
             host_count: tape.world.brokers.len(),
             has_logins: tape.world.security.auth.is_some(),

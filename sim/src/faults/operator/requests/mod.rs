@@ -36,8 +36,6 @@ use super::{Operator, pause};
 use crate::faults::Fault;
 use crate::world::security::Secured;
 
-/// The name of this operation in a tape.
-pub const KIND: &str = "requests";
 /// The start of the names of the operator's own topics, groups, users and ACLs.
 pub const OWN_PREFIX: &str = "op-";
 

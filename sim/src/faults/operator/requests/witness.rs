@@ -17,6 +17,7 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, PartitionId};
 use norn_quorum::Members;
 
+use crate::faults::FaultKind;
 use crate::tape::Tape;
 use crate::world::{BrokerHost, observe};
 
@@ -69,7 +70,9 @@ pub struct Witness {
 
 /// Installs a witness if the tape has the operation `requests`. Listing thousands of idle partitions would be too expensive.
 pub fn watch(tape: &Tape, hosts: &[BrokerHost]) {
-    if tape.clients.idle_partitions > 0 || tape.faults.iter().all(|timed| timed.fault.kind() != super::KIND) {
+    if tape.clients.idle_partitions > 0
+        || tape.faults.iter().all(|timed| timed.fault.kind() != FaultKind::Requests)
+    {
         return;
     }
     let witness = Arc::<Mutex<Witness>>::default();
