@@ -32,14 +32,12 @@ class Run:
         self.mutant = next((option for option in options if option != "no-faults"), "")
 
         self.selection = ["--seed", str(report["seed"])]
-        if "fork" in report:
-            self.selection += ["--fork", report["fork"]]
         if "no-faults" in options:
             self.selection.append("--no-faults")
         if is_idle:
             self.selection.append("--idle")
 
-        words = [word.removeprefix("--").replace("/", "-") for word in self.selection if word != "--fork"]
+        words = [word.removeprefix("--") for word in self.selection]
         self.name = "-".join(filter(None, [*words, self.mutant]))
         # The idle world and the files of older sweeps have no signature.
         self.signature = report.get("signature", f"{report['verdict']} of {self.name}")

@@ -24,8 +24,8 @@ def write(sim: str, seeds: str, path: Path) -> None:
     print(f"{path}: {len(read_results(path))} seeds")
 
 
-def read_results(path: Path) -> dict[tuple[int, str], str]:
-    """The verdict and the hash of each run, by seed and fork. Of a repeated run, the later result counts."""
+def read_results(path: Path) -> dict[int, str]:
+    """The verdict and the hash of each seed. Of a repeated seed, the later result counts."""
     results = {}
     for line in path.read_text(errors="replace").splitlines():
         try:
@@ -35,7 +35,7 @@ def read_results(path: Path) -> dict[tuple[int, str], str]:
             continue
         if isinstance(report, dict) and "seed" in report and "hash" in report:
             result = f"verdict={report['verdict']} hash={report['hash']}@{report['events']}"
-            results[report["seed"], report.get("fork", "")] = HANG if report["verdict"] == "hang" else result
+            results[report["seed"]] = HANG if report["verdict"] == "hang" else result
     return results
 
 
@@ -45,11 +45,11 @@ def compare(paths: list[Path]) -> bool:
     runs = sorted({run for results in files for run in results})
     differing = 0
     unhashed = 0
-    for seed, fork in runs:
-        found = [results.get((seed, fork), MISSING) for results in files]
+    for seed in runs:
+        found = [results.get(seed, MISSING) for results in files]
         if len(set(found)) > 1:
             differing += 1
-            print(f"seed={seed} fork={fork} differs:" if fork else f"seed={seed} differs:")
+            print(f"seed={seed} differs:")
             for path, result in zip(paths, found):
                 print(f"  {result}  {path}")
         elif found[0] == HANG or "hash=none" in found[0]:

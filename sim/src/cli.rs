@@ -20,7 +20,7 @@ use crate::shrink::{self, ShrinkArgs};
 use crate::sweep::child::Job;
 use crate::sweep::shard::{self, MergeArgs};
 use crate::sweep::{self, SweepArgs, determinism};
-use crate::tape::{Fork, Tape, TapeError};
+use crate::tape::{Reseed, Tape, TapeError};
 use crate::timeline::{self, ReportArgs};
 use crate::when::{self, WhenArgs};
 
@@ -78,11 +78,9 @@ pub struct Which {
     /// Run the scenario in this tape file (JSON) instead of generating one.
     #[arg(long, value_name = "FILE")]
     pub tape: Option<PathBuf>,
-    /// Switch to different random choices, selected by SALT, at the virtual time MS, as a guided sweep does. With PROBE, also
-    /// inject a fault into each broker that hits that probe. With KIND+KIND, add many faults of those kinds. If MS is 0, the list
-    /// may also contain a focus (a named set of fault kinds) and `light` (a lower client load).
-    #[arg(long, value_name = "MS/SALT[/PROBE|/KIND+KIND]")]
-    pub fork: Vec<Fork>,
+    /// Switch to different random choices, selected by SALT, at the virtual time MS.
+    #[arg(long, value_name = "MS/SALT")]
+    pub fork: Vec<Reseed>,
     /// Run without faults.
     #[arg(long)]
     pub no_faults: bool,
@@ -105,9 +103,7 @@ impl Which {
             }
             None => Tape::draw(self.seed.unwrap_or(1)),
         };
-        for fork in &self.fork {
-            fork.apply(&mut tape);
-        }
+        tape.reseeds.extend(&self.fork);
         if self.no_liveness {
             tape.liveness = None;
         }

@@ -10,7 +10,6 @@ use norn_env::sim;
 use serde::{Deserialize, Serialize};
 
 use crate::signature::masked;
-use crate::tape::Fork;
 use crate::timeline::Timeline;
 
 /// The commit of this binary; `unknown` without git.
@@ -122,37 +121,10 @@ pub struct Terms {
     pub last: u64,
 }
 
-/// Identifies a run of a sweep: a seed, or a fork of it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct RunId {
-    pub seed: u64,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fork: Option<Fork>,
-}
-
-impl From<u64> for RunId {
-    fn from(seed: u64) -> Self {
-        Self { seed, fork: None }
-    }
-}
-
-impl fmt::Display for RunId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "seed={}", self.seed)?;
-        if let Some(fork) = &self.fork {
-            write!(f, " fork={fork}")?;
-        }
-        Ok(())
-    }
-}
-
 /// The result of one seed.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Report {
     pub seed: u64,
-    /// The fork that ran. Present only in the reports of a guided sweep.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub fork: Option<Fork>,
     /// The commit that the simulator was built from.
     #[serde(default)]
     pub commit: String,
@@ -185,9 +157,6 @@ pub struct Report {
     /// How often each probe was reached.
     #[serde(default)]
     pub probes: BTreeMap<String, u64>,
-    /// For each probe, the virtual time (ms) of the last heartbeat before its first hit during chaos.
-    #[serde(default)]
-    pub moments: BTreeMap<String, u64>,
     /// The mutants whose `mutant!` was evaluated, in a build with mutants of which none is enabled.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub reached: BTreeSet<String>,
@@ -227,10 +196,6 @@ impl Report {
         Self { seed, commit, verdict, findings: vec![finding], hash, ..Self::default() }
     }
 
-    pub fn id(&self) -> RunId {
-        RunId { seed: self.seed, fork: self.fork.clone() }
-    }
-
     /// The first finding with its original details.
     pub fn first_finding(&self) -> String {
         let shown = self.findings.first().map(Finding::to_string).unwrap_or_default();
@@ -239,10 +204,9 @@ impl Report {
 
     /// The last line of a run's output.
     pub fn line(&self) -> String {
-        let id = self.id();
-        let Self { verdict, hash, events, virtual_s, wall_s, judged_percent, .. } = self;
+        let Self { seed, verdict, hash, events, virtual_s, wall_s, judged_percent, .. } = self;
         format!(
-            "{id} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%"
+            "seed={seed} verdict={verdict} hash={hash}@{events} events={events} virtual={virtual_s:.1}s wall={wall_s:.2}s judged={judged_percent}%"
         )
     }
 

@@ -15,7 +15,7 @@ use crate::run::{RunOptions, run};
 use crate::shrink::Symptom;
 use crate::sweep::child::Job;
 use crate::sweep::{interrupt, jobs, pool};
-use crate::tape::{Fork, Reseed};
+use crate::tape::Reseed;
 
 /// The limit on a run's real time.
 const WALL_LIMIT_S: u64 = 120;
@@ -74,11 +74,8 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     );
 
     let look = |at_s: f64| {
-        let future = |salt: usize| Fork {
-            reseed: Reseed { at_ms: (at_s * 1e3) as u64, salt: salt as u64 },
-            aim: None,
-        };
-        let fails = |salt| symptom.shows_in(&Job { fork: Some(future(salt)), ..job.clone() }.run());
+        let at_ms = (at_s * 1e3) as u64;
+        let fails = |salt: usize| symptom.shows_in(&job.reseeded(Reseed { at_ms, salt: salt as u64 }).run());
         let outcomes = pool::each(jobs(args.jobs), args.futures as usize, fails);
         let failed = outcomes.into_iter().filter(|fails| *fails).count() as u64;
         let point = Point { at_s, failed, futures: args.futures };

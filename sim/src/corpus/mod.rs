@@ -18,7 +18,7 @@ use crate::probes;
 use crate::report::{Report, Verdict};
 use crate::sweep::child::{Job, MUTANT_VAR};
 use crate::sweep::{jobs, pool};
-use crate::tape::{Fork, Reseed};
+use crate::tape::Reseed;
 
 /// The limit on a tape's real time.
 const WALL_LIMIT_S: u64 = 180;
@@ -134,8 +134,7 @@ impl Case {
     }
 
     fn reseeded(&self, reseed: Reseed) -> Self {
-        let fork = Some(Fork { reseed, aim: None });
-        Self { job: Job { fork, ..self.job.clone() }, ..self.clone() }
+        Self { job: self.job.reseeded(reseed), ..self.clone() }
     }
 
     /// Runs the tape. If it misses its mutant, the first other schedule that detects it counts instead.

@@ -55,7 +55,7 @@ use self::tls::{KeyHarm, UnknownPeer};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, strum::EnumDiscriminants)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[strum_discriminants(name(FaultKind), strum(serialize_all = "kebab-case"))]
-#[strum_discriminants(doc = "A fault without its parameters. Tapes, reports and forks have its name.")]
+#[strum_discriminants(doc = "A fault without its parameters. Tapes and reports have its name.")]
 #[strum_discriminants(derive(PartialOrd, Ord, Display, EnumString, IntoStaticStr, VariantArray))]
 pub enum Fault {
     /// The process is killed (SIGKILL) and restarted later.

@@ -7,8 +7,6 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::RunId;
-
 /// The result of a run for its mutant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
@@ -31,8 +29,7 @@ pub struct Trial {
     /// The binary's identity; see [`crate::sweep::build::id`].
     pub build: String,
     pub mutant: String,
-    #[serde(flatten)]
-    pub run: RunId,
+    pub seed: u64,
     /// Whether the run counts in the result table. A stored seed does not, because it is known to detect the mutant.
     pub is_counted: bool,
     #[serde(flatten)]
@@ -80,7 +77,7 @@ pub(super) mod tests {
         Trial {
             build: "b".to_owned(),
             mutant: "m".to_owned(),
-            run: seed.into(),
+            seed,
             is_counted: true,
             outcome: if is_detected { detected } else { Outcome::Undetected },
             virtual_s: 100.0,
@@ -97,8 +94,7 @@ pub(super) mod tests {
     #[test]
     fn trials_read_back() {
         let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
-        let mut trials = [trial(1, false), trial(2, true)];
-        trials[1].run.fork = "9000/7".parse().ok();
+        let trials = [trial(1, false), trial(2, true)];
         for trial in &trials {
             add(&path, trial).unwrap();
         }

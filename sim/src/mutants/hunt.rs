@@ -13,7 +13,7 @@ use norn_env::sync::Mutex;
 
 use super::history::{Outcome, Trial};
 use super::patch::Mutant;
-use crate::report::{Finding, Report, RunId, Verdict};
+use crate::report::{Finding, Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::determinism;
 
@@ -28,62 +28,62 @@ pub struct Hunter {
     /// A run of the shared build without a mutant.
     pub job: Job,
     /// The results of such runs.
-    pub controls: Mutex<BTreeMap<RunId, Report>>,
+    pub controls: Mutex<BTreeMap<u64, Report>>,
     /// The mutants that have passed a seed without faults.
     pub passed_quiet: Mutex<BTreeSet<String>>,
 }
 
 impl Hunter {
-    /// Runs a seed or fork with the mutant, unless its control shows that the mutant would not change it.
-    pub fn trial(&self, mutant: &Mutant, id: &RunId, is_counted: bool) -> Trial {
+    /// Runs a seed with the mutant, unless its control shows that the mutant would not change it.
+    pub fn trial(&self, mutant: &Mutant, seed: u64, is_counted: bool) -> Trial {
         let is_shared = !self.builds.alone.contains_key(&mutant.id);
-        let control = self.control(id).filter(|control| is_shared && !reaches(control, mutant));
-        let report = control.unwrap_or_else(|| run(mutant, &self.job(mutant, id)));
+        let control = self.control(seed).filter(|control| is_shared && !reaches(control, mutant));
+        let report = control.unwrap_or_else(|| run(mutant, &self.job(mutant, seed)));
         Trial {
             build: self.build.clone(),
             mutant: mutant.id.clone(),
-            run: id.clone(),
+            seed,
             is_counted,
-            outcome: self.outcome(mutant, id, &report),
+            outcome: self.outcome(mutant, seed, &report),
             virtual_s: report.virtual_s,
             cpu_s: report.cpu_s,
         }
     }
 
     /// The command that reproduces the failure of `check`.
-    pub fn again(&self, mutant: &Mutant, check: &str, id: &RunId) -> String {
+    pub fn again(&self, mutant: &Mutant, check: &str, seed: u64) -> String {
         let verdict = if check == Verdict::Nondeterminism.name() {
             Verdict::Nondeterminism
         } else {
             Verdict::Correctness
         };
-        self.job(mutant, id).again(verdict)
+        self.job(mutant, seed).again(verdict)
     }
 
-    fn job(&self, mutant: &Mutant, id: &RunId) -> Job {
+    fn job(&self, mutant: &Mutant, seed: u64) -> Job {
         Job {
             exe: self.builds.for_mutant(&mutant.id).to_owned(),
             mutant: Some(mutant.id.clone()),
-            ..self.job.for_run(id)
+            ..self.job.for_seed(seed)
         }
     }
 
-    fn control(&self, id: &RunId) -> Option<Report> {
-        self.controls.lock().get(id).cloned()
+    fn control(&self, seed: u64) -> Option<Report> {
+        self.controls.lock().get(&seed).cloned()
     }
 
-    fn outcome(&self, mutant: &Mutant, id: &RunId, report: &Report) -> Outcome {
+    fn outcome(&self, mutant: &Mutant, seed: u64, report: &Report) -> Outcome {
         if !suffices(mutant, report) {
             return Outcome::Undetected;
         }
-        if !self.passes_without(mutant, id) {
+        if !self.passes_without(mutant, seed) {
             return Outcome::FailsAnyway;
         }
 
         let Some(check) = check(mutant, report) else {
             return Outcome::Unlisted { check: report.signature() };
         };
-        if !mutant.at_boot && !self.passes_quiet(mutant, id.seed) {
+        if !mutant.at_boot && !self.passes_quiet(mutant, seed) {
             return Outcome::Blunt { check };
         }
 
@@ -92,27 +92,24 @@ impl Hunter {
         Outcome::Detected { check, finding: line.unwrap_or_default().to_owned() }
     }
 
-    fn passes_without(&self, mutant: &Mutant, id: &RunId) -> bool {
-        let known = if mutant.lists(Verdict::Nondeterminism.name()) { None } else { self.control(id) };
-        let control = known.unwrap_or_else(|| run(mutant, &self.job.for_run(id)));
+    fn passes_without(&self, mutant: &Mutant, seed: u64) -> bool {
+        let known = if mutant.lists(Verdict::Nondeterminism.name()) { None } else { self.control(seed) };
+        let control = known.unwrap_or_else(|| run(mutant, &self.job.for_seed(seed)));
         let passes = control.verdict == Verdict::Pass;
-        self.controls.lock().entry(id.clone()).or_insert(control);
+        self.controls.lock().entry(seed).or_insert(control);
         passes
     }
 
     /// Whether the broker with the mutant works without faults. One run suffices, since nondeterminism does not depend on faults.
     fn passes_quiet(&self, mutant: &Mutant, seed: u64) -> bool {
         let passed = || self.passed_quiet.lock();
-        let passes = |seed: u64| {
-            self.job(mutant, &seed.into()).arg("--no-faults").run_confirmed().verdict == Verdict::Pass
-        };
+        let passes =
+            |seed: u64| self.job(mutant, seed).arg("--no-faults").run_confirmed().verdict == Verdict::Pass;
         let is_known = passed().contains(&mutant.id);
         let mut seeds = quiet_seeds(mutant, seed);
 
         // Any of them suffices, so the cheapest comes first.
-        seeds.sort_by_cached_key(|seed| {
-            self.control(&(*seed).into()).map_or(u64::MAX, |control| control.events)
-        });
+        seeds.sort_by_cached_key(|seed| self.control(*seed).map_or(u64::MAX, |control| control.events));
         let is_quiet = is_known || seeds.into_iter().any(passes);
         if is_quiet {
             passed().insert(mutant.id.clone());
@@ -177,7 +174,7 @@ mod tests {
     fn hunter() -> Hunter {
         let control = |seed: u64, reached: &str| {
             let passed = Report::bare(seed, Verdict::Pass, Finding::new("", ""));
-            (seed.into(), Report { reached: [reached.to_owned()].into(), ..passed })
+            (seed, Report { reached: [reached.to_owned()].into(), ..passed })
         };
         let exe = PathBuf::from("/nowhere");
         Hunter {
@@ -203,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_seed_that_does_not_reach_the_mutant_is_not_run() {
-        let outcome = |hunter: Hunter| hunter.trial(&mutant(&["order"]), &1.into(), true).outcome;
+        let outcome = |hunter: Hunter| hunter.trial(&mutant(&["order"]), 1, true).outcome;
         assert_eq!(outcome(hunter()), Outcome::Undetected);
         let mut own_build = hunter();
         own_build.builds.alone.insert("m".to_owned(), "/nowhere".into());
@@ -212,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_failure_must_depend_on_the_mutant_and_on_faults() {
-        let outcome = |mutant: &Mutant, seed: u64| hunter().trial(mutant, &seed.into(), true).outcome;
+        let outcome = |mutant: &Mutant, seed: u64| hunter().trial(mutant, seed, true).outcome;
         let listed = mutant(&["harness"]);
         assert_eq!(outcome(&listed, 3), Outcome::FailsAnyway);
         assert!(matches!(outcome(&listed, 2), Outcome::Blunt { .. }));

@@ -38,7 +38,7 @@ use self::tree::Tree;
 pub use self::tree::root as source_root;
 use crate::cli::in_file;
 use crate::notes::Note;
-use crate::report::{COMMIT, Report, RunId, Verdict};
+use crate::report::{COMMIT, Report, Verdict};
 use crate::sweep::child::Job;
 use crate::sweep::progress::Progress;
 use crate::sweep::{self, jobs, pool};
@@ -94,9 +94,9 @@ pub struct MutantsArgs {
     /// Append a JSON line for each run to this file. Runs of this build that are already in the file are not repeated.
     #[arg(long, value_name = "FILE")]
     json: Option<PathBuf>,
-    /// Search the runs in this file, which `sweep --json` wrote with the mutants' build (target/mutants/bin/norn-sim), guided or
-    /// not. A run that never reached a mutant's code is counted without being repeated. The search then continues with later
-    /// seeds, up to the budget.
+    /// Search the runs in this file, which `sweep --json` wrote with the mutants' build (target/mutants/bin/norn-sim). A run
+    /// that never reached a mutant's code is counted without being repeated. The search then continues with later seeds, up to
+    /// the budget.
     #[arg(long, value_name = "FILE")]
     controls: Option<PathBuf>,
     /// Store the lowest seed that has detected each mutant in target/mutants/seeds. The next search tries it first.
@@ -147,8 +147,8 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     print_progress(&hunter, &searches);
     for search in searches.iter().filter(|search| args.update && !search.mutant.everywhere) {
         let detections = search.trials.iter().filter(|trial| trial.detection().is_some());
-        if let Some(run) = detections.map(|trial| &trial.run).filter(|run| run.fork.is_none()).min() {
-            Note::seed_of(&search.mutant.id).write(&run.seed.to_string())?;
+        if let Some(seed) = detections.map(|trial| trial.seed).min() {
+            Note::seed_of(&search.mutant.id).write(&seed.to_string())?;
         }
     }
 
@@ -231,17 +231,17 @@ fn prepare<'a>(
         builds,
         build,
         job: Job { mutant: None, ..job },
-        controls: Mutex::new(controls.into_iter().flatten().map(|report| (report.id(), report)).collect()),
+        controls: Mutex::new(controls.into_iter().flatten().map(|report| (report.seed, report)).collect()),
         passed_quiet: Mutex::new(detected.map(|trial| trial.mutant.clone()).collect()),
     };
     Ok((hunter, searches))
 }
 
 /// Returns the runs of the control sweep, followed by later seeds, starting at `first_seed`.
-fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = RunId> {
+fn runs(controls: &[Report], first_seed: u64) -> impl Iterator<Item = u64> {
     let last = controls.iter().map(|report| report.seed).max().unwrap_or_default();
     let controls = controls.iter().filter(move |report| report.seed >= first_seed);
-    controls.map(Report::id).chain((first_seed.max(last + 1)..=u64::MAX).map(RunId::from))
+    controls.map(|report| report.seed).chain(first_seed.max(last + 1)..=u64::MAX)
 }
 
 /// Advances all searches together, on all cores.
@@ -251,10 +251,10 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
     let lock = || shared.lock();
     pool::workers(jobs(args.jobs), || {
         while until.is_none_or(|until| Instant::now() < until) {
-            let Some((at, mutant, (run, is_counted))) = begin_next(args, &mut lock().0) else { break };
+            let Some((at, mutant, (seed, is_counted))) = begin_next(args, &mut lock().0) else { break };
             let began = Instant::now();
-            let repeated = if is_counted { lock().0[at].repeated(&run) } else { None };
-            let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, &run, is_counted));
+            let repeated = if is_counted { lock().0[at].repeated(seed) } else { None };
+            let trial = repeated.unwrap_or_else(|| hunter.trial(mutant, seed, is_counted));
             let (searches, progress) = &mut *lock();
             if let Some(path) = &args.json {
                 history::add(path, &trial).map_err(in_file(path))?;
@@ -273,14 +273,14 @@ fn search_all<'a>(args: &MutantsArgs, hunter: &Hunter, searches: Vec<Search<'a>>
 fn begin_next<'a>(
     args: &MutantsArgs,
     searches: &mut [Search<'a>],
-) -> Option<(usize, &'a Mutant, (RunId, bool))> {
+) -> Option<(usize, &'a Mutant, (u64, bool))> {
     let mut ranks: Vec<_> = searches.iter().map(Search::rank).enumerate().collect();
     ranks.sort_by(|(_, a), (_, b)| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
     ranks.into_iter().find_map(|(at, _)| {
         let search = &mut searches[at];
         let next =
             search.next().filter(|(_, is_counted)| !(*is_counted && is_too_rare(args, search.mutant)))?;
-        search.begin(&next);
+        search.begin(next);
         Some((at, search.mutant, next))
     })
 }
@@ -331,15 +331,15 @@ fn print_progress(hunter: &Hunter, searches: &[Search<'_>]) {
     for search @ Search { mutant, trials, .. } in searches {
         println!("{}: {} ({} seeds)\n    {}", mutant.id, search.status(), trials.len(), mutant.symptom);
         let others = trials.iter().filter(|trial| trial.detection().is_none());
-        for Trial { run, outcome, .. } in search.first_detection().into_iter().chain(others) {
+        for Trial { seed, outcome, .. } in search.first_detection().into_iter().chain(others) {
             match outcome {
                 Outcome::Undetected => {}
-                Outcome::FailsAnyway => println!("    {run} also fails without the mutant"),
+                Outcome::FailsAnyway => println!("    seed={seed} also fails without the mutant"),
                 Outcome::Unlisted { check } => {
-                    println!("    {run} fails a check that the mutant's header does not list: {check}")
+                    println!("    seed={seed} fails a check that the mutant's header does not list: {check}")
                 }
                 Outcome::Detected { check, .. } | Outcome::Blunt { check } => {
-                    println!("    {check}: {}", hunter.again(mutant, check, run))
+                    println!("    {check}: {}", hunter.again(mutant, check, *seed))
                 }
             }
         }
@@ -377,7 +377,7 @@ mod tests {
     #[test]
     fn a_search_goes_on_after_the_controls() {
         let controls = [7, 2].map(|seed| Report::bare(seed, Verdict::Pass, Finding::new("", "")));
-        let seeds = |controls, first| runs(controls, first).take(4).map(|run| run.seed).collect::<Vec<_>>();
+        let seeds = |controls, first| runs(controls, first).take(4).collect::<Vec<_>>();
         assert_eq!(seeds(&controls, 0), [7, 2, 8, 9]);
         assert_eq!(seeds(&[], 0), [1, 2, 3, 4]);
         assert_eq!(seeds(&controls, 5), [7, 8, 9, 10]);

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 
 use super::history::{Outcome, Trial};
 use super::patch::Mutant;
-use crate::report::RunId;
 use crate::tape::is_dense;
 
 /// The time that a mutant gets until it is found, as a multiple of the time of the others.
@@ -33,8 +32,8 @@ pub enum Status {
     #[strum(to_string = "BLUNT: it fails without faults too")]
     Blunt,
     /// Every run must detect the mutant, and this one did not.
-    #[strum(to_string = "MISSED by {0}")]
-    Missed(RunId),
+    #[strum(to_string = "MISSED by seed={0}")]
+    Missed(u64),
 }
 
 /// The search for one mutant.
@@ -42,13 +41,13 @@ pub struct Search<'a> {
     pub mutant: &'a Mutant,
     pub trials: Vec<Trial>,
     /// The runs to count, in their order.
-    runs: Vec<RunId>,
+    runs: Vec<u64>,
     /// The run that is tried before them: the mutant's stored seed.
-    stored: Option<RunId>,
+    stored: Option<u64>,
     /// The number of counted detections to aim for.
     detections: usize,
     /// The runs that have ended or are under way, each with whether it counts.
-    begun: BTreeSet<(RunId, bool)>,
+    begun: BTreeSet<(u64, bool)>,
     /// The real time that this call has spent on the mutant, in seconds.
     spent_s: f64,
 }
@@ -57,54 +56,49 @@ impl<'a> Search<'a> {
     /// A search through the `runs` that suit the mutant, as far as its `budget` goes. It goes on after `trials`.
     pub fn new(
         mutant: &'a Mutant,
-        runs: impl Iterator<Item = RunId>,
+        runs: impl Iterator<Item = u64>,
         budget: u64,
         detections: usize,
         trials: Vec<Trial>,
     ) -> Self {
-        let runs = within_budget(runs.filter(|run| mutant.suits(run.seed)), budget);
-        let stored = mutant.seed.map(RunId::from).filter(|run| runs.contains(run) && !mutant.everywhere);
-        let begun = trials.iter().map(|trial| (trial.run.clone(), trial.is_counted)).collect();
+        let runs = within_budget(runs.filter(|seed| mutant.suits(*seed)), budget);
+        let stored = mutant.seed.filter(|seed| runs.contains(seed) && !mutant.everywhere);
+        let begun = trials.iter().map(|trial| (trial.seed, trial.is_counted)).collect();
         Self { mutant, trials, runs, stored, detections, begun, spent_s: 0.0 }
     }
 
     /// The same search with no knowledge beyond its counted runs: neither of the stored seed, nor of other searches' trials.
     pub fn counted_only(mut self) -> Self {
-        self.trials.retain(|trial| trial.is_counted && self.runs.contains(&trial.run));
-        Self {
-            stored: None,
-            begun: self.trials.iter().map(|trial| (trial.run.clone(), true)).collect(),
-            ..self
-        }
+        self.trials.retain(|trial| trial.is_counted && self.runs.contains(&trial.seed));
+        Self { stored: None, begun: self.trials.iter().map(|trial| (trial.seed, true)).collect(), ..self }
     }
 
     /// The next run, and whether it counts.
-    pub fn next(&self) -> Option<(RunId, bool)> {
-        if let Some(run) = self.stored.clone()
-            && !self.trials.iter().any(|trial| trial.run == run)
-            && !self.begun.contains(&(run.clone(), false))
+    pub fn next(&self) -> Option<(u64, bool)> {
+        if let Some(seed) = self.stored
+            && !self.trials.iter().any(|trial| trial.seed == seed)
+            && !self.begun.contains(&(seed, false))
         {
-            return Some((run, false));
+            return Some((seed, false));
         }
         let goes_on = match self.status() {
             Status::Undecided => true,
             Status::Found => self.counted_detections() < self.detections,
             Status::Survived | Status::Blunt | Status::Missed(_) => false,
         };
-        let mut left =
-            self.runs.iter().map(|run| (run.clone(), true)).filter(|run| !self.begun.contains(run));
+        let mut left = self.runs.iter().map(|seed| (*seed, true)).filter(|run| !self.begun.contains(run));
         left.find(|_| goes_on)
     }
 
     /// The trial of this run as a counted one, if it has run as the stored seed.
-    pub fn repeated(&self, run: &RunId) -> Option<Trial> {
-        let earlier = self.trials.iter().find(|trial| trial.run == *run)?;
+    pub fn repeated(&self, seed: u64) -> Option<Trial> {
+        let earlier = self.trials.iter().find(|trial| trial.seed == seed)?;
         Some(Trial { is_counted: true, ..earlier.clone() })
     }
 
     /// Takes note that a run of [`Self::next`] is under way.
-    pub fn begin(&mut self, run: &(RunId, bool)) {
-        self.begun.insert(run.clone());
+    pub fn begin(&mut self, run: (u64, bool)) {
+        self.begun.insert(run);
     }
 
     /// Takes note of a run that took `wall_s` seconds.
@@ -125,15 +119,13 @@ impl<'a> Search<'a> {
         (under_way, self.spent_s / weight)
     }
 
-    /// Counts the detections. A seed and its forks count once, as in the result table.
     fn counted_detections(&self) -> usize {
-        let detections = self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some());
-        detections.map(|trial| trial.run.seed).collect::<BTreeSet<_>>().len()
+        self.trials.iter().filter(|trial| trial.is_counted && trial.detection().is_some()).count()
     }
 
     /// The trial that has detected the mutant with the lowest seed.
     pub fn first_detection(&self) -> Option<&Trial> {
-        self.trials.iter().filter(|trial| trial.detection().is_some()).min_by_key(|trial| &trial.run)
+        self.trials.iter().filter(|trial| trial.detection().is_some()).min_by_key(|trial| trial.seed)
     }
 
     /// Returns the status that follows from the trials so far.
@@ -145,7 +137,7 @@ impl<'a> Search<'a> {
         if self.mutant.everywhere
             && let Some(trial) = self.trials.iter().find(misses)
         {
-            return Status::Missed(trial.run.clone());
+            return Status::Missed(trial.seed);
         }
         let is_spent = self.trials.iter().filter(|trial| trial.is_counted).count() >= self.runs.len();
         match (self.first_detection().is_some(), is_spent) {
@@ -158,15 +150,15 @@ impl<'a> Search<'a> {
 
 /// The runs up to the last broad world that the budget pays for. A dense world lacks most features and clients, so it may be unable to
 /// reach the mutant. It runs in its turn, and costs no budget.
-fn within_budget(runs: impl Iterator<Item = RunId>, budget: u64) -> Vec<RunId> {
+fn within_budget(runs: impl Iterator<Item = u64>, budget: u64) -> Vec<u64> {
     let mut taken = vec![];
     let mut spent = 0;
-    for run in runs {
+    for seed in runs {
         if spent == budget {
             break;
         }
-        spent += u64::from(!is_dense(run.seed));
-        taken.push(run);
+        spent += u64::from(!is_dense(seed));
+        taken.push(seed);
     }
     taken
 }
@@ -191,11 +183,10 @@ pub(super) mod tests {
     /// The seeds that a search with a budget of 5 runs after `done`, and its result.
     fn search(mutant: Mutant, detections: usize, detecting: &[u64], done: Vec<Trial>) -> (Vec<u64>, Status) {
         let mut seeds = vec![];
-        let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, detections, done);
+        let mut search = Search::new(&mutant, 1.., 5, detections, done);
         while let Some(next) = search.next() {
-            search.begin(&next);
-            let seed = next.0.seed;
-            let is_counted = next.1;
+            search.begin(next);
+            let (seed, is_counted) = next;
             search.end(Trial { is_counted, ..trial(seed, detecting.contains(&seed)) }, 1.0);
             seeds.push(seed);
         }
@@ -213,17 +204,17 @@ pub(super) mod tests {
     fn a_search_from_a_first_seed_ignores_the_stored_seed_and_the_trials_of_other_seeds() {
         let mutant = with_stored_seed(13);
         let earlier = vec![trial(2, true), trial(11, false)];
-        let search = Search::new(&mutant, (11..).map(RunId::from), 5, 0, earlier).counted_only();
-        assert_eq!((search.status(), search.next()), (Status::Undecided, Some((12.into(), true))));
+        let search = Search::new(&mutant, 11.., 5, 0, earlier).counted_only();
+        assert_eq!((search.status(), search.next()), (Status::Undecided, Some((12, true))));
     }
 
     #[test]
     fn dense_worlds_run_in_their_turn_and_cost_no_budget() {
         let first = crate::tape::MIXED_FROM;
-        let runs = within_budget((first..).map(RunId::from), 20);
-        assert_eq!(runs.iter().filter(|run| !is_dense(run.seed)).count(), 20);
-        assert!(runs.iter().any(|run| is_dense(run.seed)));
-        assert_eq!(runs.last().map(|run| run.seed), Some(first + runs.len() as u64 - 1));
+        let runs = within_budget(first.., 20);
+        assert_eq!(runs.iter().filter(|seed| !is_dense(**seed)).count(), 20);
+        assert!(runs.iter().any(|seed| is_dense(*seed)));
+        assert_eq!(runs.last().copied(), Some(first + runs.len() as u64 - 1));
     }
 
     #[test]
@@ -235,16 +226,16 @@ pub(super) mod tests {
     fn the_stored_seed_is_counted_in_its_turn_without_another() {
         let mutant = with_stored_seed(4);
         let stored = Trial { is_counted: false, ..trial(4, true) };
-        let search = Search::new(&mutant, (1..).map(RunId::from), 5, 1, vec![stored]);
-        assert_eq!(search.repeated(&4.into()), Some(trial(4, true)));
-        assert_eq!(search.repeated(&3.into()), None);
+        let search = Search::new(&mutant, 1.., 5, 1, vec![stored]);
+        assert_eq!(search.repeated(4), Some(trial(4, true)));
+        assert_eq!(search.repeated(3), None);
     }
 
     #[test]
     fn the_less_is_known_of_a_mutant_the_sooner_it_runs() {
         let mutant = mutant("");
         let rank = |trial| {
-            let mut search = Search::new(&mutant, (1..).map(RunId::from), 5, 5, vec![]);
+            let mut search = Search::new(&mutant, 1.., 5, 5, vec![]);
             search.end(trial, 1.0);
             search.rank()
         };
@@ -261,7 +252,7 @@ pub(super) mod tests {
     fn a_mutant_of_every_seed_must_be_detected_in_each() {
         let every = |detecting: &[u64]| search(mutant("found: in every seed"), 0, detecting, vec![]);
         assert_eq!(every(&[1, 2, 3, 4, 5]), (vec![1, 2, 3, 4, 5], Status::Found));
-        assert_eq!(every(&[1, 3, 4, 5]), (vec![1, 2], Status::Missed(2.into())));
+        assert_eq!(every(&[1, 3, 4, 5]), (vec![1, 2], Status::Missed(2)));
     }
 
     #[test]

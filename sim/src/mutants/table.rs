@@ -3,10 +3,10 @@
 //! `make board` writes it to `target/mutants/board.md`. Each search ends at its first detection, or at the
 //! fifth if `MINUTES` is set.
 //!
-//! The table can also compare two kinds of sweep, such as a plain and a guided one. For each sweep, run
+//! The table can also compare two kinds of sweep, such as a broad and a dense one. For each sweep, run
 //! `norn-sim mutants --controls SWEEP.json --detections 5 --json RESULT.json`. Then pass both results to
 //! `--table`. Give both searches a `--budget` that their controls cover, because a search that has used up
-//! its controls continues with plain seeds.
+//! its controls continues with later seeds of both kinds.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,11 +29,9 @@ fn by_mutant(trials: &[Trial]) -> BTreeMap<&str, Vec<&Trial>> {
 /// Two cells: the detections among the counted runs of a mutant, and the CPU time of all these runs.
 fn counts(trials: &[&Trial]) -> String {
     let counted = || trials.iter().filter(|trial| trial.is_counted && trial.outcome != Outcome::FailsAnyway);
-    // A fork may only repeat what its seed has detected.
-    let detections = counted().filter(|trial| trial.detection().is_some());
-    let seeds: BTreeSet<_> = detections.map(|trial| trial.run.seed).collect();
+    let detections = counted().filter(|trial| trial.detection().is_some()).count();
     let cpu_s = counted().fold(0.0, |sum, trial| sum + trial.cpu_s);
-    format!("{} of {} | {cpu_s:.0}", seeds.len(), counted().count())
+    format!("{detections} of {} | {cpu_s:.0}", counted().count())
 }
 
 fn is_found(trials: &[&Trial]) -> bool {
@@ -117,12 +115,5 @@ mod tests {
         let table = comparison(&trials(99), &trials(5));
         assert!(table.contains("| `m` | 0 of 40 | 80 | 8 of 40 | 80 |"), "{table}");
         assert!(table.ends_with("the first has detected 0 and the second 1.\n"), "{table}");
-    }
-
-    #[test]
-    fn a_seed_and_its_forks_count_as_one_detection() {
-        let mut fork = trial(10, true);
-        fork.run.fork = "9000/7".parse().ok();
-        assert!(shared_status(&[trials(10), vec![fork]].concat()).contains("| 4 of 41 |"));
     }
 }

@@ -21,7 +21,6 @@ use norn_env::sim::{self, Options, trace};
 use norn_env::sync::Mutex;
 use norn_env::task;
 
-use self::heartbeat::Moments;
 use self::watchdog::{Pulse, Stopped};
 use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
@@ -127,7 +126,7 @@ fn simulate(tape: Tape, run_options: RunOptions, pulse: Pulse, shared: SharedWor
             let started = Started::now();
             let history = started.history.clone();
             let faults = started.faults.clone();
-            let heartbeat = heartbeat::run(tape.clone(), pulse, started.moments.clone(), faults.clone());
+            let heartbeat = heartbeat::run(tape.reseeds.clone(), pulse, faults.clone());
             *keep.lock() = Some(started);
             let heartbeat = task::spawn("watchdog's beat", heartbeat);
             let mut outcome = task::supervised("world", world::execute(tape, ending, history, faults)).await;
@@ -187,7 +186,6 @@ struct Started {
     history_began: Duration,
     faults: Arc<Mutex<FaultLog>>,
     lines: logs::Lines,
-    moments: Moments,
 }
 
 impl Started {
@@ -199,7 +197,6 @@ impl Started {
             world,
             faults: Arc::default(),
             lines: logs::lines(),
-            moments: Arc::default(),
         }
     }
 
@@ -218,8 +215,7 @@ impl Started {
 
     /// Adds what was observed to the report.
     fn complete(self, report: &mut Report, run_options: &RunOptions) {
-        let Started { world, history, history_began, faults, lines, moments } = self;
-        report.moments.clone_from(&moments.lock());
+        let Started { world, history, history_began, faults, lines } = self;
         let faults = &*faults.lock();
         let hash = world.trace().hash();
         report.hash = format!("{:016x}", hash.hash);

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use norn_clients::workload::Role;
 
 use super::*;
-use crate::faults::{Direction, DiskVerb, Fault};
-use crate::tape::{Aim, Fork, Reseed, Timed};
+use crate::faults::{Direction, DiskVerb, Fault, ProbeFault};
+use crate::tape::Timed;
 
 /// A world without clients and faults.
 fn empty(seed: u64) -> Tape {
@@ -203,14 +203,14 @@ fn removing_parts_of_a_tape_does_not_change_other_random_streams() {
 }
 
 #[test]
-fn a_fork_at_the_moment_of_a_probe_is_injected_there() {
+fn a_fault_that_waits_for_a_probe_is_injected_there() {
     let mut tape = with_faults(empty(5), vec![Fault::Kill { broker: 0, down_ms: 500 }]);
     tape.world.phases.chaos_ms = 10_000;
-    let parent = passes(tape.clone());
-    let probe = "broker started";
-    let at_ms = parent.moments[probe];
-    assert!((4_000..6_000).contains(&(at_ms - tape.world.phases.chaos().start)), "{at_ms}");
-    Fork { reseed: Reseed { at_ms, salt: 1 }, aim: Some(Aim::Probe(probe.to_owned())) }.apply(&mut tape);
+    let probe = "broker started".to_owned();
+    let fault =
+        Fault::AtProbe { probe, within_ms: 4_000, after_us: 0, strike: ProbeFault::Kill, for_ms: 500 };
+    let while_down_ms = tape.faults[0].at_ms + 200;
+    tape.faults.push(Timed::new(while_down_ms, fault));
     assert_eq!(passes(tape).faults.get("at-probe"), Some(&1));
 }
 

@@ -54,7 +54,7 @@ impl Origin {
             Verdict::Nondeterminism => format!("sweep --seeds {seed}..{} --twice-one-in 1", seed + 1),
             _ => format!("replay --seed {seed}"),
         };
-        let args: String = job.all_args().map(|arg| format!(" {arg}")).collect();
+        let args: String = job.args.iter().map(|arg| format!(" {arg}")).collect();
         format!("{mutant}{} {how}{args}  # commit {}", exe.display(), self.commit)
     }
 }
@@ -65,7 +65,7 @@ fn make_seed(job: &Job, verdict: Verdict) -> String {
         command += &format!(" MUTANT={mutant}");
     }
 
-    let mut args: Vec<_> = job.all_args().collect();
+    let mut args = job.args.clone();
     if verdict == Verdict::Nondeterminism {
         args.push("--twice".to_owned());
     }
@@ -84,7 +84,7 @@ fn relative(path: &Path) -> PathBuf {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::RunId;
+    use crate::tape::Reseed;
 
     fn job() -> Job {
         Job { mutant: None, ..Job::new("norn-sim".into(), 7, 1, 1) }
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(again(job(), Verdict::Hang), "norn-sim replay --seed 7  # commit abc");
         let quiet = job().arg("--no-faults");
         assert_eq!(again(quiet, Verdict::Crash), "norn-sim replay --seed 7 --no-faults  # commit abc");
-        let forked = job().for_run(&RunId { seed: 8, fork: "9000/3".parse().ok() });
+        let forked = job().for_seed(8).reseeded(Reseed { at_ms: 9_000, salt: 3 });
         assert_eq!(again(forked, Verdict::Hang), "norn-sim replay --seed 8 --fork 9000/3  # commit abc");
         let mutant = Job { mutant: Some("canary".to_owned()), ..job() };
         assert_eq!(
@@ -111,14 +111,13 @@ mod tests {
 
     #[test]
     fn in_ci_the_command_fetches_the_commit_and_has_the_original_options() {
-        let forked =
-            job().arg("--no-faults").for_run(&RunId { seed: 8, fork: "0/0/kill+light".parse().ok() });
+        let forked = job().arg("--no-faults").for_seed(8).reseeded(Reseed { at_ms: 0, salt: 3 });
         let with = |mutant: &str| Job { mutant: Some(mutant.to_owned()), ..job() };
         let of_corpus = job().for_tape(9, Path::new("sim/corpus/a.json"));
         for (job, verdict, variables) in [
             (job(), Verdict::Hang, "SEED=7"),
             (with(""), Verdict::Hang, "SEED=7"),
-            (forked, Verdict::Crash, "SEED=8 ARGS='--no-faults --fork 0/0/kill+light'"),
+            (forked, Verdict::Crash, "SEED=8 ARGS='--no-faults --fork 0/3'"),
             (with("canary"), Verdict::Nondeterminism, "SEED=7 MUTANT=canary ARGS='--twice'"),
             (of_corpus, Verdict::Liveness, "SEED=9 ARGS='--tape sim/corpus/a.json'"),
         ] {

@@ -14,9 +14,9 @@ use norn_env::sync::{Mutex, MutexGuard};
 
 use super::again::Origin;
 use super::interrupt;
-use crate::report::{Finding, REPORT_MARK, Report, RunId, Verdict};
+use crate::report::{Finding, REPORT_MARK, Report, Verdict};
 use crate::run::{ASK_PERSONA, seconds};
-use crate::tape::Fork;
+use crate::tape::Reseed;
 
 /// The environment variable that enables a mutant.
 pub const MUTANT_VAR: &str = "NORN_MUTANT";
@@ -37,8 +37,6 @@ pub struct Job {
     /// The binary, possibly with mutants.
     pub exe: PathBuf,
     pub seed: u64,
-    /// The fork that identifies the run in its report. It applies after any in `args`.
-    pub fork: Option<Fork>,
     /// Whether addresses are randomised.
     pub aslr: bool,
     /// The limit on the child's real time.
@@ -81,7 +79,6 @@ impl Job {
         Self {
             exe,
             seed,
-            fork: None,
             aslr: false,
             wall_limit,
             stall_limit,
@@ -92,14 +89,19 @@ impl Job {
         }
     }
 
-    /// The same job for another seed or fork.
-    pub fn for_run(&self, id: &RunId) -> Self {
-        Self { seed: id.seed, fork: id.fork.clone(), ..self.clone() }
+    /// The same job for another seed.
+    pub fn for_seed(&self, seed: u64) -> Self {
+        Self { seed, ..self.clone() }
+    }
+
+    /// The same job with other random choices from some time on.
+    pub fn reseeded(&self, reseed: Reseed) -> Self {
+        self.clone().arg("--fork").arg(reseed.to_string())
     }
 
     /// The same job for the tape in this file, which has this seed.
     pub fn for_tape(&self, seed: u64, path: &Path) -> Self {
-        Self { seed, ..self.clone() }.arg("--tape").arg(path.display().to_string())
+        self.for_seed(seed).arg("--tape").arg(path.display().to_string())
     }
 
     /// Adds an argument.
@@ -167,23 +169,16 @@ impl Job {
         };
         report.reached =
             stdout.lines().filter_map(|line| line.strip_prefix(REACHED_MARK)).map(str::to_owned).collect();
-        report.fork.clone_from(&self.fork);
         report.wall_s = began.elapsed().as_secs_f64();
         // A killed child has reported no CPU time.
         report.cpu_s = cpu_s;
         report
     }
 
-    /// The arguments that select the run, except for the seed.
-    pub(super) fn all_args(&self) -> impl Iterator<Item = String> {
-        let fork = self.fork.iter().flat_map(|fork| ["--fork".to_owned(), fork.to_string()]);
-        self.args.iter().cloned().chain(fork)
-    }
-
     fn command(&self) -> Command {
         let mut command = Command::new(&self.exe);
         command.args(["run", "--report", "--seed", &self.seed.to_string()]);
-        command.args(["--stall-limit", &self.stall_limit.as_secs().max(1).to_string()]).args(self.all_args());
+        command.args(["--stall-limit", &self.stall_limit.as_secs().max(1).to_string()]).args(&self.args);
         command.env_clear();
         if let Some(mutant) = &self.mutant {
             command.env(MUTANT_VAR, mutant);

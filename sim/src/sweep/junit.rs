@@ -20,7 +20,7 @@ pub fn write(
     again: impl Fn(&Report) -> String,
 ) -> io::Result<()> {
     let mut suite = TestSuite::new("norn-sim sweep");
-    let seeds = reports.iter().map(|report| (report.id().to_string(), report, again(report)));
+    let seeds = reports.iter().map(|report| (format!("seed={}", report.seed), report, again(report)));
     for (name, report, again) in seeds.chain([("idle world".to_owned(), idle.0, idle.1.to_owned())]) {
         let status = match report.verdict {
             Verdict::Pass => TestCaseStatus::success(),

@@ -6,7 +6,6 @@ pub mod build;
 pub mod child;
 pub mod determinism;
 pub mod first_difference;
-mod guide;
 pub mod interrupt;
 mod junit;
 pub mod pool;
@@ -31,12 +30,11 @@ use serde::Serialize;
 
 use self::build::NO_FAULTS;
 use self::child::Job;
-use self::guide::Guide;
 use self::progress::Progress;
 use self::shard::{End, Shard};
 use self::summary::Summary;
 use crate::cli::in_file;
-use crate::report::{COMMIT, Report, RunId, Verdict};
+use crate::report::{COMMIT, Report, Verdict};
 use crate::tape::{MIXED_FROM, is_dense};
 
 /// The seed of the idle world, which makes hardly any random choices.
@@ -69,10 +67,6 @@ pub struct SweepArgs {
     /// Write the verdict and the number of seeds to this file, as JSON for a shields.io endpoint badge.
     #[arg(long, value_name = "FILE")]
     pub badge: Option<PathBuf>,
-    /// Steer the sweep towards rarely reached code: add faults to most seeds, and rerun passed seeds with different random
-    /// choices from just before rarely hit probes.
-    #[arg(long, conflicts_with = "no_faults")]
-    pub guided: bool,
     /// The limit on a seed's real time, in seconds.
     #[arg(long, default_value_t = 180)]
     pub wall_limit: u64,
@@ -157,7 +151,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     } else {
         (own_build.clone(), own.clone())
     };
-    let again = |report: &Report| job.for_run(&report.id()).again(report.verdict);
+    let again = |report: &Report| job.for_seed(report.seed).again(report.verdict);
     let mut earlier = vec![];
     let mut json = None;
     if let Some(path) = &args.json {
@@ -171,11 +165,11 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
 
     let until = args.minutes.map(|minutes| began + Duration::from_secs(minutes * 60));
     let mut twice = 0;
-    let total = (args.minutes.is_none() && !args.guided).then(|| args.count_in(&seeds));
+    let total = args.minutes.is_none().then(|| args.count_in(&seeds));
     let mut progress = Progress::new();
-    let runs = Runs::new(args, seeds, &earlier);
+    let seeds = remaining(args, seeds, &earlier);
     let mut done: Vec<_> = earlier.into_iter().filter(|report| report.verdict == Verdict::Pass).collect();
-    each_run(args, &job, runs, until, |mut report, was_twice| {
+    each_run(args, &job, seeds, until, |mut report, was_twice| {
         twice += usize::from(was_twice);
         report.build.clone_from(&build);
         if let Some((path, file)) = &mut json {
@@ -192,7 +186,7 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
         Ok(())
     })?;
     progress.clear();
-    done.sort_by_key(Report::id);
+    done.sort_by_key(|report| report.seed);
 
     let (mut idle, idle_again) = idle_world(own);
     idle.build = own_build;
@@ -231,64 +225,40 @@ fn json_line(report: &Report, again: impl Fn(&Report) -> String) -> String {
     line.unwrap_or_default()
 }
 
-/// The runs that a sweep has not begun yet.
-struct Runs<'a> {
-    /// The runs that have failed before the sweep was resumed. They come first, since a guide would not choose them again.
-    failed: BTreeSet<RunId>,
-    seeds: Box<dyn Iterator<Item = u64> + Send + 'a>,
-    guide: Option<Guide>,
-}
-
-impl<'a> Runs<'a> {
-    /// Returns the runs that remain after the `earlier` ones. A fork counts for its seed only in a guided sweep.
-    fn new(args: &'a SweepArgs, seeds: Range<u64>, earlier: &[Report]) -> Self {
-        let mut failed: BTreeSet<_> = earlier.iter().map(Report::id).collect();
-        for passed in earlier.iter().filter(|report| report.verdict == Verdict::Pass) {
-            failed.remove(&passed.id());
-        }
-
-        let begun = earlier.iter().filter(|report| args.guided || report.fork.is_none());
-        let skip: BTreeSet<_> = begun.map(|report| report.seed).collect();
-        let mut guide = args.guided.then(|| Guide::new(seeds.start.wrapping_add(earlier.len() as u64)));
-        if let Some(guide) = &mut guide {
-            for report in earlier {
-                guide.learn(report);
-            }
-        }
-        let seeds = Box::new(seeds.filter(move |seed| !skip.contains(seed) && args.selects(*seed)));
-        Self { failed, seeds, guide }
+/// Returns the seeds that remain after the `earlier` runs. Those that failed come first, so that a time limit cannot hide them.
+fn remaining<'a>(
+    args: &'a SweepArgs,
+    seeds: Range<u64>,
+    earlier: &[Report],
+) -> impl Iterator<Item = u64> + use<'a> {
+    let begun: BTreeSet<_> = earlier.iter().map(|report| report.seed).collect();
+    let mut failed = begun.clone();
+    for passed in earlier.iter().filter(|report| report.verdict == Verdict::Pass) {
+        failed.remove(&passed.seed);
     }
 
-    fn next(&mut self) -> Option<RunId> {
-        self.failed.pop_first().or_else(|| match &mut self.guide {
-            Some(guide) => guide.next(&mut self.seeds),
-            None => self.seeds.next().map(RunId::from),
-        })
-    }
+    let new = seeds.filter(move |seed| !begun.contains(seed) && args.selects(*seed));
+    failed.into_iter().chain(new)
 }
 
-/// Executes the runs in parallel and passes each report to `take`, in the order of completion.
+/// Runs the seeds in parallel and passes each report to `take`, in the order of completion.
 fn each_run(
     args: &SweepArgs,
     job: &Job,
-    runs: Runs<'_>,
+    seeds: impl Iterator<Item = u64> + Send,
     until: Option<Instant>,
     take: impl FnMut(Report, bool) -> Result<()> + Send,
 ) -> Result<()> {
-    let runs = Mutex::new(runs);
+    let seeds = Mutex::new(seeds);
     let take = Mutex::new(take);
     let stops = AtomicBool::new(false);
     let is_first = AtomicBool::new(true);
-    let runs = || runs.lock();
     pool::workers(jobs(args.jobs), || {
         while !stops.load(Relaxed) && until.is_none_or(|until| Instant::now() < until) {
-            let Some(id) = runs().next() else { break };
-            let is_twice = is_twice(args, &id, is_first.swap(false, Relaxed));
-            let job = job.for_run(&id);
+            let Some(seed) = seeds.lock().next() else { break };
+            let is_twice = is_twice(args, seed, is_first.swap(false, Relaxed));
+            let job = job.for_seed(seed);
             let report = if is_twice { determinism::run(&job) } else { job.run_confirmed() };
-            if let Some(guide) = &mut runs().guide {
-                guide.learn(&report);
-            }
             stops.fetch_or(args.fail_fast && report.verdict != Verdict::Pass, Relaxed);
             let take = &mut *take.lock();
             take(report, is_twice).inspect_err(|_| stops.store(true, Relaxed))?;
@@ -297,10 +267,9 @@ fn each_run(
     })
 }
 
-/// Whether a seed is run twice. The first always is, so that each sweep compares at least one. No fork is, since the command that
-/// reproduces a difference takes only seeds.
-fn is_twice(args: &SweepArgs, id: &RunId, is_first: bool) -> bool {
-    args.twice_one_in > 0 && id.fork.is_none() && (is_first || id.seed.is_multiple_of(args.twice_one_in))
+/// Whether a seed is run twice. The first always is, so that each sweep compares at least one.
+fn is_twice(args: &SweepArgs, seed: u64, is_first: bool) -> bool {
+    args.twice_one_in > 0 && (is_first || seed.is_multiple_of(args.twice_one_in))
 }
 
 /// Runs the idle world after all other processes, since it measures time. Also returns the command that reproduces
@@ -405,32 +374,16 @@ mod tests {
 
     #[test]
     fn a_resumed_sweep_runs_its_failures_and_the_seeds_that_are_left() {
-        let earlier =
-            [(2, "", Verdict::Pass), (3, "0/0/kill", Verdict::Pass), (4, "0/0/kill", Verdict::Hang)];
-        let earlier = earlier.into_iter().chain([(5, "", Verdict::Hang), (5, "", Verdict::Pass)]);
-        let earlier: Vec<_> = earlier
-            .map(|(seed, fork, verdict)| Report {
-                fork: fork.parse().ok(),
-                ..Report::bare(seed, verdict, Finding::new("", ""))
-            })
-            .collect();
-        let left = |guided| {
-            let args = SweepArgs { guided, ..args(0) };
-            let mut runs = Runs::new(&args, 1..7, &earlier);
-            std::iter::from_fn(|| runs.next()).map(|run| run.to_string()).collect::<Vec<_>>().join(", ")
-        };
-        assert_eq!(left(false), "seed=4 fork=0/0/kill, seed=1, seed=3, seed=4, seed=6");
-        let guided = left(true);
-        assert!(guided.starts_with("seed=4 fork=0/0/kill, seed=1, seed=6 fork=0/0/"), "{guided}");
+        let earlier = [(2, Verdict::Pass), (4, Verdict::Hang), (5, Verdict::Hang), (5, Verdict::Pass)];
+        let earlier = earlier.map(|(seed, verdict)| Report::bare(seed, verdict, Finding::new("", "")));
+        assert_eq!(remaining(&args(0), 1..7, &earlier).collect::<Vec<_>>(), [4, 1, 3, 6]);
     }
 
     #[test]
     fn every_sweep_runs_a_seed_twice_by_default() {
         let twice = |one_in, seeds: Range<u64>| {
             let first = seeds.start;
-            seeds
-                .filter(|seed| is_twice(&args(one_in), &RunId::from(*seed), *seed == first))
-                .collect::<Vec<_>>()
+            seeds.filter(|seed| is_twice(&args(one_in), *seed, *seed == first)).collect::<Vec<_>>()
         };
         assert_eq!(twice(20, 1..41), [1, 20, 40]);
         assert_eq!(twice(20, 21..30), [21]);

@@ -16,7 +16,7 @@ use super::build::{self, NO_FAULTS};
 use super::child::Job;
 use super::summary::Summary;
 use crate::cli::in_file;
-use crate::report::{Report, RunId, Verdict};
+use crate::report::{Report, Verdict};
 
 /// The seeds of one machine: every seed whose remainder by `count` is `index - 1`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -109,13 +109,18 @@ fn missing(shards: &[Shard]) -> Option<Shard> {
 
 fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
     // A resumed sweep has run its failed seeds again: the later result counts.
-    let mut reports: BTreeMap<RunId, Report> = BTreeMap::new();
+    let mut reports: BTreeMap<u64, Report> = BTreeMap::new();
     let mut ends: Vec<End> = vec![];
     for path in files {
         let file = File::open(path).map_err(in_file(path))?;
         let lines: Vec<String> = BufReader::new(file).lines().map_while(Result::ok).collect();
+        // Such a file has several runs of a seed, and one that passed would hide one that failed.
+        if lines.iter().any(|line| line.contains(r#""fork":"#)) {
+            bail!("{} is from a guided sweep: merge it with the norn-sim that wrote it", path.display());
+        }
+
         let found = lines.iter().filter_map(|line| serde_json::from_str::<Report>(line).ok());
-        reports.extend(found.map(|report| (report.id(), report)));
+        reports.extend(found.map(|report| (report.seed, report)));
         let end = lines.iter().rev().find_map(|line| serde_json::from_str(line).ok());
         let why = "the sweep did not finish, or an older norn-sim wrote the file";
         ends.push(end.with_context(|| format!("{} has no summary: {why}", path.display()))?);
@@ -138,7 +143,7 @@ fn summary_of(files: &[PathBuf], is_ci: bool) -> Result<Summary> {
     let origin = Origin { commit: commit.clone(), full_commit: ends[0].full_commit.clone(), is_ci };
     let again = |report: &Report| {
         let job =
-            Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.for_run(&report.id()) };
+            Job { mutant: build::mutant(&report.build).map(str::to_owned), ..own.for_seed(report.seed) };
         let job = if report.build.ends_with(NO_FAULTS) { job.arg("--no-faults") } else { job };
         let job = if report.build.ends_with(build::NO_LIVENESS) { job.arg("--no-liveness") } else { job };
         origin.command(&job, report.verdict)
@@ -197,12 +202,16 @@ mod tests {
         let second = write("second", &[failed.clone(), failed, line(&end("a", 2))]);
         let open = write("open", &[line(&report(3, Verdict::Pass))]);
         let other = write("other", &[line(&end("b", 2))]);
+        let guided = write("old", &[r#"{"seed":1,"fork":"0/0/kill"}"#.to_owned(), line(&end("a", 2))]);
         let summary = |other: &PathBuf| summary_of(&[first.clone(), other.clone()], false);
         let merged = summary(&second).unwrap();
         assert_eq!((merged.seeds, merged.passed, merged.twice), (2, 1, 2));
-        for (file, error) in
-            [(&open, "has no summary"), (&other, "different commits"), (&first, "contains shard 2/2")]
-        {
+        for (file, error) in [
+            (&open, "has no summary"),
+            (&other, "different commits"),
+            (&first, "contains shard 2/2"),
+            (&guided, "guided sweep"),
+        ] {
             assert!(summary(file).unwrap_err().to_string().contains(error), "{error}");
         }
     }

@@ -16,8 +16,6 @@ pub struct Group {
     pub verdict: Verdict,
     pub signature: String,
     pub seeds: Vec<u64>,
-    /// How many of them have failed as a fork. The seed alone may pass.
-    pub forks: usize,
     /// The first finding in the first of these seeds.
     pub finding: String,
     /// The last line of that seed's run, with the hash that a replay must have.
@@ -124,9 +122,9 @@ impl Summary {
         let mut failures: Vec<Group> = groups.collect();
         failures.sort_by_key(|group| std::cmp::Reverse(group.seeds.len()));
 
-        // Seeds that ended early do not count for the medians. Nor do forks, which may have a light load on purpose.
+        // Seeds that ended early do not count for the medians.
         let is_whole = |report: &&Report| report.virtual_s > 0.0 && !cut_short(report.verdict);
-        let whole = || reports.iter().filter(is_whole).filter(|report| report.fork.is_none());
+        let whole = || reports.iter().filter(is_whole);
         let virtual_s: f64 = reports.iter().map(|report| report.virtual_s).sum();
         let cpu_s: f64 = reports.iter().map(|report| report.cpu_s).sum();
         let mut summary = Self {
@@ -155,8 +153,8 @@ impl Summary {
         };
         if default_seeds {
             let is_broad = |report: &&Report| !is_dense(report.seed);
-            let unforked: Vec<_> = whole().filter(is_broad).collect();
-            summary.harness = too_little(Tally::new(reports.iter().filter(is_broad)), &unforked);
+            let whole_broad: Vec<_> = whole().filter(is_broad).collect();
+            summary.harness = too_little(Tally::new(reports.iter().filter(is_broad)), &whole_broad);
         }
         summary
     }
@@ -170,7 +168,6 @@ impl Summary {
                 verdict: report.verdict,
                 signature: format!("idle world: {}", report.signature()),
                 seeds: vec![report.seed],
-                forks: 0,
                 finding: report.first_finding(),
                 result: report.line(),
                 again: again.to_owned(),
@@ -264,9 +261,8 @@ impl Summary {
         if !self.failures.is_empty() {
             println!("failures:");
         }
-        for Group { signature, seeds, forks, finding, result, again, .. } in &self.failures {
-            let forks = if *forks > 0 { format!("; {forks} of them as forks") } else { String::new() };
-            println!("  {} seeds ({}{forks}): {signature}", seeds.len(), first_few(seeds));
+        for Group { signature, seeds, finding, result, again, .. } in &self.failures {
+            println!("  {} seeds ({}): {signature}", seeds.len(), first_few(seeds));
             println!("    {finding}");
             println!("    {result}");
             println!("    again: {again}");
@@ -275,11 +271,11 @@ impl Summary {
     }
 }
 
-/// Returns the minimum requirements that the broad worlds did not meet. The requirements grow with the number of `unforked` runs
-/// only, because a guided sweep omits faults and load on purpose.
-fn too_little(mut tally: Tally, unforked: &[&Report]) -> Vec<String> {
+/// Returns the minimum requirements that the broad worlds did not meet. The requirements grow with the number of `whole` runs,
+/// which did not end early.
+fn too_little(mut tally: Tally, whole: &[&Report]) -> Vec<String> {
     let mut missing = vec![];
-    let acked: Vec<_> = unforked.iter().map(|report| report.acked_records).collect();
+    let acked: Vec<_> = whole.iter().map(|report| report.acked_records).collect();
     if requirements::is_median_below(&acked, ACKED_MEDIAN_MIN) {
         let acked = median(acked.iter().map(|count| *count as f64));
         missing.push(format!(
@@ -288,7 +284,7 @@ fn too_little(mut tally: Tally, unforked: &[&Report]) -> Vec<String> {
         ));
     }
 
-    let faults: Vec<_> = unforked.iter().map(|report| report.faults.values().sum::<u64>()).collect();
+    let faults: Vec<_> = whole.iter().map(|report| report.faults.values().sum::<u64>()).collect();
     if requirements::is_median_below(&faults, FAULTS_MEDIAN_MIN) {
         let faults = median(faults.iter().map(|count| *count as f64));
         missing.push(format!(
@@ -297,14 +293,14 @@ fn too_little(mut tally: Tally, unforked: &[&Report]) -> Vec<String> {
     }
 
     let seeds = tally.runs;
-    for (kind, applied_in) in requirements::lacking_kinds(&tally.faults, unforked.len()) {
+    for (kind, applied_in) in requirements::lacking_kinds(&tally.faults, whole.len()) {
         missing.push(format!("{kind} was injected in only {applied_in} of {seeds} seeds"));
     }
-    for name in requirements::lacking_probes(&tally.probes, unforked.len()) {
+    for name in requirements::lacking_probes(&tally.probes, whole.len()) {
         missing.push(format!("the probe {name:?} was never hit"));
     }
     tally.probe_seeds.retain(|name, _| !name.starts_with(RARE_PREFIX));
-    for (name, met_in) in requirements::scarce_probes(&tally.probe_seeds, unforked.len()) {
+    for (name, met_in) in requirements::scarce_probes(&tally.probe_seeds, whole.len()) {
         missing.push(format!("the probe {name:?} was hit in only {met_in} of {seeds} seeds"));
     }
     missing
@@ -318,7 +314,6 @@ fn group(signature: String, mut reports: Vec<&Report>, again: impl Fn(&Report) -
         verdict: first.verdict,
         signature,
         seeds: reports.iter().map(|report| report.seed).collect(),
-        forks: reports.iter().filter(|report| report.fork.is_some()).count(),
         finding: first.first_finding(),
         result: first.line(),
         again: again(first),
@@ -381,14 +376,6 @@ mod tests {
         assert_eq!(Summary::new(&idle, false, again).verdict(), Verdict::Pass);
         let busy: Vec<Report> = (0..100).map(|seed| passed(seed, 5_000)).collect();
         assert_eq!(Summary::new(&busy, true, again).verdict(), Verdict::Pass);
-    }
-
-    #[test]
-    fn a_sweep_is_not_faulted_for_what_its_forks_leave_out() {
-        let fork = || "0/0/kill+light".parse().ok();
-        let light = |seed| Report { fork: fork(), faults: BTreeMap::new(), ..passed(seed, 10) };
-        let reports: Vec<_> = (0..20).map(|seed| passed(seed, 5_000)).chain((20..3_000).map(light)).collect();
-        assert_eq!(Summary::new(&reports, true, again).verdict(), Verdict::Pass);
     }
 
     #[test]

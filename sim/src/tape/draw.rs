@@ -112,7 +112,6 @@ impl Tape {
 
         Self {
             seed,
-            focus: None,
             world,
             faults: vec![],
             clients,
@@ -174,7 +173,7 @@ impl Tape {
 
     /// Gives the brokers of a world with idle partitions the default journal. A short one has no space for the leader epochs of
     /// thousands of logs, and writing their files takes longer than the checks allow.
-    pub(super) fn fit_journals(&mut self) {
+    fn fit_journals(&mut self) {
         if self.clients.idle_partitions > 0 {
             for settings in self.settings_mut() {
                 settings.remove(JOURNAL_BYTES);

@@ -52,7 +52,6 @@ impl Tape {
         };
         Self {
             seed,
-            focus: None,
             world: quiet_world(broker, phases),
             faults: vec![],
             misbehaviour: Default::default(),

@@ -13,8 +13,6 @@ mod config;
 mod dense;
 mod draw;
 mod features;
-pub mod focus;
-mod fork;
 mod groups;
 mod idle;
 pub mod layout;
@@ -25,6 +23,7 @@ pub mod mirror;
 mod misbehaviour;
 mod quiet;
 mod racks;
+mod reseed;
 mod schedule;
 mod security;
 mod sequence;
@@ -49,12 +48,12 @@ pub use config::broker_ip;
 pub use dense::{MIXED_FROM, is_dense};
 pub use draw::{broker_count, has_mirror};
 pub use features::is_tiered;
-pub use fork::{Aim, Fork, More};
 pub use limits::OPEN_FILES_MAX;
 pub use liveness::{Extent, LastingFault, Liveness, Onset};
 use norn_clients::workload::{ClientMisbehaviour, Plan};
 use norn_env::sim::disk::{Latency, Throughput};
 use norn_env::sim::net::NetConfig;
+pub use reseed::Reseed;
 pub use security::Security;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -68,9 +67,6 @@ use crate::faults::{Fault, Role};
 pub struct Tape {
     /// The seed of the run's own random streams: schedule, network, disk, buggify.
     pub seed: u64,
-    /// The [`focus`] of a fork. It only informs the reader.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub focus: Option<String>,
     pub world: World,
     /// The faults and the changes of the cluster, in order.
     pub faults: Vec<Timed>,
@@ -99,15 +95,6 @@ pub enum Experiment {
     SlowNetwork,
     Failover,
     SlowDisks,
-}
-
-/// A time from which the run makes other random choices. It takes effect within half a second.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Reseed {
-    /// Virtual time since the start of the run.
-    pub at_ms: u64,
-    /// The number that selects the new random choices.
-    pub salt: u64,
 }
 
 /// A fault and its time.
@@ -343,6 +330,11 @@ impl Tape {
     /// Parses the JSON of a file at `path`.
     pub fn from_json(mut json: Value, path: &str) -> Result<Self, TapeError> {
         levels::raise_stored(&mut json);
+        // Version 0.6 labelled some tapes with a focus, which never affected their runs.
+        if let Some(fields) = json.as_object_mut() {
+            fields.remove("focus");
+        }
+
         let path = path.to_owned();
         let parsed = serde_json::from_value(json.clone());
         let tape: Self = parsed.map_err(|source| TapeError::Parse { path: path.clone(), source })?;

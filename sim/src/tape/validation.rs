@@ -222,6 +222,11 @@ mod tests {
     }
 
     #[test]
+    fn the_focus_of_an_older_tape_is_ignored() {
+        assert_eq!(problems(&Tape::large(1), |json| json["focus"] = "new-disk".into()), [""; 0]);
+    }
+
+    #[test]
     fn invalid_references_are_reported() {
         let mut tape = Tape::large(1);
         let fault = |at_ms, fault| Timed::new(at_ms, fault);

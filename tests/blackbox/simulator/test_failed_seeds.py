@@ -54,14 +54,14 @@ def keep(directory, *lines, minutes="5"):
 
 
 def test_each_failed_run_keeps_its_tape_and_each_signature_a_shrunk_one(tmp_path):
-    forked = failed(6, "b", fork="0/0/kill", build="0123 canary no-faults")
+    mutated = failed(6, "b", build="0123 canary no-faults")
     idle = {"idle": [result(1, "liveness"), "make seed SEED=1 ARGS='--idle'"]}
     resumed = [failed(7, "c"), result(7)]
-    summary, files = keep(tmp_path, result(1), failed(5, "a"), failed(4, "a"), forked, *resumed, idle, {"summary": {}, "verdict": "crash"})
+    summary, files = keep(tmp_path, result(1), failed(5, "a"), failed(4, "a"), mutated, *resumed, idle, {"summary": {}, "verdict": "crash"})
 
-    firsts = ["seed-4", "seed-6-0-0-kill-no-faults-canary", "seed-1-idle"]
+    firsts = ["seed-4", "seed-6-no-faults-canary", "seed-1-idle"]
     assert set(files) == {"seed-5.tape.json"} | {name + suffix for name in firsts for suffix in (".tape.json", ".shrunk.json", ".html")}
-    assert files[f"{firsts[1]}.tape.json"] == "canary replay --seed 6 --fork 0/0/kill --no-faults --until 0"
+    assert files[f"{firsts[1]}.tape.json"] == "canary replay --seed 6 --no-faults --until 0"
     assert files["seed-1-idle.shrunk.json"] == "shrink --seed 1 --idle"
     for command in ["SEED=4", "SEED=6", "SEED=1 ARGS='--idle'", "TAPE=seed-4.shrunk.json", f"TAPE={firsts[1]}.shrunk.json MUTANT=canary"]:
         assert f"\nmake seed {command}\n" in summary
@@ -111,7 +111,7 @@ def test_the_command_and_the_tape_of_a_failed_seed_repeat_its_run(tmp_path):
         ([result(1, events=8), result(2)], "seed=1"),
         ([result(1), result(2, "hang")], "seed=2"),
         ([result(1)], "seed=2"),
-        ([result(1), result(2), result(2, fork="5/1")], "seed=2 fork=5/1"),
+        ([result(1), result(2), result(3)], "seed=3"),
     ],
 )
 def test_a_comparison_names_the_seeds_that_differ(tmp_path, other, named):
