@@ -125,8 +125,6 @@ def main():
     parser.add_argument("--simulator", type=Path, default=OUT / "release/norn-sim", help="the instrumented build")
     parser.add_argument("--seeds", metavar="A..B", default="1..201")
     parser.add_argument("--since", metavar="COMMIT", help="fail only for functions that were added since this commit")
-    # An older flag, which has no effect.
-    parser.add_argument("--lower", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.since and subprocess.run(["git", "cat-file", "-e", f"{options.since}^{{commit}}"], cwd=ROOT).returncode != 0:
         sys.exit(f"this clone lacks the commit {options.since}: git fetch --unshallow")
