@@ -242,7 +242,7 @@ degraded: build tools ## measure the cost of a dead or slow peer and of a slow d
 	$(VENV)/bin/python tests/cluster/degraded.py
 
 ##@ Simulation, fuzzing and benchmarks
-.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random model-mutants bench bench-all bench-volumes fuzz
+.PHONY: sweep sim-coverage mutants board mutants-quick mutants-random fences model-mutants bench bench-all bench-volumes fuzz
 sweep: build-sim ## run the seeds SEEDS=10001..12001, or as many as fit into MINUTES=n
 	$(NSIM) sweep --seeds $(SEEDS) --jobs $(JOBS) $(if $(filter command line,$(origin MINUTES)),--minutes $(MINUTES))
 
@@ -268,6 +268,9 @@ mutants-quick: build-sim ## compile all known bugs, and search for a tenth of th
 
 mutants-random: build-sim ## draw 100 bugs at random, and report which lines the seeds guard: target/mutants/random/draw-1.md
 	$(NSIM) mutants --profile $(SIM_PROFILE) --random 100 --jobs $(JOBS) $(ARGS)
+
+fences: build-sim ## remove each check of an epoch, term or generation, and report which the seeds guard: target/mutants/random/fences.md (hours)
+	$(NSIM) mutants --profile $(SIM_PROFILE) --fences --budget 1000 --first-seed $(firstword $(subst .., ,$(SEEDS))) --jobs $(JOBS) $(ARGS)
 
 model-mutants: ## put known bugs into the state machines, and check that their model tests fail
 	tests/scripts/model-mutants.sh core

@@ -121,26 +121,22 @@ jobs:
       - run: make board && cat target/mutants/board.md >> "$GITHUB_STEP_SUMMARY"
       # The board has stored the seeds, so this adds little but the tapes that are kept for a mutant.
       - run: make mutants
-  random-mutants:
+  fences:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
     steps:
       - uses: actions/checkout@v6
-        with:
-          fetch-depth: 0
       - uses: ./.github/actions/toolchain
-      - name: random bugs in the day's changes
+      - name: remove each fence, with new seeds
         run: |
-          since=$(git rev-list -1 --first-parent --before='24 hours ago' HEAD)
-          if [ -n "$since" ] && git diff --quiet "$since" -- crates ':!crates/env' ':!crates/protocol' ':!crates/norn'; then exit 0; fi
-          make mutants-random ARGS="${since:+--since $since} --draw $GITHUB_RUN_NUMBER --minutes 240"
-          cat "target/mutants/random/draw-$GITHUB_RUN_NUMBER.md" >> "$GITHUB_STEP_SUMMARY"
+          make fences SEEDS=$((1000000 + GITHUB_RUN_NUMBER * 1000)).. ARGS='--minutes 280'
+          cat target/mutants/random/fences.md >> "$GITHUB_STEP_SUMMARY"
         shell: bash
       - uses: actions/upload-artifact@v6
         if: always()
         with:
-          name: random-mutants
-          path: target/mutants/random/draw-*
+          name: fences
+          path: target/mutants/random/fences.*
           if-no-files-found: ignore
   model-mutants:
     runs-on: ubuntu-24.04

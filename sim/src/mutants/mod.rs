@@ -114,8 +114,8 @@ pub fn run(args: &MutantsArgs) -> Result<Verdict> {
     if let Some((first, second)) = args.table.split_first() {
         return print_table(first, second.first());
     }
-    if let Some(count) = args.random.random {
-        return random::run(args, count);
+    if let Some(selection) = args.random.selection() {
+        return random::run(args, selection);
     }
 
     let all = load_all(args.only.iter().map(String::as_str))?;

@@ -12,7 +12,7 @@
 //! Each run ends at its first finding. If the failure is not the first finding in time, all runs go through
 //! all phases instead.
 
-mod ddmin;
+pub mod ddmin;
 mod operations;
 mod reduction;
 mod search;

@@ -1,4 +1,4 @@
-//! Measures how many randomly generated bugs the simulator detects.
+//! Measures how many generated bugs the simulator detects: random ones, or the removal of each of the [`fences`].
 //!
 //! [`places`] lists the possible bugs, [`draw`] chooses some, and [`bug`] puts them behind switches in one build. [`search`] decides
 //! which runs the [`runner`] executes, and [`results`] says which lines are guarded.
@@ -22,6 +22,7 @@
 
 mod bug;
 mod draw;
+mod fences;
 mod places;
 mod results;
 mod runner;
@@ -38,7 +39,8 @@ use clap::Args;
 
 use self::bug::Bug;
 use self::draw::Diagnostic;
-use self::results::{Harmless, Results};
+use self::fences::Exceptions;
+use self::results::{Harmless, Results, Selection};
 use self::runner::Processes;
 use self::search::{Run, Search};
 use super::MutantsArgs;
@@ -53,6 +55,7 @@ const EXCLUDED: [&str; 2] = ["env", "protocol"];
 /// The directory of the copy, its builds and the results.
 const DIR: &str = "target/mutants/random";
 const HARMLESS: &str = "sim/mutants/harmless.txt";
+const FENCES: &str = "sim/mutants/fences.txt";
 /// The number of seeds without `--budget`.
 const SEEDS: u64 = 500;
 /// The limit on attempts to compile. Each crate may need a few, since rustc reports errors in phases.
@@ -65,23 +68,40 @@ const MEMORY_BYTES_MAX: u64 = 4 << 30;
 pub struct RandomArgs {
     /// Inject N random bugs instead of the known ones, and report in target/mutants/random which of them are detected. Runs 500
     /// seeds, or --budget.
-    #[arg(long, value_name = "N", group = "selection")]
+    #[arg(long, value_name = "N", groups = ["selection", "generated"])]
     #[arg(conflicts_with_all = ["quick", "build", "controls", "update", "detections"])]
-    pub random: Option<usize>,
+    random: Option<usize>,
+    /// Remove each check of an epoch, term or generation instead, and report in target/mutants/random/fences.md whether stale
+    /// input reaches it and whether a seed fails without it. Runs 500 seeds, or --budget.
+    #[arg(long, groups = ["selection", "generated"])]
+    #[arg(conflicts_with_all = ["quick", "build", "controls", "update", "detections"])]
+    fences: bool,
     /// The seed that selects the random bugs.
     #[arg(long, value_name = "SEED", default_value_t = 1, requires = "random")]
     draw: u64,
     /// Inject bugs only into lines that have changed since this commit.
-    #[arg(long, value_name = "COMMIT", requires = "random")]
+    #[arg(long, value_name = "COMMIT", requires = "generated")]
     since: Option<String>,
     /// Inject bugs only into this file or directory, such as crates/core/src/txn.
-    #[arg(long, value_name = "PATH", requires = "random")]
+    #[arg(long, value_name = "PATH", requires = "generated")]
     within: Option<PathBuf>,
 }
 
-/// Generates `count` bugs, builds them, runs the search, and writes the reports. Undetected bugs do not fail the command.
-pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
-    ensure!(args.first_seed.len() <= 1, "--random runs a single search: pass only one --first-seed");
+impl RandomArgs {
+    /// The generated bugs that the arguments ask for, if any.
+    pub fn selection(&self) -> Option<Selection> {
+        if self.fences { Some(Selection::Fences) } else { self.random.map(|_| Selection::Random) }
+    }
+
+    /// The file name of the binary and of the reports.
+    fn name(&self) -> String {
+        if self.fences { "fences".to_owned() } else { format!("draw-{}", self.draw) }
+    }
+}
+
+/// Generates the bugs, builds them, runs the search, and writes the reports. Undetected bugs do not fail the command.
+pub fn run(args: &MutantsArgs, selection: Selection) -> Result<Verdict> {
+    ensure!(args.first_seed.len() <= 1, "generated bugs have a single search: pass only one --first-seed");
     let first = args.first_seed.first().copied().unwrap_or(1);
     let seeds: Vec<_> = (first..first.saturating_add(args.budget.unwrap_or(SEEDS))).collect();
     ensure!(!seeds.is_empty(), "there is no seed to run: pass a --budget of at least 1");
@@ -90,12 +110,19 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
     let dir = root.join(DIR);
     let mut sources = Sources::read(&root)?;
     let harmless = read_harmless(&root, &sources.bugs)?;
+    if selection == Selection::Fences {
+        let exceptions = Exceptions::parse(&tree::edit(&root.join(FENCES))?);
+        let fences = exceptions.and_then(|exceptions| exceptions.apply(std::mem::take(&mut sources.fences)));
+        sources.bugs = fences.map_err(|error| anyhow!("{FENCES}: {error}"))?;
+    }
     sources.narrow(&root, &args.random)?;
+    let count = args.random.random.unwrap_or(sources.bugs.len());
     println!("choosing {} of {} possible bugs", count.min(sources.bugs.len()), sources.bugs.len());
-    let command = command_line(args, count, &seeds);
+    let command = command_line(args, &seeds);
     let Some((exe, bugs)) = build(args, count, &sources, &dir)? else {
         let search = Search { is_complete: true, ..Search::default() };
-        publish(&Results::new(command, &[], &search, &harmless, |_| String::new()), &dir, args.random.draw)?;
+        let results = Results::new(command, selection, &[], &search, &harmless, |_| String::new());
+        publish(&results, &dir, &args.random.name())?;
         return Ok(Verdict::Pass);
     };
     println!("{} has {} bugs", exe.display(), bugs.len());
@@ -120,7 +147,7 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
         replay(&Run::new(first, &[]))
     );
 
-    publish(&Results::new(command, &bugs, &search, &harmless, replay), &dir, args.random.draw)?;
+    publish(&Results::new(command, selection, &bugs, &search, &harmless, replay), &dir, &args.random.name())?;
     Ok(if search.is_complete { Verdict::Pass } else { Verdict::NotJudged })
 }
 
@@ -129,6 +156,7 @@ pub fn run(args: &MutantsArgs, count: usize) -> Result<Verdict> {
 struct Sources {
     texts: BTreeMap<String, String>,
     bugs: Vec<Bug>,
+    fences: Vec<Bug>,
 }
 
 /// The crates that get bugs.
@@ -152,6 +180,7 @@ impl Sources {
                 .map_err(|error| anyhow!("{file}:{}: {error}", error.span().start().line))?;
             modules.extend(places.modules.iter().map(|name| format!("{module}/{name}")));
             sources.bugs.extend(places.bugs);
+            sources.fences.extend(places.fences);
             sources.texts.insert(file, text);
         }
         Ok(sources)
@@ -231,7 +260,7 @@ fn build<'a>(
         let cargo = tree.compile(&sources.rewritten(&bugs), &args.profile)?;
         if cargo.status.success() {
             tree::write(&note, &rejected.into_iter().collect::<Vec<_>>().join("\n"))?;
-            return Ok(Some((tree.keep(&format!("norn-sim-{seed}"), &args.profile)?, bugs)));
+            return Ok(Some((tree.keep(&format!("norn-sim-{}", args.random.name()), &args.profile)?, bugs)));
         }
 
         let errors = Diagnostic::errors(&String::from_utf8_lossy(&cargo.stdout));
@@ -258,8 +287,11 @@ fn build<'a>(
 }
 
 /// The command that draws the same bugs and runs the same seeds.
-fn command_line(args: &MutantsArgs, count: usize, seeds: &[u64]) -> String {
-    let mut command = format!("norn-sim mutants --random {count} --draw {}", args.random.draw);
+fn command_line(args: &MutantsArgs, seeds: &[u64]) -> String {
+    let mut command = match args.random.random {
+        Some(count) => format!("norn-sim mutants --random {count} --draw {}", args.random.draw),
+        None => "norn-sim mutants --fences".to_owned(),
+    };
     if let Some(commit) = &args.random.since {
         command += &format!(" --since {commit}");
     }
@@ -270,8 +302,8 @@ fn command_line(args: &MutantsArgs, count: usize, seeds: &[u64]) -> String {
 }
 
 /// Writes the page and the JSON, and prints the summary.
-fn publish(results: &Results, dir: &Path, draw: u64) -> Result<()> {
-    let page = dir.join(format!("draw-{draw}.md"));
+fn publish(results: &Results, dir: &Path, name: &str) -> Result<()> {
+    let page = dir.join(format!("{name}.md"));
     tree::write(&page, &results.page())?;
     let json = page.with_extension("json");
     fs::write(&json, serde_json::to_string_pretty(results)? + "\n").map_err(in_file(&json))?;
@@ -289,10 +321,10 @@ mod tests {
             let command = MutantsArgs::augment_args(clap::Command::new("test").no_binary_name(true));
             command.try_get_matches_from(flags.split_whitespace()).is_ok()
         };
-        for flags in ["", "--lean a b", "--lean --random 3 --draw 2", "--table a"] {
+        for flags in ["", "--lean a b", "--lean --random 3 --draw 2", "--table a", "--fences --since HEAD"] {
             assert!(accepts(flags), "{flags}");
         }
-        for flags in ["--lean", "--random 3 a", "--random 3 --quick", "--since HEAD"] {
+        for flags in ["--lean", "--random 3 a", "--random 3 --quick", "--since HEAD", "--fences --random 3"] {
             assert!(!accepts(flags), "{flags}");
         }
     }

@@ -12,6 +12,7 @@ use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Block, Expr, Signature, Stmt};
 
 use super::bug::{Bug, Change, Operator, hash};
+use super::fences::is_fence;
 
 /// The name suffixes of instrumentation modules.
 const WATCHING_MODULES: [&str; 6] =
@@ -43,6 +44,8 @@ const BUILD_SWITCHES: [&str; 3] = ["cfg!", "buggify!", "fail_point!"];
 #[derive(Default)]
 pub struct Places {
     pub bugs: Vec<Bug>,
+    /// The removal of each comparison that looks like a fence.
+    pub fences: Vec<Bug>,
     /// The declared modules whose files may have bugs too.
     pub modules: Vec<String>,
 }
@@ -92,16 +95,35 @@ struct Finder<'a> {
 
 impl Finder<'_> {
     fn add(&mut self, span: Span, change: Change) {
-        let Some(function) = &self.function else { return };
+        let bug = self.bug(span, &change.to_string(), change);
+        self.places.bugs.extend(bug);
+    }
+
+    fn add_fence(&mut self, comparison: &syn::ExprBinary) {
+        let holds_if_equal = match comparison.op {
+            BinOp::Eq(_) | BinOp::Le(_) | BinOp::Ge(_) => true,
+            BinOp::Ne(_) | BinOp::Lt(_) | BinOp::Gt(_) => false,
+            _ => return,
+        };
+        let operands = [&comparison.left, &comparison.right].map(|side| &self.text[side.span().byte_range()]);
+        if is_fence(operands) {
+            let removal = self.bug(comparison.span(), "fence", Change::Constant(holds_if_equal));
+            self.places.fences.extend(removal);
+        }
+    }
+
+    /// Returns the bug at this place, if it can have one. `kind` tells the bugs of one place apart.
+    fn bug(&mut self, span: Span, kind: &str, change: Change) -> Option<Bug> {
+        let function = self.function.as_ref()?;
         if self.contains(span, &BUILD_SWITCHES) {
-            return;
+            return None;
         }
 
         let words: Vec<_> = self.text[span.byte_range()].split_whitespace().collect();
-        let description = format!("{} {} {change} {}", self.file, function.name, words.concat());
+        let description = format!("{} {} {kind} {}", self.file, function.name, words.concat());
         let repeats = self.repeats.entry(description.clone()).or_default();
         *repeats += 1;
-        self.places.bugs.push(Bug {
+        Some(Bug {
             id: format!("{}-{:08x}", function.name, hash(&format!("{description} {repeats}")) as u32),
             file: self.file.to_owned(),
             bytes: span.byte_range(),
@@ -109,7 +131,7 @@ impl Finder<'_> {
             function_lines: function.lines.clone(),
             code: words.join(" "),
             change,
-        });
+        })
     }
 
     fn contains(&self, span: Span, pieces: &[&str]) -> bool {
@@ -281,6 +303,7 @@ impl Visit<'_> for Finder<'_> {
     }
 
     fn visit_expr_binary(&mut self, binary: &syn::ExprBinary) {
+        self.add_fence(binary);
         let (from, to) = match binary.op {
             BinOp::Lt(_) => (Operator::LT, Operator::LE),
             BinOp::Le(_) => (Operator::LE, Operator::LT),

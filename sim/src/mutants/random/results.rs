@@ -32,16 +32,25 @@ enum Fate {
     Undecided,
     Found,
     Trivial,
+    Redundant,
     Harmless,
 }
 
+/// The bugs that a search removes or injects.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Selection {
+    Random,
+    Fences,
+}
+
 /// Each fate with its heading and its meaning, in the order of the page.
-const SECTIONS: [(Fate, &str, &str); 6] = [
+const SECTIONS: [(Fate, &str, &str); 7] = [
     (Fate::Survived, "Not guarded", "seeds reach the bug, but still pass"),
     (Fate::Unreached, "Not reached", "the bug would not change the behaviour of any seed"),
     (Fate::Undecided, "Undecided", "time ran out; run the same command again to continue"),
     (Fate::Found, "Guarded", "a seed fails with only this bug enabled"),
     (Fate::Trivial, "Trivial", "the bug fails a run even without faults"),
+    (Fate::Redundant, "Redundant", "a seed fails only if the fence that covers this one is removed too"),
     (Fate::Harmless, "Harmless", "no seed detects the bug, but it cannot affect users"),
 ];
 
@@ -83,7 +92,9 @@ impl Row {
 pub struct Results {
     /// The command that repeats the measurement.
     command: String,
-    /// The share of the found bugs among those that were found or have survived.
+    #[serde(skip)]
+    selection: Selection,
+    /// The share of the found bugs among those that count.
     found_percent: Option<usize>,
     is_complete: bool,
     red_seeds: Vec<u64>,
@@ -94,6 +105,7 @@ pub struct Results {
 impl Results {
     pub fn new(
         command: String,
+        selection: Selection,
         bugs: &[&Bug],
         search: &Search,
         harmless: &Harmless,
@@ -107,13 +119,14 @@ impl Results {
             line: *bug.lines.start(),
             code: bug.code.clone(),
             change: bug.change.to_string(),
-            fate: fate(&bug.id, search, harmless),
+            fate: fate(&bug.id, selection, search, harmless),
             reaching_seeds: search.reaching.get(&bug.id).map_or(0, Vec::len),
             failure: search.failures.get(&bug.id).map(evidence),
             reason: harmless.get(&bug.id).cloned(),
         };
         let mut results = Self {
             command,
+            selection,
             found_percent: None,
             is_complete: search.is_complete,
             red_seeds: search.red_seeds.clone(),
@@ -121,8 +134,8 @@ impl Results {
             joint_failures: search.joint.iter().map(evidence).collect(),
         };
         if search.is_complete {
-            let found = results.with(Fate::Found).count();
-            results.found_percent = (100 * found).checked_div(found + results.with(Fate::Survived).count());
+            let (found, counted) = results.score();
+            results.found_percent = (100 * found).checked_div(counted);
         }
         results
     }
@@ -131,11 +144,24 @@ impl Results {
         self.bugs.iter().filter(move |row| row.fate == fate)
     }
 
+    /// The number of the found bugs, and of all that count. A fence counts even if no seed reaches it, or no fault is needed.
+    fn score(&self) -> (usize, usize) {
+        let count = |fate| self.with(fate).count();
+        match self.selection {
+            Selection::Random => (count(Fate::Found), count(Fate::Found) + count(Fate::Survived)),
+            Selection::Fences => {
+                (count(Fate::Found) + count(Fate::Trivial), self.bugs.len() - count(Fate::Redundant))
+            }
+        }
+    }
+
     /// The rate, and the number of bugs with each fate.
     pub fn summary(&self) -> String {
-        let found = self.with(Fate::Found).count();
-        let counted = found + self.with(Fate::Survived).count();
+        let (found, counted) = self.score();
         let mut text = match self.found_percent {
+            Some(percent) if self.selection == Selection::Fences => format!(
+                "Removing a fence fails a seed for {found} of the {counted} that are not redundant ({percent} %)."
+            ),
             Some(percent) => format!(
                 "The seeds detect {found} of the {counted} bugs that they reach ({percent} %), excluding \
                  trivial and harmless bugs."
@@ -147,6 +173,13 @@ impl Results {
             }
             None => "There is no detection rate yet, because the search has not finished.".to_owned(),
         };
+        let reached = self.bugs.iter().filter(|row| row.reaching_seeds > 0).count();
+        if self.selection == Selection::Fences && reached > 0 {
+            let all = self.bugs.len();
+            text +=
+                &format!(" Stale input reaches {reached} of all {all} fences ({} %).", 100 * reached / all);
+        }
+
         text += "\n\n| result | bugs | meaning |\n| --- | --- | --- |\n";
         for (fate, heading, meaning) in SECTIONS {
             text += &format!("| {heading} | {} | {meaning} |\n", self.with(fate).count());
@@ -174,12 +207,15 @@ impl Results {
     }
 }
 
-fn fate(id: &str, search: &Search, harmless: &Harmless) -> Fate {
+fn fate(id: &String, selection: Selection, search: &Search, harmless: &Harmless) -> Fate {
+    let is_reach_known = search.is_complete || !search.reaching.is_empty();
+    let is_covered = selection == Selection::Fences && search.pairs().any(|pair| pair.run.bugs.contains(id));
     match search.failures.get(id) {
         Some(failure) if failure.run.has_faults => Fate::Found,
         Some(_) => Fate::Trivial,
+        None if is_reach_known && !search.reaching.contains_key(id) => Fate::Unreached,
         None if !search.is_complete => Fate::Undecided,
-        None if !search.reaching.contains_key(id) => Fate::Unreached,
+        None if is_covered => Fate::Redundant,
         None if harmless.contains_key(id) => Fate::Harmless,
         None => Fate::Survived,
     }
@@ -202,7 +238,7 @@ mod tests {
     use super::super::places::tests::bugs;
     use super::*;
 
-    fn results(is_complete: bool) -> Results {
+    fn results(selection: Selection, is_complete: bool) -> Results {
         let bugs = bugs("fn f() { found(); trivial(); harmless(); survived(|| 1); unreached(); }");
         let mut search = Search { is_complete, ..Search::default() };
         search.reaching.extend(bugs[..4].iter().map(|bug| (bug.id.clone(), vec![7])));
@@ -211,14 +247,18 @@ mod tests {
             let failure = Failure { run, check: "order".to_owned(), finding: "late".to_owned() };
             search.failures.insert(bug.id.clone(), failure);
         }
+        let run = Run::new(7, &[bugs[2].id.clone(), "other".to_owned()]);
+        search.joint.push(Failure { run, check: "order".to_owned(), finding: String::new() });
         let harmless = parse_harmless(&format!("{} wrong\n{} only a hint", bugs[0].id, bugs[2].id)).unwrap();
         let bugs: Vec<_> = bugs.iter().collect();
-        Results::new(String::new(), &bugs, &search, &harmless, |run| format!("replay {}", run.seed))
+        Results::new(String::new(), selection, &bugs, &search, &harmless, |run| {
+            format!("replay {}", run.seed)
+        })
     }
 
     #[test]
     fn the_rate_counts_only_found_and_surviving_bugs() {
-        let results = results(true);
+        let results = results(Selection::Random, true);
         let fates: Vec<_> = results.bugs.iter().map(|row| row.fate).collect();
         assert_eq!(fates, [Fate::Found, Fate::Trivial, Fate::Harmless, Fate::Survived, Fate::Unreached]);
         let page = results.page();
@@ -231,8 +271,16 @@ mod tests {
 
     #[test]
     fn an_unfinished_search_has_no_rate() {
-        assert_eq!(results(false).found_percent, None);
-        assert_eq!(results(false).with(Fate::Undecided).count(), 3);
+        let results = results(Selection::Random, false);
+        assert_eq!(results.found_percent, None);
+        assert_eq!(results.with(Fate::Undecided).count(), 2);
+    }
+
+    #[test]
+    fn all_fences_count_unless_another_covers_them() {
+        let summary = results(Selection::Fences, true).summary();
+        assert!(summary.contains("2 of the 4 that are not redundant (50 %)"), "{summary}");
+        assert!(summary.contains("reaches 4 of all 5 fences (80 %)"), "{summary}");
     }
 
     #[test]

@@ -6,12 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::shrink::ddmin;
+
 /// The number of reaching seeds in which a bug runs alone.
 const ALONE: usize = 3;
 /// The number of seeds that run side by side with the same bugs left.
 const BATCH: usize = 16;
-/// How often for each check all bugs of a failed run are tried alone. Two bugs that fail only together may do so in every seed.
-const SEPARATIONS_MAX: usize = 3;
+/// How often for each check a search may fail to explain a failed run by one or two of its bugs. Each attempt takes many runs.
+const UNEXPLAINED_MAX: usize = 3;
 
 /// A seed with some bugs switched on.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -66,7 +68,7 @@ pub struct Search {
     pub reaching: BTreeMap<String, Vec<u64>>,
     /// A failure of each bug that has one on its own. The bug is trivial if that run has no faults.
     pub failures: BTreeMap<String, Failure>,
-    /// Examples of failures that none of their bugs causes alone.
+    /// Failures that none of their bugs causes alone. Each has only the bugs that it needs.
     pub joint: Vec<Failure>,
     pub is_complete: bool,
 }
@@ -112,12 +114,21 @@ impl Search {
         self.reaching.iter().filter(|(bug, _)| !self.failures.contains_key(*bug))
     }
 
-    /// The runs of all bugs that this seed reaches and has yet to try: one, unless bugs overlap.
+    /// The failures of two bugs, each of which passes that seed alone.
+    pub fn pairs(&self) -> impl Iterator<Item = &Failure> {
+        self.joint.iter().filter(|failure| failure.run.bugs.len() == 2)
+    }
+
+    /// The runs of all bugs that this seed reaches and has yet to try: one, unless bugs overlap or fail as a pair.
     fn together(&self, seed: u64, overlap: Overlap<'_>) -> Vec<Run> {
         let due = self.left().filter(|(_, seeds)| seeds.binary_search(&seed).is_ok_and(|turn| turn >= ALONE));
         let mut runs: Vec<Run> = vec![];
         for (bug, _) in due {
-            match runs.iter_mut().find(|run| !run.bugs.iter().any(|other| overlap(bug, other))) {
+            let conflicts = |other: &String| {
+                overlap(bug, other)
+                    || self.pairs().any(|pair| pair.run.bugs.contains(bug) && pair.run.bugs.contains(other))
+            };
+            match runs.iter_mut().find(|run| !run.bugs.iter().any(conflicts)) {
                 Some(run) => run.bugs.push(bug.clone()),
                 None => runs.push(Run::alone(seed, bug)),
             }
@@ -149,13 +160,17 @@ impl Search {
     /// Tries each bug alone, for a failure that neither half of its bugs reproduces. Each set of bugs has its own schedule, so a
     /// half may have passed only because of timing.
     fn separate(&mut self, failure: Failure, runner: &mut impl Runner) -> Option<()> {
-        if self.joint.iter().filter(|earlier| earlier.check == failure.check).count() >= SEPARATIONS_MAX {
+        let is_known = |pair: &Failure| pair.run.bugs.iter().all(|bug| failure.run.bugs.contains(bug));
+        let is_unexplained =
+            |earlier: &&Failure| earlier.check == failure.check && earlier.run.bugs.len() > 2;
+        if self.pairs().any(is_known) || self.joint.iter().filter(is_unexplained).count() >= UNEXPLAINED_MAX {
             return Some(());
         }
+
         let runs = failure.run.bugs.iter().map(|bug| Run::alone(failure.run.seed, bug));
         let failed = failures(runs.collect(), runner)?;
         if failed.is_empty() {
-            self.joint.push(failure);
+            self.joint.push(minimised(failure, runner)?);
         }
         self.record(failed, runner)
     }
@@ -176,6 +191,25 @@ impl Search {
         }
         Some(())
     }
+}
+
+/// Removes the bugs that a failure does not need.
+fn minimised(mut failure: Failure, runner: &mut impl Runner) -> Option<Failure> {
+    let Run { seed, bugs, .. } = failure.run.clone();
+    let mut has_stopped = false;
+    ddmin::minimise(bugs.len(), |candidates| {
+        for (at, kept) in candidates.iter().enumerate() {
+            let kept: Vec<_> = kept.iter().map(|index| bugs[*index].clone()).collect();
+            let failed = failures(vec![Run::new(seed, &kept)], runner);
+            has_stopped |= failed.is_none();
+            if let Some(smaller) = failed?.pop() {
+                failure = smaller;
+                return Some(at);
+            }
+        }
+        None
+    });
+    (!has_stopped).then_some(failure)
 }
 
 /// Executes the runs that have bugs, and returns their failures.
@@ -266,10 +300,10 @@ mod tests {
     }
 
     #[test]
-    fn bugs_that_fail_only_together_are_not_found() {
+    fn two_bugs_that_fail_only_together_are_reported_once_as_a_pair() {
         let search = search(999, |run| has(run, 2) && has(run, 3));
         assert!(search.is_complete && search.failures.is_empty());
-        assert_eq!(search.joint.len(), SEPARATIONS_MAX);
+        assert_eq!(search.joint.iter().map(|pair| &pair.run.bugs).collect::<Vec<_>>(), [&["2", "3"]]);
     }
 
     #[test]
