@@ -91,10 +91,15 @@ impl FaultInjector {
         host.replace_after_disk_fault();
     }
 
-    pub(super) fn write_stall(&self, fault: &Fault, broker: usize, dir: usize, for_ms: u64) {
+    pub(super) async fn write_stall(&self, fault: &Fault, broker: usize, dir: usize, for_ms: u64) {
         let host = &self.brokers[broker];
         self.note(fault);
-        DiskCtl::current().stall_only(host.key, &host.data_dirs()[dir], DiskOp::Write, self.after_ms(for_ms));
+        let until = self.after_ms(for_ms);
+        DiskCtl::current().stall_only(host.key, &host.data_dirs()[dir], DiskOp::Write, until);
+        if self.release.is_some() {
+            self.wait_ms(for_ms).await;
+            DiskCtl::current().end_stalls(host.key, until);
+        }
     }
 
     pub(super) async fn disk_full(&self, fault: &Fault) {

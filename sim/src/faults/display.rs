@@ -29,7 +29,7 @@ impl fmt::Display for Fault {
                 ("kind" | "broker", ..) => {}
                 ("client", ..) if self.broker().is_none() => {}
                 ("other" | "to", _, Some(broker)) => write!(f, " {name}={}", broker_name(broker as usize))?,
-                ("log", Value::Null, _) => {}
+                ("log" | "message", Value::Null, _) => {}
                 (_, Value::Null, _) => write!(f, " {name}=all")?,
                 (_, Value::String(text), _) => write!(f, " {name}={text}")?,
                 _ => write!(f, " {name}={value}")?,

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use norn_env::clock;
 use norn_env::sim::probes::{self, FailRule};
 use norn_env::sim::{NetCtl, Stream};
 
@@ -23,6 +24,8 @@ pub struct FailPoint {
 pub const NO_HIGH_WATERMARK: &str = "followers get no high watermark";
 /// While the cleaner pauses, the log may be truncated, repaired or deleted, or lose its oldest segments.
 pub const LATE_SWAP: &str = "cleaner pauses before a swap";
+pub const RESIGNS: &str = "leader resigns";
+pub const STEPS_DOWN: &str = "quorum leader steps down";
 const SOME: &[u32] = &[20, 50, 90];
 
 /// The fail points that any world may draw. A large sweep must reach each.
@@ -34,9 +37,9 @@ pub const FAIL_POINTS: [FailPoint; 11] = [
     FailPoint { name: "coordinator has a short timeout", percents: SOME, count: 100, delay_ms: 400 },
     FailPoint { name: NO_HIGH_WATERMARK, percents: &[100], count: 10_000, delay_ms: 0 },
     FailPoint { name: "forwarded request is late", percents: SOME, count: 100, delay_ms: 4_000 },
-    FailPoint { name: "leader resigns", percents: SOME, count: 24, delay_ms: 500 },
+    FailPoint { name: RESIGNS, percents: SOME, count: 24, delay_ms: 500 },
     FailPoint { name: "order to truncate is late", percents: SOME, count: 100, delay_ms: 1_000 },
-    FailPoint { name: "quorum leader steps down", percents: &[5, 10], count: 4, delay_ms: 0 },
+    FailPoint { name: STEPS_DOWN, percents: &[5, 10], count: 4, delay_ms: 0 },
     FailPoint { name: "snapshot is lost", percents: SOME, count: 3, delay_ms: 300 },
 ];
 
@@ -73,15 +76,16 @@ impl FaultInjector {
     pub(super) async fn fail_point(&self, fault: &Fault) {
         let Fault::FailPoint { broker, ref point, percent, count, delay_ms, for_ms } = *fault else { return };
         self.announce(fault);
+        let until = self.after_ms(for_ms);
         let rule = probes::add_fail_rule(FailRule {
             node: self.brokers[broker].key,
             point: point.clone(),
             probability: f64::from(percent) / 100.0,
             count,
             delay_max: Duration::from_millis(delay_ms),
-            until: self.after_ms(for_ms),
+            until,
         });
-        self.wait_ms(for_ms).await;
+        clock::sleep_until(until).await;
         if probes::strikes_left(rule) == count {
             return;
         }

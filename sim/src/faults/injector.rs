@@ -9,6 +9,7 @@ use norn_clients::check::DeclaredLoss;
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_env::{clock, sim};
+use tokio::sync::watch;
 
 use super::active::{ActiveFaults, Target};
 use super::bit_flip::Corrupted;
@@ -159,6 +160,8 @@ pub struct FaultInjector {
     /// The only data directory that fails or fills up. `None` stands for all.
     pub(super) only_dir: Option<usize>,
     active: Arc<Mutex<ActiveFaults>>,
+    /// Ends this injector's faults early, when its sender is dropped.
+    pub(super) release: Option<watch::Receiver<()>>,
 }
 
 impl FaultInjector {
@@ -178,6 +181,7 @@ impl FaultInjector {
             security: Secured::current(),
             only_dir: None,
             active: Arc::default(),
+            release: None,
         }
     }
 
@@ -197,6 +201,15 @@ impl FaultInjector {
     /// Returns an injector whose `disk-error` and `disk-full` faults affect only this data directory.
     pub fn confined_to(&self, only_dir: Option<usize>) -> Self {
         Self { only_dir, ..self.clone() }
+    }
+
+    /// Returns an injector whose faults also end when the sender of `release` is dropped.
+    pub(super) fn released_by(&self, release: watch::Receiver<()>) -> Self {
+        Self { release: Some(release), ..self.clone() }
+    }
+
+    pub(super) fn newest(&self) -> Newest {
+        self.log(|log| log.newest.clone())
     }
 
     /// Records that the active faults end now, and not when they were planned to.
@@ -219,6 +232,7 @@ impl FaultInjector {
             running.spawn(format!("fault {}", fault.kind()), async move {
                 match fault {
                     Fault::SecureCluster => injector.secure_cluster().await,
+                    Fault::Hold { .. } => injector.hold(&fault).await,
                     fault => injector.inject(fault).await,
                 }
             });
@@ -294,9 +308,12 @@ impl FaultInjector {
         (clock::now() + Duration::from_millis(ms)).min(self.end)
     }
 
-    /// Waits, at most until the end of all faults.
+    /// Waits, at most until the release or the end of all faults.
     pub(super) async fn wait_ms(&self, ms: u64) {
-        clock::sleep_until(self.after_ms(ms)).await;
+        match self.release.clone() {
+            Some(mut release) => drop(clock::timeout_at(self.after_ms(ms), release.changed()).await),
+            None => clock::sleep_until(self.after_ms(ms)).await,
+        }
     }
 
     /// Keeps a fault active on `targets` for a duration. `set` receives each change of a target's effective strength;
@@ -330,6 +347,11 @@ impl FaultInjector {
             return;
         }
 
+        self.during(&fault, self.apply(&fault)).await;
+    }
+
+    /// Records that `fault` is active while `applying` runs.
+    pub(super) async fn during(&self, fault: &Fault, applying: impl Future<Output = ()>) {
         let began = sim::world().elapsed();
         let lasts = Duration::from_millis(fault.lasts_ms());
         let ends = began + lasts.min(self.end.saturating_duration_since(clock::now()));
@@ -338,10 +360,10 @@ impl FaultInjector {
             log.periods.len() - 1
         });
 
-        // A stall ends on its own, after the call.
-        let is_stall = fault.kind().is_disk_stall();
+        // A stall ends on its own, after the call, unless it awaits a release.
+        let is_stall = fault.kind().is_disk_stall() && self.release.is_none();
         self.log(|log| log.disruptions.set_applying(index, true));
-        self.apply(&fault).await;
+        applying.await;
         self.log(|log| log.disruptions.set_applying(index, false));
         let ended = if is_stall { ends } else { sim::world().elapsed() };
         self.log(|log| log.periods[index].span = began..=ended);
@@ -364,7 +386,7 @@ impl FaultInjector {
             Fault::DiskSlow { broker, factor, for_ms } => self.disk_slow(fault, broker, factor, for_ms).await,
             Fault::DiskStall { broker, dir, for_ms } => self.disk_stall(fault, broker, dir, for_ms),
             Fault::LogStall { broker, ref log, for_ms } => self.log_stall(fault, broker, log, for_ms),
-            Fault::WriteStall { broker, dir, for_ms } => self.write_stall(fault, broker, dir, for_ms),
+            Fault::WriteStall { broker, dir, for_ms } => self.write_stall(fault, broker, dir, for_ms).await,
             Fault::DiskError { .. } => self.disk_error(fault).await,
             Fault::DiskFull { .. } => self.disk_full(fault).await,
             Fault::DiskReplace { .. } => self.disk_replace(fault).await,

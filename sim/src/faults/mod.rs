@@ -14,6 +14,7 @@ mod display;
 pub mod effect;
 pub mod fail_points;
 mod files;
+pub mod hold;
 pub mod injector;
 mod kind;
 mod links;
@@ -41,6 +42,7 @@ pub use self::aimed::ProbeFault;
 pub use self::directories::Mistake;
 pub use self::disk::DiskVerb;
 pub use self::files::FileKind;
+use self::hold::{Message, Takeover};
 pub use self::links::Direction;
 use self::log_corruption::{Harm, Scope};
 pub use self::metadata::MetadataHarm;
@@ -277,6 +279,15 @@ pub enum Fault {
     /// After a remount, a data directory is replaced by a copy without its hidden files. If the broker then refuses to start, the
     /// operator copies the journal too.
     PartialCopy { broker: usize, dir: usize, down_ms: u64 },
+    /// A message or the broker is held until a successor has written to `log`, or else to the metadata log. See [`hold`].
+    Hold {
+        broker: usize,
+        log: Option<String>,
+        message: Option<Message>,
+        takeovers: Vec<Takeover>,
+        linger_ms: u64,
+        for_ms: u64,
+    },
 }
 
 /// How a replica that lacks committed records may be elected.

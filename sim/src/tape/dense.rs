@@ -16,7 +16,7 @@ use super::schedule::QUIET_MS;
 use super::subject::Subject;
 use super::{Tape, throughput, tiering, transactions};
 use super::{
-    class, compaction, groups, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
+    class, compaction, groups, holds, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
 };
 use crate::faults::FaultKind::{self, *};
 
@@ -29,7 +29,7 @@ const DENSE: f64 = 0.55;
 const WITH_FEATURE: f64 = 0.35;
 /// The share of the dense worlds with fast disks and a network without losses.
 const FAST: f64 = 0.7;
-/// The mean time between the starts of two faults.
+/// The mean time between the starts of two faults. Holds replace half of them in a world that has any.
 const FAULT_EVERY_MS: u64 = 1_000;
 /// The number of kinds of faults in one world.
 const KIND_COUNT: Range<u64> = 3..8;
@@ -145,7 +145,12 @@ impl Tape {
 
         let end_ms = tape.world.phases.chaos_ms - QUIET_MS;
         let kinds = draw_kinds(&stream("kinds"), &tape);
-        add_steps(&stream("faults"), &mut tape, &kinds, FAULT_EVERY_MS);
+        let holds = holds::enabled(&tape);
+        let every_ms = if holds.is_some() { 2 * FAULT_EVERY_MS } else { FAULT_EVERY_MS };
+        add_steps(&stream("faults"), &mut tape, &kinds, every_ms);
+        if let Some(rng) = holds {
+            holds::add(&rng, &mut tape, 0..end_ms);
+        }
         if let Some((kinds, every_ms)) = feature.map(DenseFeature::operations) {
             add_steps(&stream("operations"), &mut tape, kinds, every_ms);
         }

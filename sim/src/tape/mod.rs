@@ -14,6 +14,7 @@ mod dense;
 mod draw;
 mod features;
 mod groups;
+mod holds;
 mod idle;
 pub mod layout;
 mod levels;

@@ -8,11 +8,11 @@ use norn_env::sim::Stream;
 
 use super::sequence::{self, RECOVERS_MS, Weather};
 use super::subject::Subject;
-use super::{Tape, Timed, cluster_restart, is_dense};
+use super::{Tape, Timed, cluster_restart, holds, is_dense};
 use crate::faults::FaultKind::{self, *};
 use crate::faults::effect::LATE_POINTS;
 use crate::faults::fail_points::{
-    FAIL_POINTS, FailPoint, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS,
+    FAIL_POINTS, FailPoint, LATE_COMMIT, NO_HIGH_WATERMARK, OF_MIRRORS, OF_TRANSACTIONS, RESIGNS,
 };
 use crate::faults::{Fault, ProbeFault};
 use crate::probes::KNOWN;
@@ -41,7 +41,7 @@ const SUBJECTS_TRIED: usize = 8;
 const ARMED_MS: Range<u64> = 3_000..9_000;
 /// How long a frequently passed fail point is armed. Its triggers follow each other, and leave no time for strict checks.
 const BUSY_ARMED_MS: u64 = 2_000;
-const BUSY_POINTS: [&str; 3] = ["coordinator has a short timeout", "leader resigns", NO_HIGH_WATERMARK];
+const BUSY_POINTS: [&str; 3] = ["coordinator has a short timeout", RESIGNS, NO_HIGH_WATERMARK];
 /// The name suffixes of the probes that are followed by a write and its fsync.
 const BEFORE_SYNC: [&str; 2] = ["before it is durable", "before its record"];
 /// The longest stall timeout that the clients' burst at the start of a fault outlasts.
@@ -118,6 +118,11 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, weather: Weather) {
         if !placed.contains(&kind) {
             inject(tape, weather, kind, early_ms.clone());
         }
+    }
+    if weather != Weather::Delays
+        && let Some(rng) = holds::enabled(tape)
+    {
+        holds::add(&rng, tape, early_ms);
     }
     inject_in_turn(tape, weather, &OF_KEYS, 0);
     inject_in_turn(tape, weather, &LAST, burst_ms.end + RECOVERS_MS);

@@ -24,7 +24,7 @@ const OF_CORE: &[&str] =
 const OF_FEATURES: [&str; 7] = ["cleane", "transaction", "marker", "share", "group ", "group's", "tier"];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Feature {
+pub(super) enum Feature {
     Records,
     Metadata,
     Groups,
@@ -38,7 +38,7 @@ enum Feature {
 }
 
 pub(super) struct Subject {
-    feature: Feature,
+    pub feature: Feature,
     topic: String,
     partition: i32,
     pub node: usize,
