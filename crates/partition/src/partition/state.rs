@@ -10,7 +10,7 @@ use norn_core::{
     metadata,
     producer::ProducerTable,
     repair::Loss,
-    replica::{Action, Event, LogStatus, Message, Replica},
+    replica::{Action, Event, LogStatus, Message, Replica, Slot},
 };
 use norn_env::{clock, pending::PendingWork, watched_task::WatchedTask};
 use norn_log::{LogError, PartitionLog, SyncError};
@@ -36,7 +36,7 @@ use super::{
         stall::StallDetector,
     },
     leadership::{changes::Leadership, replication::Replication, status::LeaderStatus},
-    mailbox::control::ControlMailbox,
+    mailbox::{control::ControlMailbox, inbox::Messages},
     producers::{
         expiry::ProducerExpiry, query::ProducerQuery, replay::forget_aborted, verifications::Verifications,
     },
@@ -46,7 +46,7 @@ use super::{
     settings::replica_settings,
     write::{
         appender::Appender,
-        pending_acks::{DELETION_TIMEOUT, DeletionReply, PendingAcks},
+        pending_acks::{DELETION_TIMEOUT, PendingAcks},
     },
 };
 use crate::data_dirs::DirStalls;
@@ -56,6 +56,7 @@ pub(super) struct StateSetup {
     pub context: PartitionContext,
     pub producers: ProducerTable,
     pub control: Arc<ControlMailbox>,
+    pub queue: Messages,
     pub published: Arc<PublishedView>,
     pub dir_stalls: DirStalls,
 }
@@ -80,6 +81,7 @@ pub(super) struct PartitionState {
     pub publisher: Publisher,
     pub leader_status: LeaderStatus,
     pub control: Arc<ControlMailbox>,
+    pub queue: Messages,
     /// Whether the latest view shows suspect transactions.
     has_suspects: bool,
     /// The replica's actions, which are executed before the next event. The shard provides the buffer for each visit.
@@ -92,7 +94,7 @@ pub(super) struct PartitionState {
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
-        let StateSetup { context, mut producers, control, published, dir_stalls } = setup;
+        let StateSetup { context, mut producers, control, queue, published, dir_stalls } = setup;
         forget_aborted(&mut producers, log);
         context.observe(|| ReplicaObservation::Opened);
         context.observe(|| ReplicaObservation::LogStart(log.start()));
@@ -119,6 +121,7 @@ impl PartitionState {
             publisher: Publisher::new(published, PartitionCount::new(context.metrics.clone())),
             leader_status: LeaderStatus::new(context.id.clone(), context.shared_status.clone()),
             control,
+            queue,
             has_suspects: false,
             actions: vec![],
             pending_work: PendingWork::of(&context.id),
@@ -154,7 +157,7 @@ impl PartitionState {
         }
     }
 
-    fn reject_unverified(&mut self, error: ErrorCode) {
+    pub fn reject_unverified(&mut self, error: ErrorCode) {
         for request in self.verifications.cancel() {
             self.appender.reject(&self.producers, request, error);
         }
@@ -171,6 +174,13 @@ impl PartitionState {
         self.replica.leads_in().ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
+    /// Whether the disk is stalled, and this replica does not lead or is resigning. If the metadata log is on the same disk, the
+    /// image with the new leader never arrives. A resignation therefore takes effect at once.
+    pub fn is_abandoned(&self) -> bool {
+        self.availability.is_stalled()
+            && (self.leadership.is_resigning() || self.replica.leads_in().is_none())
+    }
+
     /// Passes all requests of the finished write to the replica, which decides when to acknowledge them.
     pub fn await_acks(&mut self) {
         let replica = &mut self.replica;
@@ -180,8 +190,7 @@ impl PartitionState {
     }
 
     /// Delays the reply to a DeleteRecords request until all replicas in sync have deleted the records before `start`.
-    pub fn await_log_start(&mut self, start: Offset, reply: DeletionReply) {
-        let slot = self.acks.await_deletion(reply);
+    pub fn await_log_start(&mut self, start: Offset, slot: Slot) {
         let deadline = clock::now() + DELETION_TIMEOUT;
         self.step(Event::AwaitLogStart { slot, start, deadline });
     }

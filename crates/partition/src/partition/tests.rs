@@ -1,5 +1,6 @@
 //! Tests of a partition with a real log, and a controller in its own quorum.
 
+mod hanging_disk;
 mod races;
 mod shards;
 mod views;
@@ -194,13 +195,13 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         context,
         producers: ProducerTable::new(),
         control: control.clone(),
+        queue: Messages::new(queue.clone()),
         published: published.clone(),
         dir_stalls: DirStalls::default(),
     };
     let setup = ActorSetup {
         log,
         dir: super::disk::shared_dir::SharedDir::new(dir),
-        queue: Messages::new(queue.clone()),
         retention: retention.subscribe(),
         assignment,
         tier: None,

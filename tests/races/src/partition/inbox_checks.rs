@@ -24,6 +24,7 @@ pub const ALL: &[Check] = checks![
     messages_wake_their_shard_and_arrive_in_order,
     concurrent_senders_do_not_exceed_the_bound,
     a_cancelled_send_returns_its_permit,
+    a_request_wakes_a_partition_that_rejects_requests,
     closing_drops_or_rejects_a_concurrent_message,
     closing_ends_the_wait_of_a_sender,
     closing_wakes_all_who_wait_for_the_stop,
@@ -111,6 +112,18 @@ fn a_cancelled_send_returns_its_permit() {
     if sender.join().unwrap() == Poll::Ready(true) {
         assert_eq!(receive(&messages), 1);
     }
+    assert_empty(&inbox, &messages);
+}
+
+fn a_request_wakes_a_partition_that_rejects_requests() {
+    let (inbox, messages) = open();
+    let sender = spawn_with(&inbox, |inbox| send(inbox, 0));
+
+    let take = |cx: &mut Context<'_>| {
+        messages.take_requests(cx, |_| true).pop_front().map_or(Poll::Pending, Poll::Ready)
+    };
+    assert_eq!(*block_on(poll_fn(take)), 0);
+    assert!(sender.join().unwrap());
     assert_empty(&inbox, &messages);
 }
 

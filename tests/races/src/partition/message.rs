@@ -7,3 +7,8 @@ pub const QUEUE_LEN: usize = 1;
 
 /// A numbered message. The reference count shows whether it was dropped, which in the broker closes its reply channel.
 pub type Message = Arc<usize>;
+
+/// Each message of the checks counts as a request.
+pub fn is_request(_: &Message) -> bool {
+    true
+}

@@ -15,7 +15,10 @@ use norn_env::{
 use norn_protocol::ErrorCode;
 use tracing::trace;
 
-use super::missed_wakeups::{note_unpublished, report_silent_followers};
+use super::{
+    missed_wakeups::{note_unpublished, report_silent_followers},
+    rejection::reject_waiting,
+};
 use crate::partition::{
     mailbox::control::{Announcement, ControlMessages, StopReason},
     settings::{log_config, replica_settings},
@@ -76,6 +79,9 @@ pub(in crate::partition) fn poll_event(state: &mut PartitionState, cx: &mut Cont
         state.sync_ended(synced);
         return Poll::Ready(());
     }
+    if state.availability.is_busy() {
+        reject_waiting(state, cx);
+    }
     pin!(next_response(state)).poll(cx)
 }
 
@@ -95,7 +101,8 @@ async fn next_response(state: &mut PartitionState) {
         committed = state.tiering.start_committed(), if state.tiering.commit_count() > 0 => {
             if let Some((start, reply)) = committed {
                 state.publisher.invalidate();
-                state.await_log_start(start, reply);
+                let slot = state.acks.await_deletion(reply);
+                state.await_log_start(start, slot);
             }
         }
         end = state.repairs.search_ended(), if state.repairs.is_searching() => state.search_ended(end),

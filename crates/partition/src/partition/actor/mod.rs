@@ -5,12 +5,13 @@
 //!   and coordinators send data through a bounded queue.
 //! - It sends to the controller and to transaction coordinators, and to no other partition.
 //! - One write or other operation uses the log at a time. Control messages, fsyncs and deadlines are handled meanwhile, so a disk
-//!   that hangs delays only writes.
+//!   that hangs delays only writes. Requests wait for the log only while this replica can still serve them as the leader.
 
 pub(super) mod events;
 pub(super) mod invariants;
 pub(super) mod log_state;
 pub(super) mod missed_wakeups;
+mod rejection;
 
 use std::{
     collections::BTreeSet,
@@ -32,10 +33,7 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use self::events::{before_wait, next_deadline, poll_event, tick};
 use super::{
     disk::shared_dir::SharedDir,
-    mailbox::{
-        inbox::Messages,
-        message::{Message, Produce, ReceivedAppend},
-    },
+    mailbox::message::{Message, Produce, ReceivedAppend},
     operations::{
         follow::append_received,
         kind::Operation,
@@ -70,7 +68,6 @@ const PRODUCERS_PER_REPLY: usize = 1024;
 pub(super) struct ActorSetup {
     pub log: PartitionLog,
     pub dir: Arc<SharedDir>,
-    pub queue: Messages,
     /// Changes whenever retention is due. The value is the time after which the state of an idle producer expires.
     pub retention: watch::Receiver<Duration>,
     pub assignment: Arc<metadata::Partition>,
@@ -96,7 +93,6 @@ pub(super) struct Actor {
     pub log: Option<Box<PartitionLog>>,
     write: Option<BoxFuture<'static, Written>>,
     pub dir: Arc<SharedDir>,
-    pub queue: Messages,
     retention: watch::Receiver<Duration>,
     /// The wait for a permit to delete expired segments. The partition appends meanwhile.
     retention_permit: Option<BoxFuture<'static, OwnedSemaphorePermit>>,
@@ -113,18 +109,8 @@ pub(super) struct Actor {
 impl Actor {
     /// Creates a partition with its first assignment.
     pub(super) fn new(setup: ActorSetup) -> Self {
-        let ActorSetup {
-            mut log,
-            dir,
-            queue,
-            retention,
-            assignment,
-            tier,
-            corrupt,
-            hidden,
-            is_incomplete,
-            state,
-        } = setup;
+        let ActorSetup { mut log, dir, retention, assignment, tier, corrupt, hidden, is_incomplete, state } =
+            setup;
         // The settings may have changed while the log was being opened.
         log.set_config(log_config(&state.context.config));
         let mut state = PartitionState::new(state, &log);
@@ -146,7 +132,6 @@ impl Actor {
             log: Some(Box::new(log)),
             write: None,
             dir,
-            queue,
             retention,
             retention_permit: None,
             state,
@@ -301,7 +286,7 @@ impl Actor {
         if log.snapshot_due() && !state.availability.is_offline() && !state.repairs.blocks_producers() {
             return Poll::Ready(Some(Operation::ProducerSnapshot));
         }
-        match self.queue.take(cx) {
+        match state.queue.take(cx) {
             Some(message) => Poll::Ready(self.handle(message)),
             None => Poll::Pending,
         }
@@ -345,7 +330,7 @@ impl Actor {
         let requests_max =
             if norn_env::buggify!("a produce is written alone", 0.3) { 1 } else { REQUESTS_PER_WRITE };
         while requests.len() < requests_max {
-            let next = self.queue.pop_if(|next| matches!(next, Message::Produce(_)));
+            let next = self.state.queue.pop_if(|next| matches!(next, Message::Produce(_)));
             let Some(Message::Produce(next)) = next else { break };
             requests.push(*next);
         }
@@ -358,7 +343,7 @@ impl Actor {
         let mut permits = vec![];
         let mut bytes = first.bytes();
         while bytes < RECEIVED_BYTES_PER_WRITE {
-            let next = self.queue.pop_if(|next| {
+            let next = self.state.queue.pop_if(|next| {
                 let Message::Append(more) = next else { return false };
                 bytes += more.bytes();
                 first.extend(more)

@@ -7,7 +7,7 @@ use futures::task::AtomicWaker;
 use norn_env::sync::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, TryAcquireError, mpsc::error::TrySendError};
 
-use super::message::{Message, QUEUE_LEN};
+use super::message::{Message, QUEUE_LEN, is_request};
 
 /// An empty queue keeps its memory up to this capacity, which the requests of one producer fit into.
 const KEPT_CAPACITY: usize = 8;
@@ -17,6 +17,8 @@ const KEPT_CAPACITY: usize = 8;
 pub(in crate::partition) struct Inbox {
     messages: Mutex<VecDeque<Message>>,
     added: AtomicWaker,
+    /// Woken only by requests, so that the leader's Appends do not wake a follower that is writing.
+    request_added: AtomicWaker,
     /// One permit per free slot. Waiting senders are served in order. The semaphore is closed together with the queue.
     places: Semaphore,
     closing: Notify,
@@ -27,6 +29,7 @@ impl Default for Inbox {
         Inbox {
             messages: Mutex::new(VecDeque::with_capacity(1)),
             added: AtomicWaker::new(),
+            request_added: AtomicWaker::new(),
             places: Semaphore::new(QUEUE_LEN),
             closing: Notify::new(),
         }
@@ -55,9 +58,13 @@ impl Inbox {
         if self.places.is_closed() {
             return Err(TrySendError::Closed(message));
         }
+        let is_request = is_request(&message);
         messages.push_back(message);
         drop(messages);
         self.added.wake();
+        if is_request {
+            self.request_added.wake();
+        }
         Ok(())
     }
 
@@ -99,6 +106,22 @@ impl Messages {
         drop(messages);
         self.0.places.add_permits(1);
         message
+    }
+
+    /// Takes all matching requests, oldest first. The next request wakes the caller.
+    pub fn take_requests(&self, cx: &Context<'_>, matches: impl Fn(&Message) -> bool) -> VecDeque<Message> {
+        self.0.request_added.register(cx.waker());
+        let mut messages = self.0.messages.lock();
+        if !messages.iter().any(&matches) {
+            return VecDeque::new();
+        }
+
+        let queued = std::mem::take(&mut *messages);
+        let (taken, kept): (VecDeque<Message>, VecDeque<Message>) = queued.into_iter().partition(matches);
+        *messages = kept;
+        drop(messages);
+        self.0.places.add_permits(taken.len());
+        taken
     }
 
     /// Drops all messages, which closes their reply channels, and refuses further ones.

@@ -47,6 +47,11 @@ pub(in crate::partition) enum Message {
     },
 }
 
+/// Whether the message is a request, whose sender waits for a reply. The leader does not wait for an Append.
+pub(in crate::partition) fn is_request(message: &Message) -> bool {
+    !matches!(message, Message::Append(_))
+}
+
 /// A question for the leader of one epoch. The reply channel closes if this replica cannot answer it.
 #[derive(Debug)]
 pub(in crate::partition) struct LeaderRequest {

@@ -165,6 +165,7 @@ impl OpenPartitions {
             context,
             producers: opened.producers,
             control,
+            queue,
             published: published.clone(),
             dir_stalls,
         };
@@ -172,7 +173,6 @@ impl OpenPartitions {
         let actor = Box::new(ActorSetup {
             log: opened.log,
             dir: self.shared_dirs[dir].clone(),
-            queue,
             retention: self.retention.subscribe(),
             assignment: assignment.clone(),
             tier,

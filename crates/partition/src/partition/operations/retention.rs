@@ -27,14 +27,14 @@ pub(in crate::partition) async fn delete_records(
     if state.tiering.is_on() {
         return delete_tiered(state, before, reply);
     }
+
+    // The request is pending from here on, so that it gets a response if the deletion hangs and the leader resigns.
+    let slot = state.acks.await_deletion(reply);
     let deleted = delete_before(log, state, before).await;
     state.publish();
     match deleted {
-        Ok(start) => state.await_log_start(start, reply),
-        // The sender may have timed out.
-        Err(error) => {
-            let _ = reply.send(Err(error));
-        }
+        Ok(start) => state.await_log_start(start, slot),
+        Err(error) => state.acks.respond(&state.context, slot, Err(error), log.start()),
     }
 }
 

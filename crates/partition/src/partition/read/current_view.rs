@@ -34,11 +34,6 @@ pub(in crate::partition) fn view_with_position(
     bounds.start = bounds.start.max(padding_end);
     bounds.high_watermark = bounds.high_watermark.max(padding_end);
 
-    // If the metadata log is on the same stalled disk, the image with the new leader never arrives. A resignation therefore
-    // takes effect at once.
-    let is_abandoned =
-        state.availability.is_stalled() && (state.leadership.is_resigning() || leads_in.is_none());
-
     let transactions = state.producers.transactions();
     let before_repair =
         state.repairs.awaited().and_then(|corrupt| transactions.stable_before_repair(corrupt));
@@ -47,6 +42,7 @@ pub(in crate::partition) fn view_with_position(
     let lowered = before_repair.unwrap_or(stable).min(stable);
     let last_stable = lowered.max(bounds.start).max(log_start);
 
+    let is_abandoned = state.is_abandoned();
     let is_serving =
         leads_in.is_some() && !is_abandoned && !is_restarting && !state.leader_status.redirects();
     View {

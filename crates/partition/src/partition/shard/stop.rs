@@ -40,7 +40,7 @@ pub(in crate::partition) enum CloseError {
 }
 
 pub(in crate::partition) async fn stop(mut actor: Box<Actor>, reason: StopReason) -> PartitionExit {
-    actor.queue.close();
+    actor.state.queue.close();
     let deadline = actor.state.availability.begin_stop(reason);
     // The new view ends the waits of fetchers and of the partition's coordinator.
     actor.state.publisher.invalidate();

@@ -67,7 +67,7 @@ pub(in crate::partition) struct PendingAcks {
     writing: Vec<WritingRequest>,
     /// The requests of the second phase. Their slot numbers increase, and nearly all are answered in this order.
     written: VecDeque<WrittenRequest>,
-    /// DeleteRecords requests, which wait until all replicas in sync have deleted the records.
+    /// DeleteRecords requests, which wait until this log and all replicas in sync have deleted the records.
     deleting: BTreeMap<Slot, DeletionReply>,
     next_slot: u64,
 }
@@ -123,7 +123,7 @@ impl PendingAcks {
         self.writing.shrink_to(IDLE_CAPACITY);
     }
 
-    /// Adds a DeleteRecords request to the second phase.
+    /// Adds a DeleteRecords request, which [`Self::respond`] answers.
     pub fn await_deletion(&mut self, reply: DeletionReply) -> Slot {
         let slot = Slot(self.next_slot);
         self.next_slot += 1;
