@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 
 use norn_protocol::types::Offset;
 
-use super::entry::ProducerEntry;
-use super::table::{BATCHES_KEPT, ProducerTable};
+use super::entry::{BATCHES_KEPT, ProducerEntry};
+use super::table::ProducerTable;
 
 impl ProducerTable {
     /// The table for an empty log that begins at the batch boundary `start`. It needs no transactions: the store has the outcome of

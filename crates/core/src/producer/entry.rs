@@ -5,8 +5,14 @@ use std::collections::VecDeque;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, Sequence};
 
-use super::table::BATCHES_KEPT;
 use crate::Millis;
+
+/// The number of batches that are recorded per producer. Clients have at most as many in flight
+/// (`max.in.flight.requests.per.connection`), so that every batch that they may send again is recorded.
+pub const BATCHES_KEPT: usize = 5;
+
+/// The estimated memory of a producer with [`BATCHES_KEPT`] batches.
+pub const PRODUCER_BYTES: usize = 448;
 
 /// The sequences and offsets of a batch in the log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -34,6 +34,7 @@ mod transactions;
 mod verification;
 
 pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
+pub use entry::{BATCHES_KEPT, PRODUCER_BYTES};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use error::ProduceError;
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
@@ -42,6 +43,6 @@ pub use rewind::Rewind;
 pub use snapshot::SnapshotError;
 pub use stored::{StoredProducers, Trust};
 pub use suspects::{Fate, Suspect, Suspects, Suspicion};
-pub use table::{BATCHES_KEPT, PRODUCER_BYTES, ProducerState, ProducerTable, Rollback, Verdict};
+pub use table::{ProducerState, ProducerTable, Rollback, Verdict};
 pub use transactions::{OpenTransaction, Transactions, Unread};
 pub use verification::{Unverified, Verified};

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use norn_protocol::batch::{BatchIter, EndMarker};
 use norn_protocol::types::{Offset, ProducerEpoch, ProducerId, Sequence};
 
-use super::entry::ProducerEntry;
-use super::table::{BATCHES_KEPT, ProducerTable};
+use super::entry::{BATCHES_KEPT, ProducerEntry};
+use super::table::ProducerTable;
 use crate::Millis;
 
 /// The offsets in the first window. Each further window doubles the searched range.

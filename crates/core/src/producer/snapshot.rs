@@ -7,9 +7,9 @@ use bytes::Bytes;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use prost::Message;
 
-use super::entry::{BatchSpan, LastMarker, ProducerEntry};
+use super::entry::{BATCHES_KEPT, BatchSpan, LastMarker, ProducerEntry};
 use super::foreign::{ForeignBatch, ForeignBatches};
-use super::table::{BATCHES_KEPT, ProducerTable};
+use super::table::ProducerTable;
 use super::transaction_fields::TransactionFields;
 use super::transactions::Transactions;
 use crate::Millis;

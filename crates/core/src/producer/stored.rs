@@ -10,10 +10,10 @@ use norn_protocol::batch::BatchIter;
 use norn_protocol::types::Offset;
 use prost::Message;
 
-use super::entry::ProducerEntry;
+use super::entry::{BATCHES_KEPT, ProducerEntry};
 use super::foreign::{ForeignBatch, digest_of};
 use super::snapshot::SnapshotError;
-use super::table::{BATCHES_KEPT, ProducerTable};
+use super::table::ProducerTable;
 use crate::Millis;
 use crate::metadata::{TierOwner, TierStore};
 use crate::tier::OwnerEpoch;

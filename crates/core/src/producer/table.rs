@@ -6,19 +6,12 @@ use std::ops::Bound;
 use norn_protocol::batch::{BatchHeader, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 
-use super::entry::ProducerEntry;
+use super::entry::{PRODUCER_BYTES, ProducerEntry};
 use super::error::ProduceError;
 use super::foreign::ForeignBatches;
 use super::transactions::{OpenTransaction, Transactions};
 use crate::Millis;
 use crate::state_limit::{Growth, Priority};
-
-/// The number of batches that are recorded per producer. Clients have at most as many in flight
-/// (`max.in.flight.requests.per.connection`), so that every batch that they may send again is recorded.
-pub const BATCHES_KEPT: usize = 5;
-
-/// The estimated memory of a producer with [`BATCHES_KEPT`] batches.
-pub const PRODUCER_BYTES: usize = 448;
 
 /// The broker's decision about a client's batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
