@@ -93,11 +93,8 @@ impl Planner {
             commit.records_flushed = commit.is_all_copied();
             self.change_epochs(commit);
             for change in commit.file_changes() {
-                match change {
-                    FileChange::Truncating { segment, .. } if commit.records_changes() => {
-                        truncating.push((commit.log.clone(), *segment))
-                    }
-                    _ => {}
+                if let FileChange::Truncating { segment, .. } = change {
+                    truncating.push((commit.log.clone(), *segment));
                 }
             }
             logs.push(commit.key);

@@ -159,12 +159,11 @@ impl LogCommit {
         })
     }
 
-    /// Adds this log's entries to the journal frame. They are the ranges of the copied files, the file changes if they must be
-    /// recorded or invalidate part of those ranges, and the flushed offset if all ranges are copied.
+    /// Adds this log's entries to the journal frame. They are the ranges of the copied files, the flushed offset if all ranges
+    /// are copied, and all file changes, because those may invalidate the other entries.
     pub fn add_entries(&self, frame: &mut GroupCommitEncoder) {
         let log = &self.log;
         let all_copied = self.is_all_copied();
-        let must_record = self.records_changes();
         let copied = |segment| self.files.iter().any(|file| file.segment == segment && file.is_copied);
         for submission in &self.submissions {
             match submission {
@@ -178,22 +177,17 @@ impl LogCommit {
                     }
                 }
                 Submission::Opened(point) if all_copied => frame.put(log, &Change::Flushed(*point)),
-                Submission::FileChange(change, _) if must_record => frame.put(log, &Change::File(*change)),
+                Submission::FileChange(change, _) => frame.put(log, &Change::File(*change)),
                 Submission::Epochs(change, _) => frame.put(log, &Change::Epochs(*change)),
-                Submission::Delete(_) if must_record => frame.put(log, &Change::LogDeleted),
+                Submission::Delete(_) => frame.put(log, &Change::LogDeleted),
                 _ => {}
             }
         }
     }
 
-    /// Returns whether the log's entries include its file changes and its removal.
-    pub fn records_changes(&self) -> bool {
-        self.must_record || self.has_copies()
-    }
-
     /// Returns whether the log has entries for the journal.
     pub fn needs_journal(&self) -> bool {
-        self.records_changes() || self.has_epochs()
+        self.must_record || self.has_copies() || self.has_epochs()
     }
 
     /// Returns whether the log has changed its epochs, which only the journal records.

@@ -3,10 +3,11 @@
 use super::background::BackgroundDone;
 use super::planner::{Action, Event, Planner, Synced};
 use super::queue::{Queue, Submission, Submit};
-use crate::dir::JournalConfig;
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::{LogStates, RecoveryPoint};
+use crate::dir::{JournalConfig, JournalDryRun};
 use crate::durability::{DirtyRange, FileChange, GroupCommit, LogKey, SyncError, SyncFuture, SyncRequest};
+use crate::epoch_changes::EpochChange;
 use norn_env::clock;
 use norn_env::disk::{Disk, File, Open};
 use norn_env::testing::run;
@@ -179,6 +180,30 @@ fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
         driven.step(Event::JournalWritten(Ok(())));
         flush.await.unwrap();
         assert_eq!(driven.planner.logs[index].state.flushed.end, Offset(31));
+    });
+}
+
+#[test]
+fn a_frame_with_the_end_of_an_opened_log_also_has_its_truncation() {
+    run(|| async {
+        let mut driven = Driven::new().await;
+        let (log, _) = driven.queue.register(driven.name.clone());
+        let segment = Offset::ZERO;
+        driven.queue.push(log, Submission::Opened(RecoveryPoint { segment, position: 5, end: Offset(5) }));
+        // Only this change needs the journal, which knows nothing of the log yet.
+        let (reply, _recorded) = oneshot::channel();
+        driven.queue.push(log, Submission::Epochs(EpochChange::Saved, reply));
+        let change = FileChange::Truncating { segment, len: 2, end: Offset(2) };
+        let _flush = Submit(driven.queue.clone()).change_file(log, change);
+        driven.step(Event::Tick);
+
+        let [Action::WriteJournal { buffers, .. }] = &driven.actions[..] else {
+            panic!("expected one write")
+        };
+        let mut journal = JournalDryRun::default();
+        journal.add(&buffers.concat().into());
+        assert_eq!(journal.contradiction("t-0", Offset(2), &|_| Some("ab".into())), None);
+        assert!(journal.contradiction("t-0", Offset(1), &|_| Some("a".into())).is_some());
     });
 }
 
