@@ -119,7 +119,7 @@ test-all: ## run these three, then fresh seeds, all known bugs, coverage and lon
 	$(MAKE) test
 	$(MAKE) test-sim
 	$(MAKE) test-ci
-	NORN_TEST_SIZE=full $(MAKE) unit unit-sim SIM_PROFILE=checks
+	NORN_TEST_SIZE=full NORN_SEED=$$(date +%s)000 $(MAKE) unit unit-sim SIM_PROFILE=checks
 	$(MAKE) demo
 	$(MAKE) sweep-short
 	$(MAKE) blackbox-full

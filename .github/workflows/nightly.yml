@@ -212,7 +212,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/toolchain
-      - run: NORN_TEST_SIZE=full make unit unit-sim SIM_PROFILE=checks
+      - run: NORN_TEST_SIZE=full NORN_SEED=${{ github.run_number }}000000 make unit unit-sim SIM_PROFILE=checks
   kafka-tools:
     runs-on: ubuntu-24.04
     timeout-minutes: 120

@@ -1,4 +1,4 @@
-//! The number of cases that property, model and history tests run.
+//! The seeds and the number of cases that property, model and history tests run.
 //!
 //! A test states its full number, and the variable `NORN_TEST_SIZE` selects a share of it:
 //!
@@ -9,10 +9,14 @@
 //! | `full` | all | the nightly run |
 //!
 //! The size changes only how many cases run. Each case is checked in the same way at every size.
+//!
+//! `NORN_HISTORIES` overrides the number. The cases follow from `NORN_SEED`, which is 1 except in the nightly run.
+//! Each test prints the command that replays it, and the test harness shows that output if the test fails.
 
-use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::LazyLock;
 
-use proptest::test_runner::Config;
+use proptest::test_runner::{Config, RngSeed};
 
 const VARIABLE: &str = "NORN_TEST_SIZE";
 /// No size reduces a test to fewer cases.
@@ -52,22 +56,55 @@ impl Size {
     }
 }
 
+/// The value of a numeric variable, if it is set.
+fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
+    let value = std::env::var(name).ok()?;
+    Some(value.parse().unwrap_or_else(|_| panic!("{name} must be a number, but is {value:?}")))
+}
+
+fn first_seed() -> u64 {
+    number("NORN_SEED").unwrap_or(1)
+}
+
 /// The number of cases in this run, for a test that has `full` cases at the full size.
 pub fn cases(full: u32) -> u32 {
-    Size::current().share_of(full)
+    number("NORN_HISTORIES").unwrap_or_else(|| Size::current().share_of(full))
 }
 
-/// The default configuration of proptest, with [`cases`] cases.
+/// The command that runs the current test with these cases. The test harness names each thread after its test.
+fn replay(seed: u64, count: u32) -> String {
+    let size = std::env::var(VARIABLE).unwrap_or_else(|_| "small".to_owned());
+    let target = if cfg!(madsim) { "unit-sim SIM_PROFILE=checks" } else { "unit" };
+    let test = std::thread::current().name().unwrap_or_default().to_owned();
+    format!(
+        "{VARIABLE}={size} NORN_SEED={seed} NORN_HISTORIES={count} make {target} ARGS='{test} -- --exact'"
+    )
+}
+
+/// The default configuration of proptest, with this run's seed and [`cases`] cases.
 pub fn config(full: u32) -> Config {
-    Config::with_cases(cases(full))
+    println!("replay: {}", replay(first_seed(), cases(full)));
+    Config { rng_seed: RngSeed::Fixed(first_seed()), ..Config::with_cases(cases(full)) }
 }
 
-/// The seeds of a history test, from 1. `NORN_SEED` and `NORN_HISTORIES` override the first seed and the count.
-pub fn seeds(full: u32) -> Range<u64> {
-    let number = |name| std::env::var(name).ok().and_then(|value| value.parse::<u64>().ok());
-    let first = number("NORN_SEED").unwrap_or(1);
-    let count = number("NORN_HISTORIES").unwrap_or_else(|| cases(full).into());
-    first..first + count
+/// Runs a history for each of [`cases`] consecutive seeds. Panics at the first history that fails or panics.
+pub fn histories(full: u32, mut history: impl FnMut(u64) -> Result<(), String>) {
+    for seed in (first_seed()..).take(cases(full) as usize) {
+        let outcome = catch_unwind(AssertUnwindSafe(|| history(seed)));
+        if let Err(failure) = outcome.unwrap_or_else(|_| Err("it panicked".to_owned())) {
+            panic!("history of seed {seed}: {failure}\nreplay: NORN_TRACE=1 {}", replay(seed, 1));
+        }
+    }
+    // The test may still fail, if the histories together have reached too little.
+    println!("replay: {}", replay(first_seed(), cases(full)));
+}
+
+/// Prints a step of a history, if `NORN_TRACE` is set.
+pub fn trace(step: impl FnOnce() -> String) {
+    static IS_TRACED: LazyLock<bool> = LazyLock::new(|| std::env::var_os("NORN_TRACE").is_some());
+    if *IS_TRACED {
+        println!("{}", step());
+    }
 }
 
 #[cfg(test)]
@@ -93,5 +130,11 @@ mod tests {
     #[should_panic(expected = "NORN_TEST_SIZE must be small, medium or full, but is \"large\"")]
     fn an_unknown_size_is_rejected() {
         Size::parse("large");
+    }
+
+    #[test]
+    #[should_panic(expected = "ARGS='tests::a_failed_history_names_its_test -- --exact'")]
+    fn a_failed_history_names_its_test() {
+        histories(1, |_| Err("a record is lost".to_owned()));
     }
 }

@@ -6,8 +6,15 @@ use crate::{
 };
 
 /// The files that may mention `madsim`: both back ends of the environment, the binary's entry points, and the simulator.
-const KNOW_THE_BUILD: &[&str] =
-    &["crates/env/", "crates/norn/src/main.rs", "crates/norn/src/lib.rs", "sim/", "tests/tidy/"];
+/// `tests/size` names the build in the command that replays a test.
+const KNOW_THE_BUILD: &[&str] = &[
+    "crates/env/",
+    "crates/norn/src/main.rs",
+    "crates/norn/src/lib.rs",
+    "sim/",
+    "tests/size/",
+    "tests/tidy/",
+];
 
 /// The file with the macro for every `select!`.
 const SELECT: &str = "crates/env/src/select.rs";

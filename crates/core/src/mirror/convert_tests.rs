@@ -5,7 +5,6 @@ use norn_protocol::batch::{
 use norn_protocol::compression::Compression;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::convert::*;
 
@@ -123,7 +122,7 @@ fn source() -> impl Strategy<Value = Source> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(128) })]
+    #![proptest_config(norn_test_size::config(128))]
 
     #[test]
     fn a_mirror_has_the_committed_records_however_the_responses_end(source in source(), start in 0..6_i64, bytes in 0..600_usize) {

@@ -5,7 +5,6 @@ use std::time::Instant;
 
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use super::*;
@@ -266,7 +265,7 @@ fn the_state_of_a_topic_goes_only_once_its_deletion_is_confirmed() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(300) })]
+    #![proptest_config(norn_test_size::config(300))]
 
     /// Each new write and reset has a higher start offset than all before it. So a start offset that falls shows a call that has
     /// overwritten a later one.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
-use proptest::{prelude::*, test_runner::RngSeed};
+use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::*;
@@ -221,7 +221,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(100) })]
+    #![proptest_config(norn_test_size::config(100))]
 
     #[test]
     fn each_object_that_readers_needed_waits_for_its_time_and_then_goes(steps in prop::collection::vec(step(), 0..60)) {

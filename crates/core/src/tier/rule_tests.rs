@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use super::*;
@@ -156,7 +155,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(200) })]
+    #![proptest_config(norn_test_size::config(200))]
 
     #[test]
     fn no_history_loses_a_tiered_record_or_leaves_an_orphan(steps in prop::collection::vec((step(), 0..6_usize), 0..80)) {

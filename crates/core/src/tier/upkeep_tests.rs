@@ -7,7 +7,7 @@ use norn_protocol::{
     batch::{BatchIter, empty_batch},
     types::{LeaderEpoch, Offset},
 };
-use proptest::{prelude::*, sample::Index, test_runner::RngSeed};
+use proptest::{prelude::*, sample::Index};
 
 use super::{
     revision_tests::{entry, id, prefix},
@@ -84,7 +84,7 @@ fn salvaged(bytes: Vec<u8>, manifest: &Manifest) -> u64 {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(100) })]
+    #![proptest_config(norn_test_size::config(100))]
 
     #[test]
     fn a_merged_object_has_at_most_a_tenth_of_the_retention(uploads in prop::collection::vec((1..100_u64, 0..20_i64), 0..60)) {

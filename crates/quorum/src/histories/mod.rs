@@ -15,37 +15,22 @@ mod wipes;
 mod world;
 
 use crate::config::QuorumConfig;
+use norn_test_size::{cases, histories};
 use uuid::Uuid;
 use world::World;
 
 /// The number of histories at the full size.
 const HISTORIES: u32 = 1_000;
 
-fn seeds() -> std::ops::Range<u64> {
-    norn_test_size::seeds(HISTORIES)
-}
-
-/// Runs one history, and fails with its seed.
-fn run<T>(world: &mut World, seed: u64, history: fn(&mut World) -> Result<T, String>) -> T {
-    let failure = match std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| history(world))) {
-        Ok(Ok(outcome)) => return outcome,
-        Ok(Err(failure)) => failure,
-        Err(_) => "a node panicked".to_owned(),
-    };
-    let trace = world.trace.join("\n");
-    panic!("history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1");
-}
-
 #[test]
 fn raft_is_safe_and_recovers_from_faults_in_every_history() {
     let mut totals = world::Totals::default();
-    for seed in seeds() {
+    histories(HISTORIES, |seed| {
         let mut world = World::new(seed);
-        run(&mut world, seed, World::run);
-        totals.add(&world.totals);
-    }
+        world.run().map(|()| totals.add(&world.totals))
+    });
     // A run without these events would prove nothing. A shorter run may lack some.
-    if seeds().end - seeds().start >= u64::from(HISTORIES) {
+    if cases(HISTORIES) >= HISTORIES {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
 }
@@ -53,10 +38,10 @@ fn raft_is_safe_and_recovers_from_faults_in_every_history() {
 #[test]
 fn members_change_safely_among_the_faults_of_every_history() {
     // Each takes longer than one above.
-    let count = (seeds().end - seeds().start).div_ceil(5) as usize;
-    let made: u64 =
-        seeds().take(count).map(|seed| run(&mut World::new(seed), seed, World::run_with_changes)).sum();
-    assert!(count < 200 || made > 500, "only {made} changes were made among the faults");
+    let full = HISTORIES / 5;
+    let mut made = 0;
+    histories(full, |seed| World::new(seed).run_with_changes().map(|changes| made += changes));
+    assert!(cases(full) < full || made > 500, "only {made} changes were made among the faults");
 }
 
 #[test]
@@ -66,9 +51,10 @@ fn a_seed_always_gives_the_same_history() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    for seed in 1..=u64::from(norn_test_size::cases(19)) {
-        assert_eq!(run(seed), run(seed), "seed {seed}");
-    }
+    histories(19, |seed| {
+        assert_eq!(run(seed), run(seed));
+        Ok(())
+    });
 }
 
 #[test]

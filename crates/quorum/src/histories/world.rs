@@ -83,7 +83,6 @@ pub(super) struct World {
     pub(super) reads: BTreeMap<u64, u64>,
     last_read: u64,
     pub totals: Totals,
-    pub trace: Vec<String>,
     pub digest: u64,
     pub(super) loss: u64,
     /// Changes the settings of each node that starts.
@@ -120,7 +119,6 @@ impl World {
             reads: BTreeMap::new(),
             last_read: 0,
             totals: Totals::default(),
-            trace: vec![],
             digest: 0,
             loss,
             configure: |_| {},
@@ -144,12 +142,6 @@ impl World {
         self.heal()?;
         self.replace_two_disks()?;
         self.read_on_a_suspended_leader()
-    }
-
-    fn note(&mut self, what: impl FnOnce() -> String) {
-        if std::env::var_os("NORN_TRACE").is_some() {
-            self.trace.push(what());
-        }
     }
 
     pub(super) fn start(&mut self, at: usize) -> Result<(), String> {
@@ -188,7 +180,7 @@ impl World {
         let at = self.random.below(self.nodes.len() as u64) as usize;
         let choice = self.random.below(1000);
         self.digest = self.digest.wrapping_mul(31).wrapping_add(choice);
-        self.note(|| format!("{choice} at {at}"));
+        norn_test_size::trace(|| format!("{choice} at {at}"));
         match choice {
             0..4 => {
                 self.crash(at);

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::Offset;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::Millis;
@@ -383,7 +382,7 @@ fn entries() -> impl Strategy<Value = Vec<Entry>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(64) })]
+    #![proptest_config(norn_test_size::config(64))]
 
     #[test]
     fn one_round_is_enough_and_its_incompatibilities_were_foreseen(

@@ -23,6 +23,7 @@ mod world;
 
 use std::collections::BTreeSet;
 
+use norn_test_size::{cases, histories};
 use strum::VariantNames;
 use world::World;
 
@@ -31,34 +32,21 @@ use super::Event;
 /// The number of histories at the full size.
 const HISTORIES: u32 = 2_000;
 
-fn seeds() -> std::ops::Range<u64> {
-    norn_test_size::seeds(HISTORIES)
-}
-
 #[test]
 fn committed_records_survive_and_partitions_go_on_after_faults_in_every_history() {
     let mut totals = world::Totals::default();
     let cluster = cluster::InitialClusters::new();
-    let with_moves = seeds().filter(|seed| seed % 3 == 0).map(|seed| (seed, true));
-    for (seed, has_moves) in seeds().map(|seed| (seed, false)).chain(with_moves) {
-        let mut world = World::new(seed, &cluster);
-        world.has_moves = has_moves;
-        let ran = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| world.run()));
-        let failure = match ran {
-            Ok(Ok(())) => None,
-            Ok(Err(failure)) => Some(failure),
-            Err(_) => Some("it panicked".to_owned()),
+    histories(HISTORIES, |seed| {
+        let mut run = |has_moves| {
+            let mut world = World::new(seed, &cluster);
+            world.has_moves = has_moves;
+            world.run().map(|()| totals.add(&world.totals))
         };
-        if let Some(failure) = failure {
-            let trace = world.trace.join("\n");
-            panic!(
-                "history of seed {seed}: {failure}\n{trace}\nagain: NORN_SEED={seed} NORN_HISTORIES=1 NORN_TRACE=1"
-            );
-        }
-        totals.add(&world.totals);
-    }
+        run(false)?;
+        if seed % 3 == 0 { run(true) } else { Ok(()) }
+    });
     // A run that meets none of these proves nothing. A shorter run may miss some.
-    if seeds().end - seeds().start >= u64::from(HISTORIES) {
+    if cases(HISTORIES) >= HISTORIES {
         assert!(totals.all_met(), "something never happened: {totals:?}");
     }
 }
@@ -86,7 +74,8 @@ fn a_history_is_the_same_each_time() {
         let ended = world.run();
         (ended, format!("{:?}", world.totals), world.digest)
     };
-    for seed in 1..=u64::from(norn_test_size::cases(19)) {
-        assert_eq!(run(seed), run(seed), "seed {seed}");
-    }
+    histories(19, |seed| {
+        assert_eq!(run(seed), run(seed));
+        Ok(())
+    });
 }

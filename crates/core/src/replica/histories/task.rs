@@ -23,9 +23,7 @@ impl World {
             let node = &mut self.nodes[at];
             let Some(replica) = &mut node.replica else { return Ok(()) };
             let mut actions = vec![];
-            if self.is_traced {
-                self.trace.push(format!("{} ms: node {}: {event:?}", self.now_ms, at + 1));
-            }
+            norn_test_size::trace(|| format!("{} ms: node {}: {event:?}", self.now_ms, at + 1));
             self.drawn.insert((&event).into());
             replica.step(event, now, &mut actions);
             node.disk.cleaned = Some(replica.cleaned());

@@ -95,8 +95,6 @@ pub(super) struct World {
     /// The kinds of event that a replica has taken.
     pub drawn: BTreeSet<&'static str>,
     pub totals: Totals,
-    pub trace: Vec<String>,
-    pub is_traced: bool,
     pub digest: u64,
 }
 
@@ -132,8 +130,6 @@ impl World {
             conditions_one_in: [8, 40, 400][dice.index(3)],
             drawn: BTreeSet::new(),
             totals: Totals::default(),
-            trace: vec![],
-            is_traced: std::env::var_os("NORN_TRACE").is_some(),
             digest: 0,
             dice,
         }
@@ -172,10 +168,8 @@ impl World {
         })
     }
 
-    pub fn note(&mut self, what: impl FnOnce(&World) -> String) {
-        if self.is_traced {
-            self.trace.push(format!("{} ms: {}", self.now_ms, what(self)));
-        }
+    pub fn note(&self, what: impl FnOnce(&World) -> String) {
+        norn_test_size::trace(|| format!("{} ms: {}", self.now_ms, what(self)));
     }
 
     /// How many replicas have to be in sync for records to be committed.

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::Offset;
-use proptest::{prelude::*, test_runner::RngSeed};
+use proptest::prelude::*;
 
 use super::some_instant;
 use crate::{metadata::GroupSettings, share::*};
@@ -284,7 +284,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(200) })]
+    #![proptest_config(norn_test_size::config(200))]
 
     #[test]
     fn each_record_has_one_holder_and_is_delivered_until_it_is_finished(

@@ -10,9 +10,9 @@ mod site;
 mod store;
 mod world;
 
-use std::{collections::BTreeSet, panic::catch_unwind};
+use std::collections::BTreeSet;
 
-use norn_test_size::Size;
+use norn_test_size::{cases, histories};
 use world::World;
 
 /// The number of histories at the full size.
@@ -22,14 +22,12 @@ const ACTS: u32 = 16;
 /// Returns the kinds of events that the histories have reached.
 fn play(seeds: u32, history: fn(&mut World)) -> BTreeSet<&'static str> {
     let mut seen = BTreeSet::new();
-    for seed in 0..u64::from(norn_test_size::cases(seeds)) {
-        let played = catch_unwind(|| {
-            let mut world = World::new(seed);
-            history(&mut world);
-            world.store.seen
-        });
-        seen.extend(played.unwrap_or_else(|_| panic!("seed {seed} fails")));
-    }
+    histories(seeds, |seed| {
+        let mut world = World::new(seed);
+        history(&mut world);
+        seen.extend(world.store.seen);
+        Ok(())
+    });
     seen
 }
 
@@ -42,7 +40,7 @@ fn one_cluster_owns_the_store_and_keeps_all_its_records_in_any_history() {
         world.leave_one_alone();
     });
     // A shorter run may miss some kinds.
-    if Size::current() == Size::Full {
+    if cases(SEEDS) >= SEEDS {
         let all = ["adoption", "deletion", "fork", "inheritance", "reopening", "take-over"];
         assert_eq!(seen, BTreeSet::from(all));
     }

@@ -168,10 +168,7 @@ fn steps(count: Range<usize>) -> impl Strategy<Value = Vec<Step>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..norn_test_size::config(256)
-    })]
+    #![proptest_config(norn_test_size::config(256))]
 
     /// The writer of a source may have had another future, which was lost, and may not have known the past.
     #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use norn_protocol::types::{ErrorCode, LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::rig::{EXPIRATION, Rig, TIMEOUT, partition};
 use crate::group::Slot;
@@ -188,7 +187,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(98), ..norn_test_size::config(400) })]
+    #![proptest_config(norn_test_size::config(400))]
 
     #[test]
     fn each_transaction_ends_everywhere_as_its_client_was_told(

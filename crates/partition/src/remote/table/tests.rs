@@ -207,10 +207,7 @@ fn readers_of_a_replaced_object_ask_again_at_once_but_not_for_ever() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig {
-        rng_seed: proptest::test_runner::RngSeed::Fixed(1),
-        ..norn_test_size::config(32)
-    })]
+    #![proptest_config(norn_test_size::config(32))]
 
     /// No request waits for its load, as when other partitions have records. A tick is a tenth of a second.
     #[test]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::{PartitionId, PartitionIndex, TopicId};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use uuid::Uuid;
 
 use crate::assignor::Assignment;
@@ -41,7 +40,7 @@ fn is_level(counts: impl Iterator<Item = usize> + Clone) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(400) })]
+    #![proptest_config(norn_test_size::config(400))]
 
     #[test]
     fn partitions_and_members_all_have_a_partner_and_keep_it(

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use norn_protocol::types::{ErrorCode, PartitionIndex};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::rig::{GROUP, Rig, alter, delete_group, delete_offsets, heartbeat};
 use crate::assignor::Assignment;
@@ -148,7 +147,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(932), ..norn_test_size::config(400) })]
+    #![proptest_config(norn_test_size::config(400))]
 
     #[test]
     fn after_any_history_all_partitions_are_assigned_and_a_deletion_leaves_nothing(

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use norn_protocol::{ErrorCode, PartitionId, PartitionIndex};
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 
 use super::CLASSIC_TOPIC;
 use super::client::{Client, GROUP, Partitions};
@@ -333,7 +332,7 @@ fn a_missed_assignment_arrives_after_a_load_or_a_rollback_at_any_step() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(848), ..norn_test_size::config(200) })]
+    #![proptest_config(norn_test_size::config(200))]
 
     #[test]
     fn partitions_have_one_owner_and_get_one_in_the_end(

@@ -266,7 +266,7 @@ fn a_skip_outlasts_the_deletion_of_its_group_but_not_a_checkpoint() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(norn_test_size::config(200))]
 
     #[test]
     fn a_group_that_commits_its_position_skips_nothing(start in 0..10usize, steps in vec((0..6u8, 0..10usize), 0..30)) {

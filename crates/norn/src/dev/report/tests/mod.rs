@@ -18,7 +18,6 @@ use norn_protocol::client::{encode_request, topic_name};
 use norn_protocol::{ApiKey, LeaderEpoch, Offset, response};
 use proptest::collection::vec;
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
@@ -38,10 +37,6 @@ use crate::dev::faults::{Api, Kind};
 const TOPIC_ID: Uuid = Uuid::from_u128(7);
 const NOTHING: [&str; 0] = [];
 const WHOLE_RUN: Window = Window { since: Moment(0), until: Moment::END };
-
-fn seeded() -> ProptestConfig {
-    ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(200) }
-}
 
 fn topic() -> Topic {
     Topic { name: "t".to_owned(), id: TOPIC_ID, partitions: vec![0], is_unreplicated: false }
@@ -291,7 +286,7 @@ fn the_recorder_keeps_unanswered_requests_and_notes_an_overflow() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(norn_test_size::config(200))]
 
     #[test]
     fn ranges_behave_like_a_set(steps in vec((0..40i64, 0..8i64), 0..30)) {

@@ -90,7 +90,7 @@ fn an_overtaken_retry_of_kafkajs_is_not_also_a_doubt() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(norn_test_size::config(200))]
 
     /// Each step sends a new record or retries a rejected one, and may be rejected. Values rise in the order of creation.
     #[test]

@@ -213,7 +213,7 @@ fn a_checkpoint_hides_earlier_findings_and_earlier_uses_of_a_content() {
 }
 
 proptest! {
-    #![proptest_config(seeded())]
+    #![proptest_config(norn_test_size::config(200))]
 
     /// Each step sends the head of a producer's queue in a new batch, which may be stored and may be acknowledged.
     #[test]
