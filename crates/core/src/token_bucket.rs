@@ -67,7 +67,6 @@ impl TokenBucket {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -97,7 +96,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(256) })]
+        #![proptest_config(norn_test_size::config(256))]
 
         #[test]
         fn an_eager_sender_gets_its_savings_and_then_the_rate(

@@ -159,7 +159,6 @@ impl Lineage {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -217,7 +216,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(256) })]
+        #![proptest_config(norn_test_size::config(256))]
 
         #[test]
         fn each_epoch_from_before_a_promotion_ends_with_the_copy_through_a_series_of_moves(

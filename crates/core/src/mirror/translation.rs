@@ -231,7 +231,6 @@ fn bounded(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -287,7 +286,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(256) })]
+        #![proptest_config(norn_test_size::config(256))]
 
         #[test]
         fn a_translation_translates_to_itself(

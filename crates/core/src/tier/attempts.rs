@@ -102,7 +102,6 @@ impl Attempts {
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
-    use proptest::test_runner::RngSeed;
 
     use super::*;
 
@@ -139,7 +138,7 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..norn_test_size::config(256) })]
+        #![proptest_config(norn_test_size::config(256))]
 
         #[test]
         fn a_store_that_is_down_is_queried_twelve_times_within_two_seconds(randoms in any::<[u8; 11]>()) {
