@@ -195,3 +195,24 @@ fn the_logs_of_kafka_give_the_records_that_its_consumers_read() {
         }
     }
 }
+
+#[test]
+fn a_batch_keeps_only_an_epoch_between_that_of_the_position_and_that_of_the_leader() {
+    for (written, kept) in [(2, -1), (3, 3), (5, 5), (6, -1)] {
+        let mut source = Source { epoch: LeaderEpoch(written), ..Source::default() };
+        source.produce(2, 1);
+        let fetched = Fetched { leader_epoch: LeaderEpoch(5), ..source.fetch(Offset::ZERO, usize::MAX) };
+        let converted = convert(Position { epoch: LeaderEpoch(3), ..START }, &fetched).unwrap();
+        assert_eq!(converted.next.epoch, LeaderEpoch(kept));
+    }
+}
+
+#[test]
+fn only_a_position_without_an_epoch_may_lie_within_a_batch() {
+    let mut source = Source::default();
+    source.produce(2, 2);
+    let fetched = source.fetch(Offset(1), usize::MAX);
+    let convert_after = |epoch| convert(Position { end: Offset(1), epoch }, &fetched);
+    assert_eq!(convert_after(LeaderEpoch::NONE).unwrap().next.end, Offset(2));
+    assert!(matches!(convert_after(LeaderEpoch(0)), Err(ConvertError::Misplaced(_))));
+}

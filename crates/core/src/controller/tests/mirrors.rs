@@ -18,7 +18,7 @@ use crate::mirror::topics::{
     Listed, Listing, SourceTopic, TopicChange, changes, compare, found, halt_reason, merge,
 };
 
-fn mirror() -> Mirror {
+pub(super) fn mirror() -> Mirror {
     let options = MirrorOptions { topics: "t.*".into(), ..MirrorOptions::default() };
     Mirror {
         name: "old".into(),
@@ -30,7 +30,7 @@ fn mirror() -> Mirror {
     }
 }
 
-fn creation(mirror: Mirror) -> Request {
+pub(super) fn creation(mirror: Mirror) -> Request {
     Request::ChangeMirrors(MirrorRequest::Create { mirror: Box::new(mirror), replace: false })
 }
 
@@ -38,7 +38,7 @@ fn supervised(step: MirrorStep) -> Request {
     Request::ChangeMirrors(MirrorRequest::Supervised { mirror: mirror().id, epoch: 0, step })
 }
 
-fn formed() -> Cluster {
+pub(super) fn formed() -> Cluster {
     let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with(settings());
     cluster.ask(Request::FormCluster { cluster_id: "here".to_owned(), feature_level: level.0 });
@@ -46,13 +46,13 @@ fn formed() -> Cluster {
     cluster
 }
 
-fn compacted(tombstone_ms: u32) -> ConfigMap {
+pub(super) fn compacted(tombstone_ms: u32) -> ConfigMap {
     [("cleanup.policy".into(), "compact".into()), ("delete.retention.ms".into(), tombstone_ms.to_string())]
         .into()
 }
 
 /// The mirror has the topic `t`, whose id is 1 in both clusters.
-fn mirroring() -> Cluster {
+pub(super) fn mirroring() -> Cluster {
     let mut cluster = formed();
     assert_eq!(cluster.ask(creation(mirror())), Response::Done);
     add_topic(&mut cluster, "t", 1);
@@ -74,7 +74,7 @@ fn assert_restores(cluster: &Cluster) {
     assert_eq!(State::restore(cluster.state.snapshot(256)).unwrap(), cluster.state);
 }
 
-fn acl(number: u8) -> Acl {
+pub(super) fn acl(number: u8) -> Acl {
     Acl {
         principal: format!("User:{number}"),
         resource_type: ResourceType::Topic,
@@ -184,7 +184,7 @@ fn no_acl_follows_once_only_promoted_topics_are_left() {
     assert_eq!(added(&cluster), 0);
 }
 
-fn force(cluster: &Cluster, number: u128) -> Request {
+pub(super) fn force(cluster: &Cluster, number: u128) -> Request {
     let topics = vec![Promotion::of(cluster.image().topic(id(number)).unwrap(), vec![Offset(9)])];
     Request::ChangeMirrors(MirrorRequest::Force { topics })
 }

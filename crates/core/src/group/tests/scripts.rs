@@ -28,4 +28,5 @@ scripts! {
     consumer_topics;
     consumer_offsets;
     consumer_migration;
+    consumer_epochs;
 }

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::rig::{GROUP, Rig, alter, done};
 use crate::group::share::ShareEvent;
 use crate::group::{Event, LocalOffset};
-use crate::mirror::starts::{copy, local_offset};
-use crate::share_state::{Progress, Request, Snapshot};
+use crate::mirror::starts::{copy, is_substitute, local_offset};
+use crate::share_state::{Progress, Request, Snapshot, Version};
 
 /// The start offset of members and operators here. The copies are lower.
 const OWN: Offset = Offset(100);
@@ -19,6 +19,18 @@ fn add(rig: &mut Rig, key: PartitionId) {
 
 fn state(rig: &mut Rig, key: PartitionId) -> Snapshot {
     rig.ask_states(key, Request::Read).unwrap().unwrap()
+}
+
+#[test]
+fn only_a_state_without_a_state_epoch_and_a_leader_is_a_substitute() {
+    for (state_epoch, leader_epoch, expected) in [(-1, -1, true), (0, -1, false), (-1, 0, false)] {
+        let state = Snapshot {
+            version: Version { state_epoch, snapshot_epoch: 0 },
+            leader_epoch: LeaderEpoch(leader_epoch),
+            progress: Progress { start_offset: Some(Offset::ZERO), batches: vec![] },
+        };
+        assert_eq!(is_substitute(&state), expected, "{state:?}");
+    }
 }
 
 proptest! {

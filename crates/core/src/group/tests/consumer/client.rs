@@ -16,7 +16,7 @@ pub(super) const CLASSIC_TOPIC_ID: TopicId = TopicId(Uuid::from_u128(1));
 
 pub(super) type Partitions = BTreeSet<PartitionId>;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Client {
     pub(super) id: Arc<str>,
     pub(super) instance_id: Option<Arc<str>>,

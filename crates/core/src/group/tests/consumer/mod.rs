@@ -7,6 +7,7 @@ mod patterns;
 mod records;
 pub(super) mod script;
 mod sizes;
+mod stale;
 
 use bytes::Bytes;
 

@@ -1,7 +1,7 @@
-//! Random runs of one group with members of both protocols, rejected appends, lost responses and new coordinators.
+//! Random runs of one group with members of both protocols, rejected appends, lost responses, late requests and new coordinators.
 //!
 //! No partition has two owners. Each request gets one reply. Any compaction of the log loads as the committed state. Without
-//! further faults, each partition gets an owner.
+//! further faults, each partition gets an owner. A request of a replaced member or an earlier epoch is fenced as `stale` describes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,9 +9,12 @@ use std::time::Duration;
 
 use norn_protocol::{ErrorCode, PartitionId, PartitionIndex};
 use proptest::prelude::*;
+use proptest::sample::Index;
 
 use super::CLASSIC_TOPIC;
 use super::client::{Client, GROUP, Partitions};
+use super::stale::{self, Former, Late};
+use crate::Millis;
 use crate::group::tests::world::World;
 use crate::group::*;
 
@@ -29,6 +32,11 @@ enum Op {
     Send {
         client: usize,
         is_response_lost: bool,
+    },
+    /// The requests of a client's earlier state arrive, either among uncommitted changes or after their commit.
+    SendLate {
+        former: Index,
+        drains: bool,
     },
     Revoke(usize),
     TogglePattern(usize),
@@ -53,6 +61,7 @@ fn op() -> impl Strategy<Value = Op> {
     prop_oneof![
         5 => start.prop_map(|(client, is_classic, is_static, has_pattern)| Op::Start { client, is_classic, is_static, has_pattern }),
         30 => (client(), prop::bool::weighted(0.15)).prop_map(|(client, is_response_lost)| Op::Send { client, is_response_lost }),
+        4 => any::<(Index, bool)>().prop_map(|(former, drains)| Op::SendLate { former, drains }),
         6 => client().prop_map(Op::Revoke),
         1 => client().prop_map(Op::TogglePattern),
         3 => client().prop_map(Op::Leave),
@@ -72,6 +81,7 @@ fn op() -> impl Strategy<Value = Op> {
 struct Run {
     world: World,
     clients: BTreeMap<usize, Client>,
+    formers: Vec<Former>,
     /// The requests without a reply, each with the client that waits for it.
     requested: BTreeMap<Slot, Option<usize>>,
     /// The slots whose responses do not arrive.
@@ -88,6 +98,7 @@ impl Run {
         Run {
             world,
             clients: BTreeMap::new(),
+            formers: Vec::new(),
             requested: BTreeMap::new(),
             lost: BTreeSet::new(),
             counter: 1,
@@ -115,6 +126,11 @@ impl Run {
                 );
             }
             Op::Send { client, is_response_lost } => self.send(client, is_response_lost),
+            Op::SendLate { former, drains } => {
+                if !self.formers.is_empty() {
+                    self.send_late(former.index(self.formers.len()), drains);
+                }
+            }
             Op::Revoke(client) => self.clients.get_mut(&client).into_iter().for_each(Client::revoke),
             Op::TogglePattern(client) => {
                 if let Some(client) = self.clients.get_mut(&client) {
@@ -181,6 +197,58 @@ impl Run {
         self.step(event);
     }
 
+    /// Only the coordinator's own invariants can check a request that arrives among uncommitted changes.
+    fn send_late(&mut self, at: usize, drains: bool) {
+        let former = self.formers[at].clone();
+        let id = &former.client.id;
+        former.check_fetch(&self.world.coordinator);
+        for late in former.requests() {
+            if drains {
+                self.with(World::drain);
+            }
+            let sender = self.clients.iter().find(|(_, client)| client.id == *id);
+            let is_current = match late {
+                Late::Heartbeat => sender.is_some_and(|(_, client)| client.epoch == former.client.epoch),
+                Late::Leave => self.members().contains(id),
+                Late::Commit(_) => false,
+            };
+            if is_current {
+                continue;
+            }
+
+            let sender = sender.map(|(client, _)| *client);
+            let group = self.world.coordinator.describe_consumer_group(GROUP);
+            let is_stale = drains && group.is_ok_and(|group| former.is_stale(late, &group));
+            let slot = self.slot(None);
+            let actions = self.world.step(former.event(late, slot));
+            let is_fenced = stale::is_fenced(&actions);
+            assert!(
+                is_fenced || !is_stale,
+                "a stale request must be fenced: {late:?} of {former:?}\n{actions:?}"
+            );
+
+            // The protocol cannot tell a late heartbeat of the previous epoch from a retry. Its outdated report may release
+            // partitions that the client still uses, so the client stops.
+            if let Some(client) = sender
+                && !is_fenced
+                && !matches!(late, Late::Commit(_))
+            {
+                self.stop(client);
+            }
+            self.with(|_| actions);
+        }
+    }
+
+    /// Sends the late requests of all earlier states to a stable group.
+    fn check_undisturbed(&mut self) {
+        let stable = self.world.coordinator.describe_consumer_group(GROUP);
+        for at in 0..self.formers.len() {
+            self.send_late(at, true);
+        }
+        self.with(World::drain);
+        assert_eq!(self.world.coordinator.describe_consumer_group(GROUP), stable);
+    }
+
     /// Each client revokes and sends, and the coordinator completes all that it can.
     fn round(&mut self, pause: Duration) {
         for client in 0..CLIENTS {
@@ -198,6 +266,7 @@ impl Run {
     /// Delivers the actions of a change of the world, and checks the owners after each.
     fn with(&mut self, change: impl FnOnce(&mut World) -> Vec<Action>) {
         let mut generation = 0;
+        let mut is_dissolved = false;
         for action in change(&mut self.world) {
             match action {
                 Action::Reply { slot, response } => {
@@ -211,14 +280,20 @@ impl Run {
                     if self.lost.remove(&slot) {
                         client.sends_all = true;
                     } else {
-                        client.receive(&response, self.partitions)
+                        client.receive(&response, self.partitions);
+                        stale::remember(&mut self.formers, client);
                     }
                 }
                 Action::Note { note: Note::Removed { member, .. }, .. } => {
                     self.clients.values_mut().filter(|client| client.id == member).for_each(Client::lose_all);
                 }
+                Action::Append { records, .. } => is_dissolved |= records.iter().any(dissolves),
                 _ => {}
             }
+        }
+        // The next consumer group may use the same epochs for the same member ids. Classic members never reuse an id.
+        if is_dissolved {
+            self.formers.retain(|former| former.client.is_classic);
         }
         // A classic group keeps a static member that has missed the rebalance timeout, but not its partitions.
         let is_late = |client: &&mut Client| {
@@ -228,16 +303,17 @@ impl Run {
         self.check_exclusive();
     }
 
-    /// A client that the group has removed is not bound by it.
-    fn check_exclusive(&mut self) {
+    fn members(&self) -> BTreeSet<Arc<str>> {
         let classic =
             self.world.coordinator.describe_group(GROUP).into_iter().flat_map(|group| group.members);
         let consumers =
             self.world.coordinator.describe_consumer_group(GROUP).into_iter().flat_map(|group| group.members);
-        let members: BTreeSet<_> = classic
-            .map(|member| member.member_id)
-            .chain(consumers.map(|consumer| consumer.member_id))
-            .collect();
+        classic.map(|member| member.member_id).chain(consumers.map(|consumer| consumer.member_id)).collect()
+    }
+
+    /// A client that the group has removed is not bound by it.
+    fn check_exclusive(&mut self) {
+        let members = self.members();
         let mut owned = Partitions::new();
         for client in self.clients.values_mut().filter(|client| !client.owned.is_empty()) {
             if !members.contains(&client.id) {
@@ -302,6 +378,10 @@ impl Run {
     }
 }
 
+fn dissolves(record: &Record) -> bool {
+    matches!(record, Record::Consumer { record: ConsumerRecord::Epoch(None), .. })
+}
+
 /// Two impatient clients join a third, in small steps. Each misses the response that grants it a released partition.
 fn handover() -> Vec<Op> {
     let start = |client| Op::Start { client, is_classic: false, is_static: false, has_pattern: false };
@@ -331,6 +411,23 @@ fn a_missed_assignment_arrives_after_a_load_or_a_rollback_at_any_step() {
     assert!(misses > 0, "no client has missed an assignment");
 }
 
+#[test]
+fn no_epoch_is_reused_after_the_log_has_lost_the_latest_epochs_of_the_group() {
+    let group_epoch = ConsumerRecord::Epoch(Some(GroupEpoch { epoch: 1, metadata_hash: 0 }));
+    let target_epoch = ConsumerRecord::TargetEpoch(Some(TargetEpoch { epoch: 1, assigned_at: Millis(0) }));
+    for earlier in [vec![group_epoch.clone()], vec![group_epoch, target_epoch]] {
+        let mut run = Run::new();
+        run.apply(Op::Start { client: 0, is_classic: false, is_static: false, has_pattern: false });
+        run.apply(Op::Calm);
+        let records = Record::from_consumer_group(&GROUP.into(), earlier);
+        run.world.log.insert((0, AppendToken(u64::MAX)), records);
+
+        let loaded = run.world.loaded().describe_consumer_group(GROUP).unwrap();
+        let member_epoch = run.clients[&0].epoch;
+        assert_eq!((loaded.assignment_epoch, loaded.epoch), (member_epoch, member_epoch + 1));
+    }
+}
+
 proptest! {
     #![proptest_config(norn_test_size::config(200))]
 
@@ -345,6 +442,7 @@ proptest! {
             run.apply(op);
         }
         run.check_progress();
+        run.check_undisturbed();
         run.check_compacted(0);
     }
 }
