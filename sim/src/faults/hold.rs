@@ -46,6 +46,8 @@ pub enum Message {
     /// A message from a leader of the hold's topic to a follower.
     ToFollower,
     ToLeader,
+    /// All messages to the topic's followers. Leaders that resign meanwhile stay in the ISR, each with records that the others lack.
+    Replication,
     /// A message of the hold's broker to a peer that is neither a call nor about the topic: mostly one of Raft.
     Raft,
 }
@@ -97,7 +99,9 @@ impl Filter {
             }
             (Message::ControllerCall(text), 0) => is_call && contains(text.as_bytes()),
             (Message::TopicCall, 0) => is_call && contains(&self.topic_id),
-            (Message::ToFollower, 0) | (Message::ToLeader, 1) => is_frame && contains(&self.topic_id),
+            (Message::ToFollower | Message::Replication, 0) | (Message::ToLeader, 1) => {
+                is_frame && contains(&self.topic_id)
+            }
             (Message::Raft, 0) => is_frame && client == self.own && !contains(&self.topic_id),
             _ => false,
         }
@@ -135,10 +139,26 @@ impl FaultInjector {
             return self.replace(broker, log, takeovers, linger_ms, self.after_ms(for_ms)).await;
         };
 
-        let Some(held) = self.hold_next(message, broker, log, for_ms).await else { return };
+        let filter = self.filter(message, broker, log);
+        let Some(held) = self.hold_next(filter, MESSAGE_WAIT_MS, for_ms).await else { return };
         self.note(fault);
-        self.count(&held.cut);
         let until = self.after_ms(for_ms);
+        let (holding, release) = watch::channel(());
+        let injector = self.released_by(release);
+
+        // Each task holds one further connection, of this leader or of a successor.
+        let further = if *message == Message::Replication { 2 * self.brokers.len() } else { 0 };
+        let mut tasks = Tasks::new();
+        for _ in 0..further {
+            let injector = injector.clone();
+            let filter = held.filter.clone();
+            tasks.spawn("fault hold", async move {
+                if let Some(held) = injector.hold_next(filter, for_ms, for_ms).await {
+                    injector.keep(&held).await;
+                }
+            });
+        }
+
         let outdate = async {
             if takeovers.iter().all(|takeover| *takeover == Takeover::ClientCrash) {
                 self.await_next_request(&held, !takeovers.is_empty(), until).await;
@@ -146,39 +166,46 @@ impl FaultInjector {
                 self.replace(held.broker, log, takeovers, linger_ms, until).await;
             }
             clock::sleep_until(self.after_ms(linger_ms).min(until)).await;
-            NetCtl::current().release(held.connection.id);
+            drop(holding);
         };
-        self.during(&held.cut, outdate).await;
+        futures::join!(injector.keep(&held), outdate);
+        while tasks.join_next().await.is_some() {}
     }
 
-    async fn hold_next(
-        &self,
-        message: &Message,
-        broker: usize,
-        log: Option<&str>,
-        for_ms: u64,
-    ) -> Option<Held> {
+    /// Keeps a connection held until this injector's release.
+    async fn keep(&self, held: &Held) {
+        self.count(&held.cut);
+        self.during(&held.cut, self.wait_ms(held.cut.lasts_ms())).await;
+        NetCtl::current().release(held.connection.id);
+    }
+
+    fn filter(&self, message: &Message, broker: usize, log: Option<&str>) -> Filter {
         let image = self.newest().image();
         let topic = log.and_then(LogId::parse_dir_name).and_then(|(topic, _)| image.topic_by_name(topic));
-        let filter = Filter {
+        Filter {
             message: message.clone(),
             brokers: self.brokers.iter().map(|host| host.key).collect(),
             clients: self.clients.keys(),
             own: self.brokers[broker].key,
             topic_id: topic.map(|topic| topic.id.0.as_bytes().to_vec()).unwrap_or_default(),
-        };
+        }
+    }
+
+    /// Holds the next message that the filter accepts within `wait_ms`.
+    async fn hold_next(&self, filter: Filter, wait_ms: u64, for_ms: u64) -> Option<Held> {
         let wanted = filter.clone();
         let mut next = NetCtl::current().hold_next(move |segment| wanted.accepts(&segment));
-        let connection = match clock::timeout_at(self.after_ms(MESSAGE_WAIT_MS), &mut next).await {
-            Ok(connection) => connection.ok()?,
-            Err(_) => next.try_recv().ok()?,
+        let connection = norn_env::select! {
+            connection = &mut next => connection.ok()?,
+            () = self.wait_ms(wait_ms) => return None,
         };
 
         let [opener, acceptor] = connection.nodes;
         let index = |key| filter.brokers.iter().position(|broker| *broker == key);
         let client = (0..self.clients.count).find(|client| self.clients.key(*client) == Some(opener));
         let acceptor = index(acceptor).expect("the filter accepts only connections to brokers");
-        let cut = if *message == Message::ToLeader { Direction::FromBroker } else { Direction::ToBroker };
+        let cut =
+            if filter.message == Message::ToLeader { Direction::FromBroker } else { Direction::ToBroker };
         let (broker, cut) = match index(opener) {
             Some(other) => (other, Fault::PeerCut { broker: acceptor, other, cut, for_ms }),
             None => (acceptor, Fault::LinkCut { broker: acceptor, client, cut, for_ms }),

@@ -20,7 +20,7 @@ const WITH_MESSAGE: f64 = 0.7;
 const OWN: f64 = 0.8;
 /// The number of subjects that a hold tries until it finds one with a feature.
 const SUBJECTS_TRIED: usize = 3;
-/// The time that a takeover may need. Most take a broker's session.
+/// The time that a takeover may need. Most take a broker's session, but a resignation takes hardly any.
 const TAKEOVER_MS: u64 = 2_500;
 /// A takeover that is listed twice is twice as likely.
 const TAKEOVERS: [Takeover; 9] = {
@@ -53,6 +53,8 @@ fn draw(rng: &Stream, tape: &Tape, subject: &Subject, at_ms: u64) -> Timed {
     let takeovers = match message {
         // The sender's timeout and retry make its request stale too.
         Some(Message::Request(_)) => rng.pick(&[vec![], vec![Takeover::ClientCrash]]).clone(),
+        // A replica needs three changes to meet a leader whose last epoch it has never seen (KIP-279).
+        Some(Message::Replication) => vec![Takeover::Resign; rng.range(1..5) as usize],
         _ => (0..*rng.pick(&[1, 1, 2, 3])).map(|_| *rng.pick(&TAKEOVERS)).collect::<Vec<_>>(),
     };
 
@@ -61,7 +63,8 @@ fn draw(rng: &Stream, tape: &Tape, subject: &Subject, at_ms: u64) -> Timed {
     let log = (!is_of_quorum).then_some(log);
     let role = log.clone().map_or(Role::Controller, Role::Leader);
     let linger_ms = *rng.pick(&[0, 5, 50, 300, 1_000]);
-    let for_ms = TAKEOVER_MS * takeovers.len().max(1) as u64 + 2 * linger_ms + rng.below(TAKEOVER_MS);
+    let slow_takeovers = takeovers.iter().filter(|takeover| **takeover != Takeover::Resign).count();
+    let for_ms = TAKEOVER_MS * slow_takeovers.max(1) as u64 + 2 * linger_ms + rng.below(TAKEOVER_MS);
     let fault = Fault::Hold { broker: 0, log, message, takeovers, linger_ms, for_ms };
     Timed { at_ms, role: Some(role), fault }
 }
@@ -76,6 +79,8 @@ fn draw_message(rng: &Stream, tape: &Tape, subject: &Subject) -> Message {
         request(Produce),
         Message::ToFollower,
         Message::ToLeader,
+        Message::Replication,
+        Message::Replication,
         Message::Raft,
         call("AlterPartition"),
         call("broker_epoch"),
