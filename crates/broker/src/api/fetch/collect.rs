@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    pin::pin,
     sync::Arc,
 };
 
@@ -14,6 +15,7 @@ use norn_core::replica::fetch_responds_at_once;
 use norn_env::{
     clock::{self, Duration},
     disk::File,
+    select,
 };
 use norn_partition::{partition::Partition, remote::is_remote};
 use norn_protocol::{
@@ -27,7 +29,7 @@ use super::{
     gaps::READ_BYTES_MIN,
     invariants,
     racks::send_back,
-    read::{Space, copied_bytes, read, record_bytes},
+    read::{Space, copied_bytes, read, record_bytes, until_refused},
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     tiered::Loads,
 };
@@ -234,7 +236,8 @@ impl Collector {
         (read, available, is_redirect)
     }
 
-    /// Reads one partition like [`read_partition`], with a timeout. A hung disk must not block the records on other disks.
+    /// Reads one partition like [`read_partition`], with a timeout. A hung disk must not block the records on other disks,
+    /// nor keep the client here after this replica has resigned.
     async fn read(
         &mut self,
         replicas: &Replicas,
@@ -245,10 +248,20 @@ impl Collector {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
+            let mut read = pin!(read_partition(replicas, partition, key, *request, space, &mut self.loads));
             let began = clock::now();
+            // Most reads end sooner, and need not watch their partition.
+            if let Ok(read) = clock::wait_until(began + READ_TIMEOUT_MIN, &mut read).await {
+                return read;
+            }
+
             let until = (limits.deadline + READS_TIMEOUT).max(began + READ_TIMEOUT_MIN);
-            if let Ok(read) = clock::timeout_at(until, read).await {
+            let ended = select! {
+                ended = clock::timeout_at(until, &mut read) => ended,
+                // Boxed, so that the futures of all other reads stay small.
+                refusal = Box::pin(until_refused(replicas, subscription)) => Ok((refusal, 0)),
+            };
+            if let Ok(read) = ended {
                 return read;
             }
             self.hanging.extend(dir);

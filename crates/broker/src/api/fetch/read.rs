@@ -1,11 +1,13 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file range
 //! to send. The read does not go through the partition's task.
 
+use std::sync::Arc;
+
 use norn_core::replica::{Bounds, FetchAt, check_epoch};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
 use norn_partition::{
-    partition::{Partition, View},
+    partition::{Partition, ReadySet, View},
     remote::{RemoteLog, is_remote},
 };
 use norn_protocol::{
@@ -17,7 +19,7 @@ use norn_protocol::{
 use super::{
     gaps::{Batches, GapReader, in_file},
     isolation,
-    subscription::{PartitionKey, PartitionRequest},
+    subscription::{PartitionKey, PartitionRequest, Subscription},
     tiered::{Loads, TierReader, Tiered},
 };
 use crate::api::{Replicas, common::partitions::new_leader::new_leader};
@@ -52,6 +54,45 @@ pub(super) fn without_records(index: i32, view: &View) -> FetchedPartition<File>
     }
 }
 
+fn serves_as_follower(view: &View, request: PartitionRequest) -> bool {
+    let following = view.reads.following;
+    request.reads_followers
+        && following.is_some_and(|following| check_epoch(following.epoch, request.leader_epoch).is_ok())
+}
+
+/// The response if this replica does not serve the request.
+fn refusal(
+    replicas: &Replicas,
+    view: &View,
+    key: &PartitionKey,
+    request: PartitionRequest,
+) -> Option<FetchedPartition<File>> {
+    if serves_as_follower(view, request) {
+        return None;
+    }
+    let error = view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err())?;
+    let index = PartitionIndex(key.index);
+    let current_leader = new_leader(replicas, error, key.name.as_deref(), key.id, index);
+    Some(FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) })
+}
+
+/// Waits until this replica no longer serves the request, and returns the response that sends the client elsewhere.
+pub(super) async fn until_refused(
+    replicas: &Replicas,
+    subscription: &Subscription,
+) -> FetchedPartition<File> {
+    let Ok(partition) = &subscription.partition else { return std::future::pending().await };
+    let changes = Arc::new(ReadySet::default());
+    partition.watch(&changes, 0);
+    loop {
+        if let Some(refusal) = refusal(replicas, &partition.view(), &subscription.key, subscription.request) {
+            return refusal;
+        }
+        changes.changed().await;
+        changes.take();
+    }
+}
+
 /// Reads as much as the response has space for. Also returns how many bytes the partition has for the client in total.
 pub(super) async fn read(
     replicas: &Replicas,
@@ -63,23 +104,13 @@ pub(super) async fn read(
     loads: &mut Loads,
 ) -> (FetchedPartition<File>, u64) {
     let index = PartitionIndex(key.index);
-    let is_follower = request.reads_followers
-        && view
-            .reads
-            .following
-            .is_some_and(|following| check_epoch(following.epoch, request.leader_epoch).is_ok());
-    // Only the leader may return OFFSET_OUT_OF_RANGE, because a client may reset its position on that error.
-    let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
-    let refusal = if is_follower {
-        None
-    } else {
-        view.unavailable.or_else(|| check_epoch(view.epoch, request.leader_epoch).err())
-    };
-    if let Some(error) = refusal {
-        let current_leader = new_leader(replicas, error, key.name.as_deref(), key.id, index);
-        return (FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) }, 0);
+    if let Some(refusal) = refusal(replicas, view, key, request) {
+        return (refusal, 0);
     }
 
+    // Only the leader may return OFFSET_OUT_OF_RANGE, because a client may reset its position on that error.
+    let is_follower = serves_as_follower(view, request);
+    let out_of_range = if is_follower { ErrorCode::OffsetNotAvailable } else { ErrorCode::OffsetOutOfRange };
     let aborted = request.reads_committed.then(Vec::new);
     let empty = FetchedPartition { aborted, ..without_records(key.index, view) };
     let failed = |error| (FetchedPartition { error: Some(error), ..without_records(key.index, view) }, 0);
