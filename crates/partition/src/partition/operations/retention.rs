@@ -1,6 +1,6 @@
 //! Deletes records at the start of the log: when they expire, or on a DeleteRecords request.
 
-use norn_core::Millis;
+use norn_core::{Millis, replica::Service};
 use norn_env::clock::{self, Duration};
 use norn_log::PartitionLog;
 use norn_node::observation::DerivedObservation;
@@ -19,7 +19,10 @@ pub(in crate::partition) async fn delete_records(
     before: Offset,
     reply: DeletionReply,
 ) {
-    if state.replica.epoch_start().is_some_and(|start| state.replica.bounds().is_stale_for(before, start)) {
+    let is_stale =
+        state.replica.epoch_start().is_some_and(|start| state.replica.bounds().is_stale_for(before, start));
+    // An isolated leader may have been replaced, and would wait for its followers until the request's timeout.
+    if is_stale || state.leader_status.service() != Service::Full {
         // The sender may have timed out.
         let _ = reply.send(Err(ErrorCode::NotLeaderOrFollower));
         return;
