@@ -285,22 +285,14 @@ impl FaultInjector {
     /// Returns whether all records must stay readable now. Rebuilding or moving a replica needs the records of the other
     /// replicas, and rebuilding a file needs the records of its log.
     fn needs_all_records(&self) -> bool {
-        self.log(|log| {
-            log.is_recovering_from(&[
-                DiskReplace,
-                DiskRestore,
-                FileCorruption,
-                LogCorruption,
-                BadStart,
-                LostMajority,
-                PartialCopy,
-            ]) || log.newest.image().reassignments().next().is_some()
-                || log.periods.iter().any(|period| {
-                    period.fault.kind() == Reassign
-                        && world().elapsed() < *period.span.end() + MOVE_KNOWN_WITHIN
-                })
-                || log.any(&[Balance, Remove])
-        })
+        let rebuilds =
+            [DiskReplace, DiskRestore, FileCorruption, LogCorruption, BadStart, LostMajority, PartialCopy];
+        let log = self.fault_log.lock();
+        let now = world().elapsed();
+        log.unrecovered(&rebuilds).next().is_some()
+            || log.newest.image().reassignments().next().is_some()
+            || log.was_active(&[Reassign], now.saturating_sub(MOVE_KNOWN_WITHIN), now)
+            || log.any(&[Balance, Remove])
     }
 
     fn note_corrupted(

@@ -4,18 +4,14 @@ use std::time::Duration;
 
 use norn_env::sim::DiskCtl;
 
-use super::FaultKind::{self, *};
-use super::injector::FaultLog;
+use super::FaultKind::{LogCorruption, SegmentLoss};
 use crate::report::Finding;
 use crate::run::waits;
-use crate::world::{BrokerHost, Exit};
+use crate::world::{BrokerHost, Exit, FaultLog};
 
 /// The time limit for a clean shutdown, whatever the clients do.
 pub const STOP_MAX: Duration = Duration::from_secs(60);
 const MARKER: &str = ".norn-clean-shutdown";
-
-/// Disk faults that may affect any data directory.
-const ANYWHERE: [FaultKind; 4] = [DiskStall, WriteStall, LogStall, DiskSlow];
 
 /// Reports a process that has not ended within [`STOP_MAX`].
 pub async fn overdue(host: &BrokerHost) -> Finding {
@@ -28,17 +24,15 @@ pub async fn overdue(host: &BrokerHost) -> Finding {
 pub fn missing(host: &BrokerHost, fault_log: &FaultLog) -> Option<Finding> {
     let last = host.exits().pop()?;
     let closed = last.error.is_none() || last.code == Exit::UNCLEAN;
+    // These faults may affect any data directory.
+    let was_slow = fault_log.applied().any(|fault| fault.kind().delays_disk());
     // A log that ran out of space for its next records is offline, although no disk operation failed.
-    if !host.served() || !closed || host.met_full_disk() || fault_log.any(&ANYWHERE) {
+    if !host.served() || !closed || host.met_full_disk() || was_slow {
         return None;
     }
 
     // A log that lost records opens only after a controller knows of the loss. Until then, a marker would hide the loss.
-    let mut own = fault_log.periods.iter().filter(|period| period.fault.broker() == Some(host.index));
-    let is_pending = |end| fault_log.aftermath.recovered_from(end) == Duration::MAX;
-    if own.any(|period| {
-        [SegmentLoss, LogCorruption].contains(&period.fault.kind()) && is_pending(*period.span.end())
-    }) {
+    if fault_log.unrecovered(&[SegmentLoss, LogCorruption]).any(|fault| fault.broker() == Some(host.index)) {
         return None;
     }
 

@@ -7,6 +7,9 @@ use super::operator;
 
 impl FaultKind {
     pub const ALL: &[Self] = Self::VARIANTS;
+    /// The kinds that destroy flushed records on a disk.
+    pub const CORRUPTIONS: &[Self] =
+        &[BitFlip, DiskReplace, DiskRestore, FileCorruption, LogCorruption, PartialCopy, SegmentLoss];
 
     pub fn name(self) -> &'static str {
         self.into()
@@ -44,5 +47,14 @@ impl FaultKind {
     /// Whether the kind makes disk operations hang.
     pub fn is_disk_stall(self) -> bool {
         [DiskStall, LogStall, WriteStall].contains(&self)
+    }
+
+    pub fn delays_disk(self) -> bool {
+        self.is_disk_stall() || self == DiskSlow
+    }
+
+    /// Whether the kind delays disk operations, or makes them fail.
+    pub fn hinders_disk(self) -> bool {
+        self.delays_disk() || [DiskError, DiskFull].contains(&self)
     }
 }

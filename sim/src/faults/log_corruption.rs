@@ -131,8 +131,11 @@ impl FaultInjector {
             if let Some(dir) = corrupt(host, &files, &older, scope, harm, choice) {
                 tracing::info!(target: "norn_sim::fault", "corrupted the log in {dir}");
                 self.count(fault);
-                let corrupted = log_of(&dir).map(|(topic, partition)| (topic.to_owned(), partition));
-                self.log(|log| log.corrupt_logs.extend(corrupted));
+                if let Some((topic, partition)) = log_of(&dir) {
+                    self.log(|log| {
+                        log.note_corrupt_log(broker, norn_env::sim::world().elapsed(), topic, partition)
+                    });
+                }
             }
         }
         host.allow_start();
@@ -146,7 +149,7 @@ impl FaultInjector {
         };
         fault_log.corrupted.is_empty()
             && !self.brokers[broker].met_failing_disk()
-            && !fault_log.applied.iter().any(|fault| is_of_journal(fault) && fault.broker() == Some(broker))
+            && !fault_log.applied().any(|fault| is_of_journal(fault) && fault.broker() == Some(broker))
     }
 
     /// Whether another replica of the log in `dir` has every committed record, and stays electable whatever else fails.

@@ -6,9 +6,9 @@ use madsim::runtime::Handle;
 use norn_env::clock;
 use norn_env::sim::{ClockCtl, node, world};
 
-use super::FaultKind::*;
+use super::FaultKind;
 use super::active::Target;
-use super::injector::{FaultInjector, FaultPeriod};
+use super::injector::FaultInjector;
 use super::operator::{LEVEL_MAX, level_max};
 use super::{Fault, clean_shutdown};
 
@@ -45,7 +45,7 @@ impl FaultInjector {
         let Fault::Reconfigure { broker, ref settings, down_ms } = *fault else { return };
         // There is no way back to the old build once the level may have risen.
         let fault_log = self.fault_log();
-        let needed = if fault_log.any(&[Upgrade]) {
+        let needed = if fault_log.any(&[FaultKind::Upgrade]) {
             level_max(&self.brokers[broker])
         } else {
             fault_log.newest.image().feature_level().0
@@ -104,15 +104,9 @@ impl FaultInjector {
 
     /// Reports a shutdown that takes too long, unless a disk fault or a pause explains it.
     async fn stop_overdue(&self, broker: usize, requested_at: Duration) {
-        let tolerates = |period: &FaultPeriod| {
-            let kind = period.fault.kind();
-            let holds_up =
-                [DiskStall, WriteStall, LogStall, DiskSlow, DiskError, DiskFull, Pause].contains(&kind);
-            // Logs that a disk fault took offline stay so until the process restarts.
-            let here = period.fault.broker() == Some(broker);
-            holds_up && here && period.meets(requested_at, world().elapsed())
-        };
-        if !self.fault_log().periods.iter().any(tolerates) {
+        let holds_up = |fault: &Fault| fault.kind().hinders_disk() || fault.kind() == FaultKind::Pause;
+        let is_cause = |fault: &Fault| holds_up(fault) && fault.broker() == Some(broker);
+        if !self.log(|log| log.active(requested_at, world().elapsed()).any(is_cause)) {
             let overdue = clean_shutdown::overdue(&self.brokers[broker]).await;
             self.log(|log| log.findings.push(overdue));
         }

@@ -21,8 +21,8 @@ use norn_protocol::types::{LeaderEpoch, NodeId, Offset};
 pub(super) use self::causes::QuorumMoment;
 use self::causes::{Change, Transition};
 use super::{Checked, Process, ensure};
-use crate::faults::injector::FaultLog;
 use crate::faults::{Direction, Fault, FaultKind};
+use crate::world::FaultLog;
 
 /// How long a broker may take to notice that its connections are silent, however short its session is.
 const SILENCE_NOTICED_WITHIN: Duration = Duration::from_secs(5);
@@ -253,9 +253,8 @@ impl LeaderAckCheck {
         let isolated_for = moment.now - since.max(serving_since);
         let allowed = (moment.session)().max(SILENCE_NOTICED_WITHIN) + REACTS_WITHIN;
         // A process that was suspended finds requests and expired timers at the same moment.
-        let mut periods = moment.fault_log.periods.iter().filter(|period| period.meets(since, moment.now));
         let was_suspended =
-            periods.any(|period| matches!(period.fault.kind(), FaultKind::Pause | FaultKind::AtProbe));
+            moment.fault_log.was_active(&[FaultKind::Pause, FaultKind::AtProbe], since, moment.now);
         ensure(isolated_for <= allowed || was_suspended, "isolated-leader", || {
             format!(
                 "node {} acknowledged offset {} in the stale leader epoch {}, after being isolated from \
@@ -284,8 +283,8 @@ fn isolated_since(node: NodeId, moment: &Moment<'_>) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::faults::injector::FaultPeriod;
     use crate::invariants::tests::{assignment, leader, process};
+    use crate::world::FaultPeriod;
 
     fn partition(leader: i32, epoch: i32, isr: &[i32]) -> Option<Arc<Partition>> {
         Some(Arc::new(Partition { leader: Some(NodeId(leader)), ..assignment(epoch, &[2, 1], isr) }))
@@ -299,7 +298,8 @@ mod tests {
     /// Node 1 acknowledges offset 4. Node 2 takes over with this ISR and log end, and then node 1 acknowledges offset 5 at `late_s`.
     fn failed(fault: Option<Fault>, isr: &[i32], end: i64, late_s: Option<u64>) -> Option<String> {
         let period = |fault| FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX };
-        let fault_log = FaultLog { periods: fault.into_iter().map(period).collect(), ..FaultLog::default() };
+        let mut fault_log = FaultLog::default();
+        fault_log.periods.extend(fault.into_iter().map(period));
         let mut check = LeaderAckCheck::default();
         check.assign(partition(1, 0, &[1, 2]), &Image::default(), QuorumMoment::default());
         check.note_drain();

@@ -43,24 +43,19 @@ use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
 use self::removals::RemovalCheck;
-use self::restarts::{DISK_FAULTS, RestartCheck};
+use self::restarts::{RestartCheck, may_lose_checkpoint};
 use self::shares::ShareCheck;
 use self::stored::StoredCheck;
 use self::tier::TierCheck;
 use crate::faults::FaultKind::{self, *};
-use crate::faults::injector::FaultLog;
 use crate::faults::operator::Rebootstrapped;
 use crate::faults::{Fault, Unclean};
 use crate::report::{Finding, Terms};
 use crate::tape::STORE_URL;
-use crate::world::{BrokerHost, Exit};
+use crate::world::{BrokerHost, Exit, FaultLog, FaultPeriod};
 
 /// How long after its isolation a broker may still lead.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
-
-/// The faults that destroy flushed records on a disk.
-const CORRUPTIONS: [FaultKind; 7] =
-    [BitFlip, DiskReplace, DiskRestore, FileCorruption, LogCorruption, PartialCopy, SegmentLoss];
 
 /// A broken invariant is an error.
 ///
@@ -168,10 +163,7 @@ impl Invariants {
 impl Cluster {
     /// Runs the checks that need not know the process.
     fn check_any_world(&mut self, host: u64, value: &dyn Any, fault_log: &Mutex<FaultLog>) -> Checked {
-        let is_corrupt = |topic: &str, index| {
-            let fault_log = fault_log.lock();
-            fault_log.has_flipped(topic, index) || fault_log.corrupt_logs.contains(&(topic.to_owned(), index))
-        };
+        let is_corrupt = |topic: &str, index| fault_log.lock().is_corrupt(topic, Some(index));
         if let Some(Rebootstrapped(node)) = value.downcast_ref() {
             self.quorum = QuorumCheck::new([*node].into());
             self.removals = RemovalCheck::default();
@@ -211,16 +203,19 @@ impl Cluster {
             Some(observation) if self.broker_count == 1 => {
                 let checked = self.check_broker(process, observation, |_| false);
                 // A single broker continues with whatever a fault has left of its logs.
-                if checked.is_err() && fault_log.lock().any(&CORRUPTIONS) { Ok(()) } else { checked }
+                if checked.is_err() && fault_log.lock().any(FaultKind::CORRUPTIONS) {
+                    Ok(())
+                } else {
+                    checked
+                }
             }
             Some(observation) => {
                 self.note_causes(host, observation, fault_log);
                 let is_intact = |incarnation| {
                     let is_clean =
                         |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();
-                    let periods = &fault_log.lock().periods;
-                    host.exits().iter().any(is_clean)
-                        && !periods.iter().any(|period| DISK_FAULTS.contains(&period.fault.kind()))
+                    let is_harmful = |period: &FaultPeriod| may_lose_checkpoint(period.fault.kind());
+                    host.exits().iter().any(is_clean) && !fault_log.lock().periods.iter().any(is_harmful)
                 };
                 let acks = self.check_leader_acks(host, process, observation, fault_log);
                 let coordinators = self.check_coordinators(process, observation, fault_log);
@@ -263,7 +258,7 @@ impl Cluster {
         let mut fault_log = fault_log.lock();
         let find_corruption = || {
             let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
-            fault_log.any(&CORRUPTIONS) || fault_log.applied.iter().any(is_wipe)
+            fault_log.any(FaultKind::CORRUPTIONS) || fault_log.applied().any(is_wipe)
         };
         if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, find_corruption)
         {
@@ -297,7 +292,7 @@ impl Cluster {
             }
             // The checkpoint file is the only record of a log start offset.
             ReplicaObservation::Opened
-                if fault_log.corrupt_logs.contains(&(log.topic.to_string(), log.partition)) =>
+                if fault_log.corrupt_logs(&log.topic, Some(log.partition)).next().is_some() =>
             {
                 partition.forget_deletions()
             }
@@ -477,6 +472,5 @@ fn former_leader_stops_at(fault_log: &FaultLog, now: Duration) -> Duration {
 
 /// Whether a node may have missed what others did in this time, although it has heard from them.
 fn is_delayed(fault_log: &FaultLog, since: Duration, until: Duration) -> bool {
-    let mut periods = fault_log.periods.iter().filter(|period| period.meets(since, until));
-    periods.any(|period| [Pause, PeerSlow, PeerLoss, PeerThrottle].contains(&period.fault.kind()))
+    fault_log.was_active(&[Pause, PeerSlow, PeerLoss, PeerThrottle], since, until)
 }

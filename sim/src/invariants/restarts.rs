@@ -11,26 +11,13 @@ use norn_core::replica::ReplicaState;
 use norn_protocol::types::{NodeId, Offset, PartitionId};
 
 use super::{Checked, Process, ensure};
-use crate::faults::FaultKind::{self, *};
+use crate::faults::FaultKind;
 
-/// The faults after which a shutdown may leave no marker, or a start may not find what the shutdown has written.
-pub(super) const DISK_FAULTS: [FaultKind; 15] = [
-    BadStart,
-    BitFlip,
-    DiskError,
-    DiskFull,
-    DiskReplace,
-    DiskRestore,
-    DiskSlow,
-    DiskStall,
-    FailPoint,
-    FileCorruption,
-    LogCorruption,
-    LogStall,
-    PartialCopy,
-    SegmentLoss,
-    WriteStall,
-];
+/// Whether after this kind of fault a shutdown may leave no marker, or a start may not find what the shutdown has written.
+pub(super) fn may_lose_checkpoint(kind: FaultKind) -> bool {
+    let others = [FaultKind::BadStart, FaultKind::FailPoint];
+    kind.hinders_disk() || FaultKind::CORRUPTIONS.contains(&kind) || others.contains(&kind)
+}
 
 #[derive(Default)]
 pub(super) struct RestartCheck {

@@ -6,9 +6,8 @@ use std::time::Duration;
 use norn_env::clock;
 use norn_env::sync::Mutex;
 
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 /// Most nodes serve by this time.
 const CHECKED_AFTER: Duration = Duration::from_secs(3);

@@ -24,9 +24,8 @@ use std::sync::Arc;
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 /// Applies the rules to these hosts until `tasks` is dropped. Their findings go to `fault_log`.
 pub fn watch(

@@ -20,9 +20,8 @@ use norn_clients::broker_name;
 use norn_env::sim::node;
 
 use super::logs::{self, Logged};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::{Exit, Outcome};
+use crate::world::{Exit, FaultLog, Outcome};
 
 const CHECK: &str = "no-error-log-unexplained";
 const UNEXPLAINED: &str = "an error was logged that no fault explains";

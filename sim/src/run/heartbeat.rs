@@ -8,8 +8,8 @@ use norn_env::{clock, sim, sync::Mutex};
 
 use super::watchdog::Pulse;
 use super::{errors, logs};
-use crate::faults::injector::FaultLog;
 use crate::tape::Reseed;
+use crate::world::FaultLog;
 
 /// The virtual time between two heartbeats.
 const BEAT: Duration = Duration::from_millis(500);

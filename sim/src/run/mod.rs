@@ -22,12 +22,11 @@ use norn_env::sync::Mutex;
 use norn_env::task;
 
 use self::watchdog::{Pulse, Stopped};
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
 use crate::timeline::{Recording, Timeline};
-use crate::world::{self, ConfigRejected, Ending, Outcome};
+use crate::world::{self, ConfigRejected, Ending, FaultLog, FaultPeriod, Outcome};
 
 /// A limit on virtual time beyond all phases, which catches a phase without a limit.
 const VIRTUAL_MAX: Duration = Duration::from_secs(3600);

@@ -32,11 +32,11 @@ use self::disks::DiskUse;
 use self::messages::Message;
 use self::partitions::Step;
 use crate::cli::{STALL_LIMIT_S, Which, stall_limit};
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::{Finding, Report, Verdict};
 use crate::run::logs::{LOSSES, LogLine, PHASES};
 use crate::run::{RunOptions, run, waits};
 use crate::tape::mirror::at_source;
+use crate::world::{FaultLog, FaultPeriod};
 
 /// The chart library, which `sim/chart.sh` installs. The page contains it, and so opens without a network.
 const LIBRARY: &str = "target/chart/echarts.min.js";

@@ -15,8 +15,8 @@ use norn_protocol::types::{NodeId, PartitionIndex};
 
 use super::client_hosts::on_host;
 use super::{BrokerHost, DisruptionLog, Newest, Presence, Scope, addresses, brokers, host_numbers};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::world::FaultLog;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The time limit for each check.

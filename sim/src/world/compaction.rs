@@ -16,9 +16,9 @@ use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
 use super::stored::{self, StoredLog};
 use crate::faults::FaultKind;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
+use crate::world::FaultLog;
 
 /// The clients' observations of one partition.
 #[derive(Default)]
@@ -108,7 +108,7 @@ fn check_partition(
     }
 
     let plan = plan?;
-    let has_all = !fault_log.partition_may_have_lost(&plan.name, partition, plan.sync);
+    let has_all = !fault_log.may_have_lost(&plan.name, Some(partition), plan.sync);
     let cleaned_everywhere = replicas.iter().map(|(_, log)| log.active_base).min()?;
     replicas.iter().find_map(|(broker, log)| {
         let (checker, detail) = match forgotten_producer(log, observed, start) {
@@ -127,7 +127,7 @@ fn keeps_markers(tape: &Tape, topic: &str, partition: i32, fault_log: &FaultLog)
         .clients
         .transactions
         .as_ref()
-        .is_some_and(|plan| !fault_log.partition_may_have_lost(topic, partition, plan.sync));
+        .is_some_and(|plan| !fault_log.may_have_lost(topic, Some(partition), plan.sync));
     txn_plan::TOPICS.contains(&topic) && has_all && !may_expire
 }
 

@@ -1,5 +1,5 @@
-//! Decides which delays and errors the checks tolerate because of a fault. The rules query this model directly, and the clients'
-//! checkers receive it as part of the history.
+//! Decides which delays, errors and losses the checks tolerate because of a fault. The rules query this model directly, and the
+//! clients' checkers receive it as part of the history. [`FaultLog`] answers for lasting damage, and [`DisruptionLog`] for the rest.
 //!
 //! A *disruption* is a period in which a node, link or partition is slow or unavailable. It arises in four
 //! steps:
@@ -71,6 +71,7 @@ mod causes;
 mod changes;
 mod delay_histories;
 mod export;
+mod fault_log;
 mod flips;
 mod sampler;
 mod window;
@@ -87,11 +88,11 @@ use norn_env::sync::Mutex;
 use norn_protocol::types::{PartitionId, TopicId};
 
 use self::delay_histories::DelayHistories;
+pub use self::fault_log::{FaultLog, FaultPeriod};
 use self::sampler::Sampler;
 use self::window::Window;
 use super::BrokerHost;
 use crate::faults::effect::{Effect, Part, Severity};
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -8,8 +8,8 @@ use norn_env::sync::Mutex;
 use norn_env::{clock, select};
 
 use super::Outcome;
-use crate::faults::injector::FaultLog;
 use crate::invariants::Invariants;
+use crate::world::FaultLog;
 
 /// The reasons to end a run before its last phase. Neither changes what happens until then.
 #[derive(Clone, Copy, Debug, Default)]

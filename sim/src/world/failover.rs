@@ -34,10 +34,10 @@ use super::{
     BrokerHost, Scope, addresses, changes, host_numbers, members, metadata_logs, on_host, stability,
 };
 use crate::faults::Fault;
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::report::Finding;
 use crate::run::{logs, waits};
 use crate::tape::Tape;
+use crate::world::{FaultLog, FaultPeriod};
 
 /// The smallest number of voters that tolerates the loss of one.
 const VOTERS_MIN: usize = 3;
@@ -380,7 +380,7 @@ async fn changes_metadata(seed: u64, nodes: &[BrokerHost], lost: &BrokerHost) ->
 /// The voter whose metadata log is gone with its disk. The quorum may need all others.
 fn without_vote(brokers: &[BrokerHost], fault_log: &FaultLog) -> Option<usize> {
     let voters = fault_log.newest.voters();
-    fault_log.applied.iter().find_map(|fault| match fault {
+    fault_log.applied().find_map(|fault| match fault {
         Fault::DiskReplace { broker, dir: 0, .. } => {
             brokers.iter().position(|host| host.index == *broker && voters.contains(&host.node()))
         }

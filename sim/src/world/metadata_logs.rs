@@ -17,8 +17,8 @@ use norn_protocol::types::NodeId;
 use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, POLL_INTERVAL};
 use super::stored::pairs;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::world::FaultLog;
 
 /// The metadata log of one broker.
 #[derive(Default)]

@@ -53,7 +53,7 @@ pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use client_hosts::on_host;
 pub use clients::Clients;
 pub use disks::{FRAME_AT, stored_batches, topic_id};
-pub use disruptions::{DisruptionLog, Scope};
+pub use disruptions::{DisruptionLog, FaultLog, FaultPeriod, Scope};
 pub use ending::Ending;
 pub use newest::Newest;
 use norn_clients::check::{self, CheckContext, Event, History, Stats};
@@ -66,7 +66,7 @@ use security::Secured;
 pub use stored::segment_name;
 use tokio::sync::watch;
 
-use crate::faults::injector::{FaultInjector, FaultLog, FaultPeriod};
+use crate::faults::injector::FaultInjector;
 use crate::faults::{Unclean, clean_shutdown, operator};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
@@ -312,7 +312,7 @@ async fn conclude(
     if tape.liveness.is_some() {
         // The permanent fault explains errors. It does not count as a fault of the healthy nodes, whose shutdown is checked as
         // usual.
-        fault_log = FaultLog { applied: fault_log.applied, ..injector.fault_log() };
+        fault_log = injector.fault_log().with_applied_of(fault_log);
     }
     if !ending.at_first_finding || findings.is_empty() {
         findings.extend(stop_brokers(brokers, &fault_log).await);

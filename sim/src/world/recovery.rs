@@ -27,7 +27,7 @@ use norn_protocol::types::PartitionIndex;
 use super::BrokerHost;
 use super::idle::Busy;
 use crate::faults::FaultKind;
-use crate::faults::injector::FaultLog;
+use crate::world::FaultLog;
 
 /// The interval between health checks of a cluster that should be fully healthy.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
@@ -246,8 +246,9 @@ pub(super) fn has_flaw(hosts: &[BrokerHost], log: &FaultLog) -> bool {
 /// Returns a health problem that no permanent corruption explains.
 fn checked_flaw(brokers: &[BrokerHost], log: &FaultLog, now: Duration) -> Option<Flaw> {
     let image = log.newest.image();
+    let keys_since = now.saturating_sub(KEYS_LOADED_WITHIN);
     match flaw(brokers, &image, |topic, index| log.has_flipped(&topic.name, index.0))? {
-        Flaw::Ill(..) if has_bad_keys(log, now) => None,
+        Flaw::Ill(..) if log.was_active(&[FaultKind::TlsFileCorruption], keys_since, now) => None,
         Flaw::Ill(..) if may_lack_records(log) => {
             brokers.iter().filter(|host| host.is_member()).find_map(failure_of_machine)
         }
@@ -307,12 +308,6 @@ fn may_lack_records(log: &FaultLog) -> bool {
     let has_async_loss =
         !log.losses.is_empty() && (log.is_async_by_default || !log.async_txn_topics.is_empty());
     has_async_loss || !log.corrupted.is_empty() || !log.declared_losses.is_empty()
-}
-
-fn has_bad_keys(log: &FaultLog, now: Duration) -> bool {
-    let mut recent =
-        log.periods.iter().filter(|period| period.meets(now.saturating_sub(KEYS_LOADED_WITHIN), now));
-    recent.any(|period| period.fault.kind() == FaultKind::TlsFileCorruption)
 }
 
 #[cfg(test)]

@@ -14,8 +14,8 @@ use norn_protocol::types::Offset;
 
 use super::BrokerHost;
 use super::stored::{self, BatchContent, BatchKey, StoredLog};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::world::FaultLog;
 
 /// How long replicas may take to agree once nobody writes any more.
 pub(super) const AGREED_WITHIN: Duration = Duration::from_secs(60);

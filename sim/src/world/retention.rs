@@ -11,8 +11,8 @@ use norn_log::LogId;
 use norn_protocol::types::PartitionIndex;
 
 use super::{BrokerHost, disks, segment_name};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
+use crate::world::FaultLog;
 
 /// A replica's log of a topic with retention.
 struct RetainedLog<'a> {

@@ -15,10 +15,10 @@ use norn_env::sim::{DiskCtl, Stream};
 
 use super::failover::{LASTS_MAX, in_time};
 use super::{BrokerHost, Scope, addresses, client_hosts, host_numbers, metadata_logs};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::run::logs;
 use crate::tape::{Experiment, Tape};
+use crate::world::FaultLog;
 
 /// The probability of this check, if the tape lists no experiments.
 const SHARE: f64 = 0.25;

@@ -40,10 +40,10 @@ pub use self::reclaims::start_reclaims;
 pub use self::tiers::TierMode;
 use super::Fault;
 use super::FaultKind::{self, *};
-use super::injector::{FaultInjector, FaultLog, FaultPeriod};
+use super::injector::FaultInjector;
 use crate::report::Finding;
 use crate::tape::{Tape, Timed};
-use crate::world::{BrokerHost, Newest, Scope, addresses};
+use crate::world::{BrokerHost, FaultLog, FaultPeriod, Newest, Scope, addresses};
 
 /// The kinds of operator actions. Actions in the same row run one after another.
 pub const KINDS: [&[FaultKind]; 7] = [

@@ -11,7 +11,8 @@ use norn_env::sim::world;
 use serde::{Deserialize, Serialize};
 
 use super::Operator;
-use crate::faults::{Fault, FaultKind};
+use crate::faults::Fault;
+use crate::faults::FaultKind::{DiskReplace, MetadataCorruption};
 use crate::report::Finding;
 use crate::world::BrokerHost;
 
@@ -47,9 +48,7 @@ impl Operator {
             OperatorError::Demote => {
                 voters.len() == 3
                     && voters.contains(&node)
-                    && !self.log(|log| {
-                        log.is_recovering_from(&[FaultKind::MetadataCorruption, FaultKind::DiskReplace])
-                    })
+                    && self.log(|log| log.unrecovered(&[MetadataCorruption, DiskReplace]).next().is_none())
             }
             _ => image.topic_by_name("t0").is_some(),
         };

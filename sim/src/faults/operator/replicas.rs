@@ -60,7 +60,7 @@ impl Operator {
             .filter(|(index, _)| rng.chance(MOVED) && !self.log(|log| log.has_flipped(name, index.0)))
         {
             // The controller may not know yet that a replica is corrupted.
-            let is_corrupt = self.log(|log| log.corrupt_logs.contains(&(name.to_owned(), index.0)));
+            let is_corrupt = self.log(|log| log.is_corrupt(name, Some(index.0)));
             let replicas_min = if is_corrupt { 2 } else { 1 };
             let count = replicas.min(replicas_max).max(replicas_min);
             moves.push((index.0, Some(target(partition, &brokers, count, rng))));

@@ -10,26 +10,15 @@ use norn_protocol::types::NodeId;
 
 use super::{Ack, Moment, SILENCE_NOTICED_WITHIN};
 use crate::faults::FaultKind::{self, *};
-use crate::faults::injector::FaultPeriod;
 use crate::faults::{Fault, Unclean};
+use crate::world::FaultPeriod;
 
 /// How long a shutdown waits for followers that make no progress.
 const DRAINS_FOR: Duration = Duration::from_secs(10);
 /// The faults of processes whose effect ends once the cluster has recovered. Others may leave damage that shows much later.
 const OUTAGES: [FaultKind; 6] = [Kill, Restart, PowerLoss, Remount, GracefulStop, Reconfigure];
-/// The faults that delay the requests to a running node, in addition to those of its links to other nodes.
-const DELAYS: [FaultKind; 10] = [
-    Pause,
-    DiskSlow,
-    DiskStall,
-    WriteStall,
-    LogStall,
-    AcceptError,
-    AddressChange,
-    DeadAddress,
-    SlowResolver,
-    TlsExpiry,
-];
+/// The faults that delay the requests to a running node, in addition to those of its disks and of its links to other nodes.
+const DELAYS: [FaultKind; 6] = [Pause, AcceptError, AddressChange, DeadAddress, SlowResolver, TlsExpiry];
 
 /// The cause of a new leader epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,7 +123,8 @@ impl Faults<'_> {
         self.begun().any(|period| {
             let fault = &period.fault;
             let kind = fault.kind();
-            let is_transient = OUTAGES.contains(&kind) || DELAYS.contains(&kind) || kind.is_of_peers();
+            let is_delay = DELAYS.contains(&kind) || kind.delays_disk() || kind.is_of_peers();
+            let is_transient = is_delay || OUTAGES.contains(&kind);
             let is_on_leader = nodes_of(fault).contains(&leader) || is_on_all(fault);
             is_on_leader && may_lose_records(fault, leader) && (!is_transient || self.is_recent(period))
         })
@@ -194,14 +184,14 @@ mod tests {
     use norn_protocol::types::{LeaderEpoch, Offset};
 
     use super::*;
-    use crate::faults::injector::FaultLog;
+    use crate::world::FaultLog;
 
     const LEADER: NodeId = NodeId(1);
 
     /// Returns whether this change at 60 s may lose a record that node 1 acknowledged at 30 s. Node 3 is the controller.
     fn is_tolerated(change: Change, fault: Fault, elected_s: u64) -> bool {
-        let periods = vec![FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX }];
-        let fault_log = FaultLog { periods, ..FaultLog::default() };
+        let mut fault_log = FaultLog::default();
+        fault_log.periods.push(FaultPeriod { fault, span: Duration::ZERO..=Duration::MAX });
         let now = Duration::from_secs(60);
         let moment = Moment { now, fault_log: &fault_log, brokers: 3, session: &|| Duration::from_secs(9) };
         let ack = Ack { node: LEADER, epoch: LeaderEpoch(0), first: Offset(4), at: Duration::from_secs(30) };

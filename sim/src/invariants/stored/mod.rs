@@ -31,10 +31,9 @@ use self::logs::LogCheck;
 use self::metadata::MetadataCheck;
 use self::order::OrderCheck;
 use self::raft::RaftCheck;
-use super::CORRUPTIONS;
-use crate::faults::injector::FaultLog;
+use crate::faults::FaultKind;
 use crate::report::Finding;
-use crate::world::{BrokerHost, Scope};
+use crate::world::{BrokerHost, FaultLog, Scope};
 
 /// How long a change may stay unsynced on an undisrupted node.
 const SYNCED_WITHIN: Duration = Duration::from_secs(3);
@@ -92,7 +91,7 @@ impl StoredCheck {
         } else if let Some(read) = value.downcast_ref::<Located>() {
             let is_corrupt = || {
                 let fault_log = fault_log.lock();
-                fault_log.any(&CORRUPTIONS) || !fault_log.corrupted.is_empty()
+                fault_log.any(FaultKind::CORRUPTIONS) || !fault_log.corrupted.is_empty()
             };
             breaches.extend(logs::check_read(read, || is_corrupt() || host.met_failing_disk()));
         } else if value.is::<DiskStep>()
@@ -101,11 +100,7 @@ impl StoredCheck {
             || value.is::<Observation>()
         {
             let check = self.hosts.entry(host.key).or_default();
-            let is_corrupt = |topic: &str, index| {
-                let fault_log = fault_log.lock();
-                fault_log.has_flipped(topic, index)
-                    || fault_log.corrupt_logs.contains(&(topic.to_owned(), index))
-            };
+            let is_corrupt = |topic: &str, index| fault_log.lock().is_corrupt(topic, Some(index));
             breaches = check.observe(host.key, value, is_corrupt).unwrap_or_default();
             if let Some(step) = value.downcast_ref() {
                 breaches.extend(check.raft.step(host, step));

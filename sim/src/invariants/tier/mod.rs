@@ -35,12 +35,10 @@ use self::requests::RequestCheck;
 use self::written::Written;
 use super::{Checked, ensure, in_partition};
 use crate::faults::FaultKind;
-use crate::faults::Unclean;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::BrokerHost;
 use crate::world::tier::times::slowest_clock_ms;
 use crate::world::tier::{manifest, newest_manifest, prefix, store};
+use crate::world::{BrokerHost, FaultLog};
 
 const COMPLETE: &str = "tier-complete";
 const RESTORE: &str = "tier-restore";
@@ -100,7 +98,7 @@ impl TierCheck {
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
                 let partition = self.tier_mut(log);
-                let may_forget = || may_forget_producers(log, &faults());
+                let may_forget = || faults().is_corrupt(&log.topic, Some(log.partition));
                 let checked = partition.observe_batches(observation, may_forget);
                 checked.map_err(|finding| in_partition(log, finding))
             }
@@ -213,7 +211,7 @@ impl PartitionTier {
                     .declared_losses
                     .iter()
                     .any(|loss| *loss.topic == *topic.name && loss.partition == prefix.partition);
-            let is_corrupt = faults.corrupt_logs.contains(&(topic.name.to_string(), prefix.partition));
+            let is_corrupt = faults.corrupt_logs(&topic.name, Some(prefix.partition)).next().is_some();
             is_alone
                 && (is_corrupt
                     || faults.corrupted_at(&topic.name, prefix.partition, offset.0).next().is_some())
@@ -222,9 +220,7 @@ impl PartitionTier {
             written: &self.written,
             exact_from: self.exact_from,
             may_be_lost: &may_be_lost,
-            may_disagree: may_have_lost_records(faults, |name, index| {
-                *name == *topic.name && index == prefix.partition
-            }),
+            may_disagree: faults.may_have_dropped() || faults.is_corrupt(&topic.name, Some(prefix.partition)),
             tiers: &faults.tiers,
         };
         let mut covering = |checker: &str, name: &str, start: Offset| {
@@ -266,8 +262,8 @@ impl PartitionTier {
         })?;
 
         let had_full_disk = faults.periods.iter().any(|period| period.fault.kind() == FaultKind::DiskFull);
-        let is_own = |name: &str, index: i32| *name == *topic.name && index == manifest.prefix.partition;
-        if had_full_disk || may_have_lost_records(faults, is_own) {
+        let is_corrupt = faults.is_corrupt(&topic.name, Some(manifest.prefix.partition));
+        if had_full_disk || is_corrupt || faults.may_have_dropped() {
             return Ok(());
         }
         self.check_producers(manifest.end, &producers.table(Trust::All)).map_err(|finding| Finding {
@@ -387,19 +383,4 @@ impl PartitionTier {
         }
         Ok(())
     }
-}
-
-/// Returns whether faults may have destroyed committed records of a partition that `selects` accepts by topic and index.
-fn may_have_lost_records(faults: &FaultLog, selects: impl Fn(&str, i32) -> bool) -> bool {
-    faults.unclean > Unclean::Never
-        || !faults.losses.is_empty()
-        || faults.blackout.get().is_some()
-        || faults.corrupted.iter().any(|flip| selects(&flip.topic, flip.partition))
-        || faults.corrupt_logs.iter().any(|(topic, index)| selects(topic, *index))
-}
-
-/// Returns whether faults may have corrupted the files with the log's producer state.
-fn may_forget_producers(log: &LogId, faults: &FaultLog) -> bool {
-    faults.has_flipped(&log.topic, log.partition)
-        || faults.corrupt_logs.contains(&(log.topic.to_string(), log.partition))
 }

@@ -5,15 +5,14 @@ use norn_core::tier::{Manifest, ObjectKind, ObjectName, is_fork};
 use norn_env::sim::objects::RequestedChange;
 use norn_env::sim::{node, world};
 
+use super::COMPLETE;
 use super::delay::Delays;
 use super::owner::{Owners, Party};
-use super::{COMPLETE, may_have_lost_records};
 use crate::faults::FaultKind;
-use crate::faults::injector::FaultLog;
 use crate::invariants::{Checked, ensure};
 use crate::report::Finding;
-use crate::world::BrokerHost;
 use crate::world::tier::times::{self, Times};
+use crate::world::{BrokerHost, FaultLog};
 
 #[derive(Default)]
 pub(super) struct RequestCheck {
@@ -65,7 +64,8 @@ impl RequestCheck {
 
         // No clone of this cluster ever becomes the owner, so only lost records can make its log diverge from a manifest.
         let is_explained = !is_fork(manifest.prefix.topic_id)
-            || may_have_lost_records(faults, |topic, _| !topic.starts_with("__"));
+            || faults.may_have_dropped()
+            || faults.corrupt_partitions().any(|(topic, _)| !topic.starts_with("__"));
         ensure(is_explained, COMPLETE, || {
             format!("{name} forks the remote log, although no fault lost any records")
         })

@@ -32,10 +32,9 @@ use norn_env::{clock, wait_report};
 use self::metrics::Counters;
 use self::policy::{Implied, Policy, Waits};
 pub(super) use self::tallies::Tallies;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
-use crate::world::{BrokerHost, Clients, Scope};
+use crate::world::{BrokerHost, Clients, FaultLog, Scope};
 
 /// Longer than any deadline of a request. The longest is that of a new member's JoinGroup, five minutes.
 const ZERO_WITHIN: Duration = Duration::from_secs(320);

@@ -10,10 +10,9 @@ use super::history::{SLACK, Work};
 use crate::faults::Fault;
 use crate::faults::FaultKind::{Copies, ObjectCorruption, StoreFalseMiss, StoreFull};
 use crate::faults::fail_points::{LATE_COMMIT, LATE_SWAP, OF_MIRRORS};
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
 use crate::world::tier::times::Times;
-use crate::world::{BrokerHost, Scope};
+use crate::world::{BrokerHost, FaultLog, Scope};
 
 /// A job's step may take as long as this number of requests.
 const REQUESTS: u32 = 2;
@@ -136,9 +135,8 @@ impl Policy {
             from = from.saturating_sub(RETRIED_WITHIN);
         }
 
-        let mut periods = log.periods.iter().filter(|period| period.meets(from, to));
         let is_held_up =
-            periods.any(|period| self.needs.iter().any(|need| need.is_held_up_by(&period.fault)));
+            log.active(from, to).any(|fault| self.needs.iter().any(|need| need.is_held_up_by(fault)));
         if is_held_up || (self.needs.contains(&Need::ValidRecords) && may_meet_corruption(work, log)) {
             return OUTAGE;
         }

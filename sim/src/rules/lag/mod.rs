@@ -38,10 +38,9 @@ use norn_protocol::types::PartitionId;
 use self::history::{Stall, StallHistory};
 use self::jobs::Policy;
 use self::scan::Scanner;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, Scope};
+use crate::world::{BrokerHost, FaultLog, Scope};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 

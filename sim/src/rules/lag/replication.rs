@@ -8,9 +8,7 @@ use norn_protocol::types::PartitionId;
 use super::history::Lag;
 use super::scan::{ClusterScan, Replica};
 use super::tiers::Tiers;
-use crate::faults::Fault;
-use crate::faults::injector::{FaultLog, FaultPeriod};
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog, FaultPeriod};
 
 /// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.
 const CLOSE_RECORDS: i64 = 50;
@@ -93,16 +91,9 @@ fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
     let now = world().elapsed();
     let from = now.saturating_sub(timeout * SLOW_FOR_TIMEOUTS);
     let is_cause = |period: &FaultPeriod| {
-        let delays_disk = matches!(
-            period.fault,
-            Fault::DiskSlow { .. }
-                | Fault::DiskStall { .. }
-                | Fault::LogStall { .. }
-                | Fault::WriteStall { .. }
-        );
         // An operation's own latency adds to the fault, so a fault that is shorter than the timeout can be enough.
         let is_long = period.span.end().saturating_sub(*period.span.start()) >= timeout / 2;
-        delays_disk && is_long && period.fault.broker() == Some(host.index)
+        period.fault.kind().delays_disk() && is_long && period.fault.broker() == Some(host.index)
     };
     let periods = log.periods.iter().chain(log.failover_stall.get());
     periods.filter(|period| period.meets(from, now)).any(is_cause)
@@ -128,7 +119,7 @@ fn mirror_lag(scan: &ClusterScan<'_>, tiers: &Tiers, copy: &Replica<'_>) -> Opti
     let original = image.topic(origin.source_id)?;
     // A mirror waits at corrupt records, and while it suspects that its source has diverged.
     if source.has_flipped(&original.name, index.0)
-        || source.may_have_lost(&original.name, !source.is_async_by_default)
+        || source.may_have_lost(&original.name, None, !source.is_async_by_default)
     {
         return None;
     }

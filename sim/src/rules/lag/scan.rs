@@ -17,8 +17,7 @@ use super::history::{Lag, Work};
 use super::replication;
 use super::storage::Storage;
 use super::tiers::Tiers;
-use crate::faults::injector::FaultLog;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 /// The tables of pending work that are empty most of the time, even in a busy broker.
 const RARE_TABLES: [&str; 3] = ["logs that are being renamed", "removals and reports", "snapshot tasks"];

@@ -128,7 +128,7 @@ impl Deletions {
     ) -> bool {
         let index = leader.id.index;
         // The fork after a loss keeps its objects, and a clock that was set back postpones what was due.
-        if scan.log.partition_may_have_lost(&leader.topic.name, index.0, false)
+        if scan.log.may_have_lost(&leader.topic.name, Some(index.0), false)
             || scan.log.any(&[FaultKind::ClockJump])
         {
             return false;

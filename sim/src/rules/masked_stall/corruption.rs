@@ -10,7 +10,7 @@ use norn_core::metadata::Topic;
 use norn_protocol::types::{NodeId, PartitionIndex};
 
 use crate::faults::FaultKind;
-use crate::faults::injector::FaultLog;
+use crate::world::FaultLog;
 
 /// Work that reads stored records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

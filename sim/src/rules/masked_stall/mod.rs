@@ -51,10 +51,9 @@ use uuid::Uuid;
 use self::corruption::Reader;
 use self::isr::IsrRequests;
 use self::policy::{Needs, Terms};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, Scope, observe};
+use crate::world::{BrokerHost, FaultLog, Scope, observe};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 

@@ -44,10 +44,9 @@ use self::counts::Counts;
 use self::recent::Recent;
 use self::replica::{Position, Replica};
 use self::responses::{Leadership, Statement, TopicKey};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, host_numbers, observe, on_host};
+use crate::world::{BrokerHost, FaultLog, host_numbers, observe, on_host};
 
 /// The states that the nodes have published recently.
 #[derive(Default)]

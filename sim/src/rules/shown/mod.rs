@@ -29,10 +29,9 @@ use norn_protocol::types::{NodeId, PartitionId};
 
 use self::signs::HealthIssue;
 use crate::faults::Fault;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, Scope, observe};
+use crate::world::{BrokerHost, FaultLog, Scope, observe};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Rendering the metrics is expensive, so a run confirms each gauge only this many times.
@@ -149,10 +148,8 @@ impl Rule {
 
 /// Whether a fault may keep the node's periodic checks from running.
 fn is_held_up(host: &BrokerHost, log: &FaultLog, now: Duration) -> bool {
-    let mut recent = log.periods.iter().filter(|period| period.meets(now.saturating_sub(INTERVAL), now));
-    recent.any(|period| {
-        period.fault.broker() == Some(host.index) && !matches!(period.fault, Fault::DiskFull { .. })
-    })
+    let mut recent = log.active(now.saturating_sub(INTERVAL), now);
+    recent.any(|fault| fault.broker() == Some(host.index) && !matches!(fault, Fault::DiskFull { .. }))
 }
 
 /// Whether the disk has filled up under a process that keeps the default of free space.

@@ -29,10 +29,9 @@ use norn_env::task::Tasks;
 use self::repeats::Repeats;
 pub use self::rest::check_rest;
 use self::traffic::{Quiet, Traffic};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::world::tier::times::Times;
-use crate::world::{BrokerHost, DisruptionLog, Scope, observe};
+use crate::world::{BrokerHost, DisruptionLog, FaultLog, Scope, observe};
 
 const WINDOW: Duration = Duration::from_secs(3);
 

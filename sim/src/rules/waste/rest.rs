@@ -10,9 +10,8 @@ use norn_env::sim::activity::Activity;
 use norn_env::sim::{DiskCtl, NetCtl, world};
 
 use super::{Figure, WINDOW, lease_intervals};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 /// Even idle time costs CPU, so only some seeds wait for the cluster to become idle.
 const SEEDS_ONE_IN: u64 = 3;

@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use crate::faults::injector::{FaultLog, FaultPeriod};
 use crate::faults::{DiskVerb, Fault, FaultKind, FileKind};
 use crate::run::logs::Logged;
-use crate::world::Exit;
+use crate::world::{Exit, FaultLog, FaultPeriod};
 
 /// How long after a transient fault has ended its node may still report it.
 const REPORTED_WITHIN: Duration = Duration::from_secs(10);
@@ -109,6 +108,8 @@ impl Cause {
             .corrupted
             .iter()
             .filter(|flip| flip.at <= error.at && error.concerns(&flip.topic, flip.partition));
+        let topic = error.topic.as_deref().unwrap_or_default();
+        let mut logs = log.corrupt_logs(topic, error.partition).filter(|corrupt| corrupt.at <= error.at);
         let mut declared = log.declared_losses.iter().filter(|loss| *loss.span.start() <= error.at);
 
         match self {
@@ -132,15 +133,8 @@ impl Cause {
             Self::CorruptRecords => flips.next().is_some(),
             // No bit flips in the first byte of a segment.
             Self::LostSegment => flips.any(|flip| flip.position == 0 && is_here(flip.broker)),
-            Self::CorruptLog => {
-                begun.any(|period| matches!(period.fault, Fault::LogCorruption { .. }))
-                    && log.corrupt_logs.iter().any(|(topic, partition)| error.concerns(topic, *partition))
-            }
-            Self::CorruptReplica => {
-                begun.any(
-                    |period| matches!(period.fault, Fault::LogCorruption { broker, .. } if is_here(broker)),
-                ) && Self::CorruptLog.explains(error, log)
-            }
+            Self::CorruptLog => logs.next().is_some(),
+            Self::CorruptReplica => logs.any(|corrupt| is_here(corrupt.broker)),
             Self::CorruptLeader => {
                 Self::CorruptLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)
             }

@@ -2,8 +2,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::faults::bit_flip::Corrupted;
-use crate::faults::injector::FaultPeriod;
 use crate::faults::{Fault, FileKind};
+use crate::world::FaultPeriod;
 
 fn secs(seconds: u64) -> Duration {
     Duration::from_secs(seconds)
@@ -15,10 +15,17 @@ fn error(code: &str, at_s: u64) -> Logged {
     Logged { at: secs(at_s), node: 1, code: code.to_owned(), topic, partition: Some(1), ..Logged::default() }
 }
 
+fn two_nodes() -> FaultLog {
+    let mut fault_log = FaultLog::default();
+    fault_log.host_keys.extend([1, 2]);
+    fault_log
+}
+
 /// The nodes 1 and 2, with a fault from 10 to 15 s.
 fn with_fault(fault: Fault) -> FaultLog {
-    let periods = vec![FaultPeriod { fault, span: secs(10)..=secs(15) }];
-    FaultLog { periods, host_keys: vec![1, 2], ..FaultLog::default() }
+    let mut fault_log = two_nodes();
+    fault_log.periods.push(FaultPeriod { fault, span: secs(10)..=secs(15) });
+    fault_log
 }
 
 fn full_disk() -> FaultLog {
@@ -66,7 +73,8 @@ fn a_full_wal_is_explained_only_if_a_second_fault_takes_the_released_reserve() {
     assert!(!explained(12, false));
     assert!(!explained(18, true));
 
-    let single = FaultLog { filled_without_reserve: vec![(0, secs(10))], ..full_disk() };
+    let mut single = full_disk();
+    single.filled_without_reserve.push((0, secs(10)));
     assert!(!is_explained(&error(Exit::WAL_FULL, 14), &single));
 }
 
@@ -88,11 +96,9 @@ fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
             choice: 0,
             down_ms: 0,
         };
-        let fault_log = FaultLog {
-            truncations: [((0, 1, "t0".to_owned(), partition), secs(truncated_s))].into(),
-            losses: vec![(0, secs(lost_s)..=secs(lost_s))],
-            ..with_fault(fault)
-        };
+        let mut fault_log = with_fault(fault);
+        fault_log.truncations.insert((0, 1, "t0".to_owned(), partition), secs(truncated_s));
+        fault_log.losses.push((0, secs(lost_s)..=secs(lost_s)));
         is_explained(&error("segment-corrupt", 30), &fault_log)
     };
     assert!(explained(1, 5, 20));
@@ -102,7 +108,8 @@ fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
 #[test]
 fn corrupt_metadata_explains_errors_of_that_node_only() {
     let explained = |node, at_s| {
-        let fault_log = FaultLog { corrupt_metadata: vec![(node, secs(10))], ..FaultLog::default() };
+        let mut fault_log = two_nodes();
+        fault_log.corrupt_metadata.push((node, secs(10)));
         is_explained(&error("metadata-log-lost", at_s), &fault_log)
     };
     assert_eq!([explained(1, 11), explained(1, 9), explained(2, 11)], [true, false, false]);
@@ -111,8 +118,9 @@ fn corrupt_metadata_explains_errors_of_that_node_only() {
 #[test]
 fn a_power_loss_explains_a_hanging_transaction_only_in_an_async_topic() {
     let explained = |topic: &str, at_s| {
-        let losses = vec![(0, secs(10)..=secs(11))];
-        let fault_log = FaultLog { losses, async_txn_topics: vec![topic.to_owned()], ..FaultLog::default() };
+        let mut fault_log = two_nodes();
+        fault_log.losses.push((0, secs(10)..=secs(11)));
+        fault_log.async_txn_topics.push(topic.to_owned());
         is_explained(&error("hanging-transaction-aborted", at_s), &fault_log)
     };
     assert_eq!([explained("t0", 20), explained("t0", 9), explained("t1", 20)], [true, false, false]);
@@ -132,7 +140,8 @@ fn a_flipped_bit_explains_only_later_corruption_of_its_partition() {
         position: 70,
         crc: 0,
     };
-    let fault_log = FaultLog { corrupted: vec![flip], ..FaultLog::default() };
+    let mut fault_log = two_nodes();
+    fault_log.corrupted.push(flip);
     assert!(is_explained(&error("read-corrupt", 11), &fault_log));
 
     let elsewhere = Logged { partition: Some(11), ..error("read-corrupt", 11) };

@@ -14,9 +14,8 @@ use super::State;
 use super::delay_histories::Sample;
 use super::window::Window;
 use crate::faults::effect::{self, DELAYED_STEPS, Effect, Part, Severity};
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, Presence, stability};
+use crate::world::{BrokerHost, FaultLog, Presence, stability};
 
 /// The `buggify!` point that clients notice by more than a delay.
 const COORDINATOR_GIVES_UP: &str = "a coordinator gives up on an append early";

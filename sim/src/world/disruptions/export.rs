@@ -9,9 +9,8 @@ use norn_protocol::types::PartitionId;
 use super::window::Window;
 use super::{DisruptionLog, State};
 use crate::faults::effect::{self, Part, Severity};
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, stability};
+use crate::world::{BrokerHost, FaultLog, stability};
 
 impl DisruptionLog {
     /// Returns a check context that contains only the tolerated effects, for a history that `began` at this virtual time.

@@ -11,7 +11,7 @@ use norn_core::metadata::Image;
 use norn_env::sim::DiskCtl;
 use norn_protocol::types::{PartitionId, PartitionIndex};
 
-use crate::faults::injector::FaultLog;
+use crate::world::FaultLog;
 
 /// A repair whose first attempt fails is tried again after 5 s.
 const REPAIRED_WITHIN: Duration = Duration::from_secs(6);

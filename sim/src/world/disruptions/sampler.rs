@@ -22,12 +22,11 @@ use super::changes::{Change, Changes, host_index};
 use super::delay_histories::Sample;
 use super::flips::Flips;
 use crate::faults::effect::{DELAYED_STEPS, Effect, Part, REDIALS_WITHIN, Severity};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
 use crate::world::recovery::{self, Watcher};
 use crate::world::tier::waits::Waits;
-use crate::world::{BrokerHost, stability};
+use crate::world::{BrokerHost, FaultLog, stability};
 
 /// A moment counts as strictly checked (`checked`) if no error is tolerated, and the response time limit is below this value.
 const STRICT_LIMIT_MAX: Duration = Duration::from_secs(2);

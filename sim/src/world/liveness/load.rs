@@ -10,9 +10,8 @@ use norn_protocol::types::PartitionIndex;
 
 use super::Phase;
 use super::victims::Victims;
-use crate::faults::injector::FaultLog;
 use crate::tape::LastingFault;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TRIMMED: &str = "liveness-trimmed";
@@ -106,7 +105,7 @@ fn has_working_store(phase: &Phase<'_>) -> bool {
 
 /// Whether a fault may have left the partition with records that no replica can repair.
 fn is_corrupt(log: &FaultLog, topic: &str, index: PartitionIndex) -> bool {
-    log.has_flipped(topic, index.0) || log.corrupt_logs.contains(&(topic.to_owned(), index.0))
+    log.is_corrupt(topic, Some(index.0))
 }
 
 /// The clients of up to two partitions that have been through the faults of the tape. The idle one has a faulty leader.

@@ -30,11 +30,12 @@ use self::victims::Victims;
 use super::failover::LASTS_MAX;
 use super::{BrokerHost, Presence, addresses, brokers, host_numbers, members, on_host, recovery};
 use crate::faults::Direction;
-use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::injector::FaultInjector;
 use crate::report::Finding;
 use crate::run::logs::PHASES;
 use crate::run::waits;
 use crate::tape::{LastingFault, Liveness, Tape};
+use crate::world::FaultLog;
 
 /// The name of the check.
 pub const CHECK: &str = "lasting-fault";

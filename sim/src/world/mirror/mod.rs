@@ -65,10 +65,10 @@ pub use self::source::SourceHosts;
 use self::writer::Written;
 use super::{BrokerHost, ConfigRejected, addresses, host_numbers, on_host};
 use crate::faults::Fault;
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::Tape;
 use crate::tape::mirror::{Mirror, MirroredTopic};
+use crate::world::FaultLog;
 
 const EQUAL: &str = "mirror-equal";
 const PROGRESS: &str = "mirror-progress";
@@ -117,17 +117,17 @@ impl Cluster {
     fn is_corrupt(&self, topic: &str) -> bool {
         let log = self.fault_log.lock();
         log.corrupted.iter().any(|flip| flip.topic == topic)
-            || (log.corrupt_logs.iter().any(|(name, _)| name == topic) && log.may_have_lost(topic, true))
+            || (log.is_corrupt(topic, None) && log.may_have_lost(topic, None, true))
     }
 
     fn has_recreated(&self, topic: &str) -> bool {
-        self.fault_log.lock().applied.contains(&Fault::Recreate { topic: topic.to_owned() })
+        self.fault_log.lock().applied().any(|fault| *fault == Fault::Recreate { topic: topic.to_owned() })
     }
 
     /// Whether a topic with the default `flush.mode` may have lost committed records.
     fn may_have_lost(&self, topic: &str) -> bool {
         let is_sync = self.hosts[0].setting("flush.mode").is_none_or(|mode| mode == "sync");
-        self.is_corrupt(topic) || self.fault_log.lock().may_have_lost(topic, is_sync)
+        self.is_corrupt(topic) || self.fault_log.lock().may_have_lost(topic, None, is_sync)
     }
 }
 

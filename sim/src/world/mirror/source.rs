@@ -14,14 +14,14 @@ use norn_env::task::Tasks;
 
 use super::relay::Relays;
 use super::{Cluster, Shared};
-use crate::faults::injector::{FaultInjector, FaultLog};
+use crate::faults::injector::FaultInjector;
 use crate::faults::operator;
 use crate::invariants::Invariants;
 use crate::report::Finding;
 use crate::run::errors::check_exit;
 use crate::tape::Tape;
 use crate::tape::mirror::{Dialect, at_source};
-use crate::world::{self, BrokerHost, Clients, ConfigRejected, disruptions, host_numbers, on_host};
+use crate::world::{self, BrokerHost, Clients, ConfigRejected, FaultLog, disruptions, host_numbers, on_host};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);

@@ -10,22 +10,9 @@ use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::PartitionIndex;
 
 use super::store;
-use crate::faults::FaultKind::{self, *};
+use crate::faults::FaultKind;
 use crate::faults::store::ObjectHarm;
 use crate::tape::Tape;
-
-/// The faults that may destroy committed records on the disks. Together with a corrupt object, they could leave no copy.
-const LOSSES: [FaultKind; 9] = [
-    BitFlip,
-    DiskReplace,
-    DiskRestore,
-    FileCorruption,
-    LogCorruption,
-    LostMajority,
-    PartialCopy,
-    SegmentLoss,
-    UncleanElection,
-];
 
 #[derive(Debug, Default)]
 pub(super) struct StoreCorruptions {
@@ -42,7 +29,10 @@ impl StoreCorruptions {
         let elects_uncleanly = tape.world.brokers.iter().any(|broker| {
             broker.config.get("unclean.leader.election.enable").is_some_and(|value| value == "true")
         });
-        if elects_uncleanly || tape.faults.iter().any(|timed| LOSSES.contains(&timed.fault.kind())) {
+        // Together with a corrupt object, these faults could leave no copy of a record.
+        let losses =
+            [FaultKind::CORRUPTIONS, &[FaultKind::LostMajority, FaultKind::UncleanElection]].concat();
+        if elects_uncleanly || tape.faults.iter().any(|timed| losses.contains(&timed.fault.kind())) {
             return Self::default();
         }
         let durable = tape.clients.topics.iter().filter(|topic| topic.sync);

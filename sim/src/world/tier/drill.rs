@@ -18,11 +18,10 @@ use norn_protocol::types::TopicId;
 use serde_json::{Value, json};
 
 use super::{manifest, newest_manifest, prefix, store};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::mirror::source_ip;
 use crate::tape::{BrokerNode, DELETE_DELAY, Tape};
-use crate::world::{BrokerHost, host_numbers, on_host};
+use crate::world::{BrokerHost, FaultLog, host_numbers, on_host};
 
 /// The index of the new broker. It is in the network of a mirror's source, which has none of the world's security.
 const HOST: usize = 9;

@@ -65,10 +65,10 @@ use self::offsets::GroupOffsets;
 use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
 use crate::faults::Fault;
-use crate::faults::injector::FaultLog;
 use crate::faults::store::ObjectHarm;
 use crate::report::Finding;
 use crate::tape::{STORE_URL, Tape};
+use crate::world::FaultLog;
 
 /// How long a broker repeats the error of a failed load before it asks the store again.
 const RETRIES_WITHIN: Duration = Duration::from_millis(1_250);

@@ -17,12 +17,11 @@ use norn_protocol::types::PartitionIndex;
 use super::leftovers::Leftovers;
 use super::times::{Times, slowest_clock_ms};
 use super::{manifest, newest_manifest, prefix, store, store_failure};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
 use crate::tape::DELETE_DELAY_MS_MAX;
-use crate::world::BrokerHost;
 use crate::world::replicas::{AGREED_WITHIN, lasting};
 use crate::world::stored::{self, Partitions, StoredLog};
+use crate::world::{BrokerHost, FaultLog};
 
 const TIDY: &str = "tier-tidy";
 /// The check waits for the deletions that are due within this time. A long delay or a wrong clock may postpone others.

@@ -9,10 +9,9 @@ use norn_env::clock;
 
 use super::times::Times;
 use super::{UNKNOWN_TOPIC, manifest, prefix, store};
-use crate::faults::injector::FaultLog;
 use crate::report::Finding;
-use crate::world::BrokerHost;
 use crate::world::replicas::AGREED_WITHIN;
+use crate::world::{BrokerHost, FaultLog};
 
 const TIDY: &str = "tier-tidy";
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -45,8 +44,7 @@ fn look(brokers: &[BrokerHost], log: &FaultLog) -> Result<(), Finding> {
     if !image.topics().any(|topic| topic.is_tiered()) {
         return Ok(());
     }
-    let may_not_load = log.corrupted.iter().any(|flip| *flip.topic == *OFFSETS_TOPIC)
-        || log.corrupt_logs.iter().any(|(topic, _)| topic == OFFSETS_TOPIC);
+    let may_not_load = log.is_corrupt(OFFSETS_TOPIC, None);
     if !may_not_load {
         let offsets = log.tiers.with(|observed| observed.offsets.clone());
         offsets.check(&image).map_err(|detail| Finding::new("tier-restore", detail))?;

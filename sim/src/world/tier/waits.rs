@@ -13,9 +13,8 @@ use norn_protocol::types::PartitionId;
 use super::times::Times;
 use super::{ATTEMPT_PAUSE_MAX, RETRIES_WITHIN, read_faults};
 use crate::faults::FaultKind;
-use crate::faults::injector::FaultLog;
 use crate::tape::Tape;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, FaultLog};
 
 /// The requests to a healthy store that one attempt may need, one after the other.
 const ROUND_TRIPS: u32 = 8;
