@@ -71,6 +71,15 @@ impl Part {
     pub fn peers(one: usize, other: usize) -> Self {
         Self::Peers(one.min(other), one.max(other))
     }
+
+    /// The node, or both ends of the link between two nodes.
+    pub fn hosts(&self) -> Vec<usize> {
+        match *self {
+            Self::Node(host) => vec![host],
+            Self::Peers(one, other) => vec![one, other],
+            _ => vec![],
+        }
+    }
 }
 
 /// The effects that clients may observe during an outage.
@@ -100,7 +109,8 @@ pub struct Effect {
     pub severity: Severity,
     /// The only affected client. `None` means all clients.
     pub client: Option<u32>,
-    /// Whether leaders, ISRs and the controller may change, and nodes may be fenced.
+    /// Whether the nodes among the parts may be fenced, or lose their roles as leader, ISR member or controller. If the parts
+    /// include no node, any node may.
     pub is_rough: bool,
     /// How long such changes may still occur after the cluster appears to have recovered.
     pub echo: Duration,

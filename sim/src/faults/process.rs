@@ -6,11 +6,10 @@ use madsim::runtime::Handle;
 use norn_env::clock;
 use norn_env::sim::{ClockCtl, node, world};
 
-use super::FaultKind;
 use super::active::Target;
 use super::injector::FaultInjector;
 use super::operator::{LEVEL_MAX, level_max};
-use super::{Fault, clean_shutdown};
+use super::{Fault, FaultKind, clean_shutdown};
 
 impl FaultInjector {
     /// Kills the broker, if it runs, and restarts it. This may interrupt a clean shutdown.

@@ -4,8 +4,8 @@
 //!
 //! # Not covered
 //!
-//! - Corruption explains its error codes for the rest of the run, and corrupt records explain them on any
-//!   replica.
+//! - A corrupt replica or metadata log explains its node's error codes for the rest of the run, even after a
+//!   repair.
 //! - Nothing requires that corruption is logged.
 //! - A process that has met a failing disk may exit with any error.
 //! - The logs of cloned brokers are not checked.

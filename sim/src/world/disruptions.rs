@@ -41,6 +41,8 @@
 //! - A node's disruption extends to each partition that has the node in its ISR, or in a pending ISR change. It
 //!   also extends to the metadata until the node is fenced. A single dead node thus explains delays of others for its
 //!   session plus about 2 s.
+//! - A node's fault explains that this node is fenced, leaves an ISR, or is replaced as leader or controller. A
+//!   leader's fault also explains that its followers leave the ISR. A link's fault counts for both its nodes.
 //! - A change of the cluster explains new leaders, the errors that announce them, and the closed connections
 //!   of a departing node. It explains no delay and no loss, even with `acks=1`.
 //! - A single broker may close an `acks=0` connection only during an outage of the metadata, or of a
@@ -57,10 +59,11 @@
 //!
 //! # Not covered
 //!
-//! - A fault anywhere explains failures of the clients' admin requests and `txn-progress`.
+//! - An outage of any unfenced node counts as one of the metadata, so it explains failed admin requests and
+//!   transactions.
 //! - In a world with idle partitions, all nodes count as unavailable until the cluster has recovered.
-//! - A fault that may change leaders or ISRs permits such changes in the whole cluster. So do several nodes
-//!   that are down.
+//! - An operator action, or faults of half of the voters, permit leader and ISR changes in the whole cluster.
+//! - Until its grace period ends, a fault of any node explains a replica that stays outside its ISR.
 //! - A slow world, or one with idle partitions, needs no fault for such a change. There `stable` finds only
 //!   problems that outlast the time limit of a recovery.
 //! - A partition that was once corrupt may lack a replica.

@@ -12,8 +12,7 @@
 //! therefore waits until the problem has ended or can be reported. It does not wait while a node is down, or
 //! is still running after a disk error.
 //!
-//! A single node that stays dead stops explaining delays of the others. No other node may then be fenced, and a
-//! partition's leader may be replaced by force only if the dead node is in its ISR.
+//! A single node that stays dead stops explaining delays of the others.
 //!
 //! # Not covered
 //!

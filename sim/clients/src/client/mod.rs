@@ -15,7 +15,7 @@ mod identity;
 mod legacy;
 mod message_set;
 mod misbehaving;
-mod needs;
+pub(crate) mod needs;
 mod private;
 mod produce;
 mod records;

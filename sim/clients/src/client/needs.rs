@@ -6,6 +6,8 @@
 //! - The steps of a transaction depend on `__transaction_state`, `__consumer_offsets` and the transactions'
 //!   topics. InitProducerId and EndTxn also depend on the metadata.
 //! - The requests of a share group depend on `__share_group_state`, and on the partitions of their session.
+//! - The administration of topics, settings and users depends on the metadata, and DeleteRecords also on its topics.
+//!   The administration of groups depends on the metadata and `__consumer_offsets`.
 //! - Any other request, and one for a partition without a leader, depends on the metadata and all partitions.
 //!
 //! A request of a user who may lack a permission also depends on the metadata, because a broker waits for
@@ -44,6 +46,11 @@ fn for_transactions() -> Vec<Subject> {
     [TRANSACTION_STATE_TOPIC, OFFSETS_TOPIC].into_iter().chain(txn_plan::TOPICS).map(whole).collect()
 }
 
+/// The first and the last step of a transaction may also need a new block of producer ids.
+pub fn for_transaction_ends() -> Vec<Subject> {
+    [for_transactions(), vec![Subject::Metadata]].concat()
+}
+
 /// Returns the dependencies of a transactional or share group request, and `None` for other requests.
 fn for_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
     if request.is::<AddPartitionsToTxnRequest>()
@@ -52,9 +59,8 @@ fn for_coordinated(request: &dyn Any) -> Option<Vec<Subject>> {
     {
         return Some(for_transactions());
     }
-    // Both may need a new block of producer ids.
     if request.is::<InitProducerIdRequest>() || request.is::<EndTxnRequest>() {
-        return Some([for_transactions(), vec![Subject::Metadata]].concat());
+        return Some(for_transaction_ends());
     }
 
     let mut needs = vec![];
@@ -82,7 +88,23 @@ pub fn has_session(key: i16) -> bool {
     matches!(ApiKey::try_from(key), Ok(ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::ShareAcknowledge))
 }
 
-pub fn for_request(request: &dyn Any) -> Vec<Subject> {
+/// The dependencies of an administrative request.
+fn for_administration(key: i16) -> Vec<Subject> {
+    use ApiKey::*;
+    let of_topics = [Metadata, DescribeTopicPartitions, CreateTopics, CreatePartitions, DeleteTopics];
+    let of_settings = [DescribeConfigs, AlterConfigs, IncrementalAlterConfigs];
+    let of_users = [CreateAcls, DeleteAcls, AlterClientQuotas, AlterUserScramCredentials];
+    let of_groups = [OffsetFetch, OffsetDelete, ListGroups, DescribeGroups, DeleteGroups];
+    match ApiKey::try_from(key) {
+        Ok(api) if of_topics.contains(&api) || of_settings.contains(&api) || of_users.contains(&api) => {
+            vec![Subject::Metadata]
+        }
+        Ok(api) if of_groups.contains(&api) => vec![Subject::Metadata, whole(OFFSETS_TOPIC)],
+        _ => vec![Subject::Cluster],
+    }
+}
+
+pub fn for_request(key: i16, request: &dyn Any) -> Vec<Subject> {
     macro_rules! of_groups {
         ($($request:ty),*) => {$(
             if let Some(request) = request.downcast_ref::<$request>() {
@@ -127,8 +149,11 @@ pub fn for_request(request: &dyn Any) -> Vec<Subject> {
                 needs.push(partition(&topic.name, Uuid::nil(), requested.partition_index));
             }
         }
+    } else if let Some(delete) = request.downcast_ref::<DeleteRecordsRequest>() {
+        needs.push(Subject::Metadata);
+        needs.extend(delete.topics.iter().map(|topic| whole(&topic.name)));
     } else {
-        needs.push(Subject::Cluster);
+        needs = for_administration(key);
     }
 
     if let Some(lookup) = request.downcast_ref::<OffsetForLeaderEpochRequest>() {

@@ -1,7 +1,7 @@
 //! The table of the faults that explain each error code, on which subject, and until when.
 //!
-//! No tolerance depends on when the broker recovers. A transient fault explains errors for a fixed time. Corruption and data loss
-//! explain errors for the rest of the run, because they remain until a read or a restart finds them.
+//! A transient fault explains errors for a fixed time. Damage that each startup must find explains errors until the cluster has
+//! recovered. Other corruption remains until a read finds it, and explains errors of its replica for the rest of the run.
 
 use std::time::Duration;
 
@@ -33,20 +33,20 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "partition-metadata-corrupt" => &[CorruptFile(FileKind::PartitionMetadata), CorruptReplica],
         "log-start-corrupt" => &[CorruptReplica],
         "segment-missing" => &[LostSegment, CorruptReplica],
-        "segment-corrupt" => &[CorruptRecords, CorruptLog, LostTruncation, FailedSync],
-        "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptLog],
+        "segment-corrupt" => &[CorruptRecords, CorruptReplica, LostTruncation, FailedSync],
+        "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptReplica],
         // A failed sync may drop bytes that a reader still expects.
         "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&[FaultKind::DiskError])],
         "repair-impossible" | "group-state-lost" | "share-state-lost" | "transaction-state-unreadable" => {
             &[CorruptRecords, CorruptLeader]
         }
         "tier-offsets-lost" | "tier-markers-lost" | "tier-object-lost" | "tier-object-partly-lost" => {
-            &[CorruptRecords, CorruptLeader]
+            &[CorruptPartition, CorruptLeader]
         }
 
         "committed-records-truncated" => &[DeclaredLoss],
         "hanging-transaction-aborted" => {
-            &[CorruptRecords, DeclaredLoss, LostCoordinatorState, LostAsyncMarker]
+            &[CorruptPartition, DeclaredLoss, LostCoordinatorState, LostAsyncMarker]
         }
 
         "metadata-log-lost" => &[CorruptMetadata],
@@ -66,7 +66,7 @@ pub(super) enum Cause {
     Passing(&'static [FaultKind]),
     /// Nodes are returning from a lost majority with empty disks, and the metadata still count on their replicas.
     WipedNodes,
-    /// A file of this kind was corrupted on the node.
+    /// A file of this kind was corrupted on the node, and the cluster had not recovered [`REPORTED_WITHIN`] ago.
     CorruptFile(FileKind),
     /// The node's metadata log was corrupted.
     CorruptMetadata,
@@ -74,12 +74,12 @@ pub(super) enum Cause {
     FlippedFollowerSnapshot,
     /// The node released its reserve during one `disk-full` fault, and another one took that space.
     TakenReserve,
-    /// A replica of the partition got a flipped bit, or lost a segment.
+    /// The node's replica of the partition got a flipped bit, or lost a segment.
     CorruptRecords,
-    /// The node's replica of the partition lost a segment.
+    /// Any replica of the partition did. The others may never get those records.
+    CorruptPartition,
+    /// The node's replica of the partition lost a segment, with the same time limit.
     LostSegment,
-    /// The fault `log-damage` affected a replica of the partition.
-    CorruptLog,
     /// The fault `log-damage` affected this node's replica of the partition. Other replicas copy records, but not files.
     CorruptReplica,
     /// An unclean election may have chosen a corrupted replica before its repair.
@@ -102,6 +102,7 @@ impl Cause {
         let broker = log.host_keys.iter().position(|key| *key == error.node);
         // The host of a clone may have the files of any node.
         let is_here = |affected: usize| broker.is_none_or(|broker| broker == affected);
+        let is_recent = |at| error.at <= log.aftermath.recovered_from(at).saturating_add(REPORTED_WITHIN);
         let mut begun = log.periods.iter().filter(|period| *period.span.start() <= error.at);
         let mut own = begun.clone().filter(|period| broker.is_some() && period.fault.broker() == broker);
         let mut flips = log
@@ -120,7 +121,9 @@ impl Cause {
                 matches!(period.fault, Fault::LostMajority { is_wiped: true, .. })
                     && period.span.contains(&error.at)
             }),
-            Self::CorruptFile(kind) => own.any(|period| corruptions(period, kind)),
+            Self::CorruptFile(kind) => {
+                own.any(|period| corruptions(period, kind) && is_recent(*period.span.end()))
+            }
             Self::CorruptMetadata => {
                 log.corrupt_metadata.iter().any(|(node, at)| *node == error.node && *at <= error.at)
             }
@@ -130,14 +133,14 @@ impl Cause {
             Self::TakenReserve => own.any(|period| {
                 error.at <= *period.span.end() + REPORTED_WITHIN && takes_released_reserve(period, log)
             }),
-            Self::CorruptRecords => flips.next().is_some(),
+            Self::CorruptRecords => flips.any(|flip| is_here(flip.broker)),
+            Self::CorruptPartition => flips.next().is_some(),
             // No bit flips in the first byte of a segment.
-            Self::LostSegment => flips.any(|flip| flip.position == 0 && is_here(flip.broker)),
-            Self::CorruptLog => logs.next().is_some(),
-            Self::CorruptReplica => logs.any(|corrupt| is_here(corrupt.broker)),
-            Self::CorruptLeader => {
-                Self::CorruptLog.explains(error, log) && Self::DeclaredLoss.explains(error, log)
+            Self::LostSegment => {
+                flips.any(|flip| flip.position == 0 && is_here(flip.broker) && is_recent(flip.at))
             }
+            Self::CorruptReplica => logs.any(|corrupt| is_here(corrupt.broker)),
+            Self::CorruptLeader => logs.next().is_some() && Self::DeclaredLoss.explains(error, log),
             Self::LostTruncation => own.any(|period| {
                 corruptions(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
             }),

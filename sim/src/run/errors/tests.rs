@@ -106,6 +106,16 @@ fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
 }
 
 #[test]
+fn a_corrupt_file_explains_errors_only_until_shortly_after_the_recovery() {
+    let file = FileKind::Journal;
+    let mut fault_log =
+        with_fault(Fault::FileCorruption { broker: 0, file, is_lost: true, choice: 0, down_ms: 0 });
+    fault_log.aftermath = crate::world::Aftermath::with_recoveries(vec![secs(19)..=secs(20)]);
+    let explained = |at_s| is_explained(&error("journal-corrupt", at_s), &fault_log);
+    assert_eq!([30, 31].map(explained), [true, false]);
+}
+
+#[test]
 fn corrupt_metadata_explains_errors_of_that_node_only() {
     let explained = |node, at_s| {
         let mut fault_log = two_nodes();
@@ -127,7 +137,7 @@ fn a_power_loss_explains_a_hanging_transaction_only_in_an_async_topic() {
 }
 
 #[test]
-fn a_flipped_bit_explains_only_later_corruption_of_its_partition() {
+fn a_flipped_bit_explains_only_later_corruption_of_its_replica() {
     let flip = Corrupted {
         broker: 0,
         at: secs(10),
@@ -143,6 +153,7 @@ fn a_flipped_bit_explains_only_later_corruption_of_its_partition() {
     let mut fault_log = two_nodes();
     fault_log.corrupted.push(flip);
     assert!(is_explained(&error("read-corrupt", 11), &fault_log));
+    assert!(!is_explained(&Logged { node: 2, ..error("read-corrupt", 11) }, &fault_log));
 
     let elsewhere = Logged { partition: Some(11), ..error("read-corrupt", 11) };
     for other in [elsewhere, error("read-corrupt", 9), error("log-offline", 11), error("segment-missing", 11)]

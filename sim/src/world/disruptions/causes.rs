@@ -28,7 +28,6 @@ const SLEEPS: [(&str, u64, Part); 6] = [
     ("replies are slow to leave", 200, Part::Link(None, None)),
     ("a write is slow to be told of", 20, Part::Logs),
 ];
-const NODE_DOWN: &str = "a node is down";
 const SLOW_OPEN: &str = "a log is slow to open";
 /// An event that a sample finds has happened at least this long before the sample.
 const MOMENT: Duration = Duration::from_nanos(1);
@@ -64,6 +63,8 @@ struct Open {
 pub(super) struct Permits {
     /// Whether leaders, ISRs and the controller may change.
     pub changes: bool,
+    /// The hosts that a cause of such changes concerns. A cause that names no host concerns all.
+    pub suspects: BTreeSet<usize>,
     /// Whether the cluster is still recovering from a cause of such changes, and is still within its time limit.
     pub recovery: bool,
     /// The hosts that such a cause has affected.
@@ -143,10 +144,15 @@ impl Causes {
 
         let holds_up_brokers = |part: &Part| matches!(part, Part::Node(_) | Part::Peers(..) | Part::Logs);
         let delays = sample.0.iter().filter(|(part, delay)| holds_up_brokers(part) && **delay != OUTAGE);
-        if let Some(longest) = delays.map(|(_, delay)| *delay).max()
-            && self.may_time_out(self.tape.world.latency_max() + longest / DELAYED_STEPS)
-        {
-            self.note(state, "a delay as long as a timeout", Effect::rough(Severity::Unnoticed));
+        for (part, delay) in delays {
+            if self.may_time_out(self.tape.world.latency_max() + *delay / DELAYED_STEPS) {
+                let effect = Effect {
+                    parts: vec![*part],
+                    delay: Duration::ZERO,
+                    ..Effect::rough(Severity::Unnoticed)
+                };
+                self.note(state, &format!("a delay of {part:?} as long as a timeout"), effect);
+            }
         }
         sample
     }
@@ -178,29 +184,22 @@ impl Causes {
             }
             let is_recovering = before < window.recovered_at(&log.aftermath);
             permits.is_disruptive |= is_recovering && window.effect.severity != Severity::Unnoticed;
-            permits.changes |= window.effect.is_rough;
-            if is_recovering && window.effect.is_rough {
-                permits.recovery = true;
-                for part in &window.effect.parts {
-                    match *part {
-                        Part::Node(host) => permits.affected.extend([host]),
-                        Part::Peers(one, other) => permits.affected.extend([one, other]),
-                        _ => {}
-                    }
-                }
+            if !window.effect.is_rough {
+                continue;
+            }
+
+            permits.changes = true;
+            let hosts: Vec<_> = window.effect.parts.iter().flat_map(Part::hosts).collect();
+            permits.suspects.extend(&hosts);
+            if hosts.is_empty() {
+                permits.suspects.extend(0..state.host_count);
+            }
+            permits.recovery |= is_recovering;
+            if is_recovering && !window.effect.delay.is_zero() {
+                permits.affected.extend(hosts);
             }
         }
         permits
-    }
-
-    /// Returns whether this host is the only one that is down, and no grace period that permits leader changes concerns anything
-    /// else.
-    pub fn is_only_down(&self, state: &State, down: usize) -> bool {
-        let is_down = |host: &&BrokerHost| host.is_member() && (!host.is_running() || host.is_stopping());
-        let is_alone = self.hosts.iter().filter(is_down).map(|host| host.index).eq([down]);
-        let windows = self.open.iter().map(|open| &state.windows[open.window]);
-        let mut rough = windows.filter(|window| window.effect.is_rough);
-        is_alone && rough.all(|window| window.cause == NODE_DOWN || window.effect.parts == [Part::Node(down)])
     }
 
     /// Starts tracking the new grace periods.
@@ -242,17 +241,21 @@ impl Causes {
                 continue;
             }
 
-            if is_new {
-                let effect =
-                    Effect { parts: vec![Part::Node(host.index)], ..Effect::rough(Severity::Errors) };
-                self.note(state, &format!("a start of {}", host.name()), effect);
+            let (cause, severity) = if is_new {
+                ("starts", Severity::Errors)
             } else if !host.is_running() || host.is_stopping() {
-                self.note(state, NODE_DOWN, Effect::rough(Severity::Errors));
+                ("is down", Severity::Errors)
             } else if host.met_failing_disk() {
-                self.note(state, "a process runs on after a disk error", Effect::rough(Severity::Errors));
+                ("runs on after a disk error", Severity::Errors)
             } else if presence == Presence::Leaving {
-                self.note(state, "a node leaves", Effect::rough(Severity::Unnoticed));
-            }
+                ("leaves", Severity::Unnoticed)
+            } else {
+                continue;
+            };
+            // The sampler sees for itself whether a process that is not new serves.
+            let delay = if is_new { OUTAGE } else { Duration::ZERO };
+            let effect = Effect { parts: vec![Part::Node(host.index)], delay, ..Effect::rough(severity) };
+            self.note(state, &format!("{} {cause}", host.name()), effect);
         }
     }
 

@@ -32,9 +32,9 @@ pub(super) struct IsrRequest {
 /// The events that the brokers have reported.
 #[derive(Default)]
 pub(super) struct Inbox {
-    /// The new images and the terms of new controllers since the last sample.
+    /// The new images and the new controllers with their terms since the last sample.
     images: Vec<Arc<Image>>,
-    terms: Vec<u64>,
+    terms: Vec<(u64, u64)>,
     applied: u64,
     /// The last request of each leader, unless it was rejected.
     pub requested: BTreeMap<PartitionId, IsrRequest>,
@@ -49,7 +49,9 @@ fn receive(inbox: &Mutex<Inbox>, value: &dyn Any) {
                 inbox.images.push(image.clone());
             }
         }
-        Some(Observation::ControllerElected { term, .. }) => inbox.lock().terms.push(*term),
+        Some(Observation::ControllerElected { term, .. }) => {
+            inbox.lock().terms.push((node::current(), *term))
+        }
         Some(Observation::Replica(
             log,
             ReplicaObservation::IsrRequested { request, partition_epoch, isr },
@@ -87,6 +89,8 @@ pub(super) enum Change {
     /// A change that only a fault explains.
     Forced {
         part: Part,
+        /// The nodes whose fault can force this change.
+        blamed: Vec<NodeId>,
         kind: &'static str,
         detail: String,
     },
@@ -105,6 +109,9 @@ pub(super) struct Changes {
     /// All partitions but the idle ones.
     pub partitions: BTreeMap<PartitionId, Followed>,
     latency: Duration,
+    /// The node of each host, by its key in `norn_env::sim`.
+    nodes: BTreeMap<u64, NodeId>,
+    controller: Option<NodeId>,
 }
 
 impl Changes {
@@ -112,20 +119,23 @@ impl Changes {
         let inbox = Arc::<Mutex<Inbox>>::default();
         let shared = inbox.clone();
         observe(hosts, move |value| receive(&shared, value));
-        Self { inbox, image: Arc::default(), partitions: BTreeMap::new(), latency }
+        let nodes = hosts.iter().map(|host| (host.key, host.node())).collect();
+        Self { inbox, image: Arc::default(), partitions: BTreeMap::new(), latency, nodes, controller: None }
     }
 
     /// The changes since the last call.
     pub fn take(&mut self, state: &mut State) -> Vec<Change> {
         let mut changes = vec![];
         let terms = std::mem::take(&mut self.inbox.lock().terms);
-        for term in terms {
+        for (key, term) in terms {
+            let former = std::mem::replace(&mut self.controller, self.nodes.get(&key).copied());
             if self.image.topic_count() == 0 {
                 changes.push(Change::FirstElection);
             } else {
                 let detail = format!("term {term}");
                 changes.push(Change::Forced {
                     part: Part::Metadata,
+                    blamed: former.into_iter().collect(),
                     kind: "a controller was elected",
                     detail,
                 });
@@ -147,6 +157,7 @@ impl Changes {
             let part = Part::Node(host_index(*node));
             changes.push(Change::Forced {
                 part,
+                blamed: vec![*node],
                 kind: "a node was fenced",
                 detail: format!("broker-{node}"),
             });
@@ -237,7 +248,7 @@ impl Changes {
                     describe(former),
                     describe(next)
                 );
-                Change::Forced { part: Part::Partition(id), kind, detail }
+                Change::Forced { part: Part::Partition(id), blamed: blamed(former, next), kind, detail }
             }
         })
     }
@@ -250,6 +261,17 @@ impl Changes {
             leaders.push((now.saturating_sub(INTERVAL + self.latency), None));
             leaders.push((now, leader.map(host_index)));
         }
+    }
+}
+
+/// The nodes whose fault can force this step of a partition. A fault of a follower removes only that follower.
+fn blamed(former: &Partition, next: &Partition) -> Vec<NodeId> {
+    match former.leader {
+        Some(leader) if next.leader != Some(leader) => vec![leader],
+        Some(leader) if !former.isr.is_subset(&next.isr) => {
+            former.isr.difference(&next.isr).copied().chain([leader]).collect()
+        }
+        _ => former.replicas.to_vec(),
     }
 }
 

@@ -2,7 +2,7 @@
 //! metadata and the partitions.
 //!
 //! `stable`: outside the grace periods, there is no unplanned change of a leader, an ISR or the controller, no node is fenced,
-//! and the cluster is fully healthy.
+//! and the cluster is fully healthy. Within them, only the nodes that a fault concerns lose their roles.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use norn_clients::check::OUTAGE;
 use norn_clients::workload::txn_plan;
-use norn_core::metadata::{Departure, Image};
+use norn_core::metadata::Departure;
 use norn_env::clock;
 use norn_env::sim::NetCtl;
 use norn_protocol::types::{NodeId, PartitionId};
@@ -63,8 +63,6 @@ pub(super) struct Sampler {
     only_down: Option<usize>,
     /// The time since which no node other than `only_down` has been disrupted.
     quiet_since: Duration,
-    /// The dead node whose failover had to be complete in the last sample.
-    replaced: Option<NodeId>,
     /// The first finding of each kind; `None` once it is reported.
     findings: BTreeMap<&'static str, Option<String>>,
 }
@@ -88,7 +86,6 @@ impl Sampler {
             outages: BTreeMap::new(),
             only_down: None,
             quiet_since: Duration::ZERO,
-            replaced: None,
             findings: BTreeMap::new(),
             hosts,
         }
@@ -115,21 +112,12 @@ impl Sampler {
         let is_in_window = permits.changes || !repaired.is_empty() || !log.store_waits.partitions.is_empty();
         permits.changes |= self.is_slow();
 
-        let former = self.changes.image.clone();
         for change in self.changes.take(state) {
-            if let Change::Forced { part, kind, detail } = &change
-                && let Some(down) =
-                    self.only_cause(state).filter(|down| self.is_independent(*part, *down, &former))
-            {
-                let detail =
-                    format!("{detail}, although only broker-{down} is down, and its failover is complete");
-                self.findings.entry(*kind).or_insert(Some(detail));
-            }
             if matches!(change, Change::TakenOver(_)) {
                 // The leaders may have read the store before the next sample.
                 log.store_waits.spans.push(before..=now);
             }
-            self.add_change(&mut sample, state, change, &permits, &repaired);
+            self.add_change(&mut sample, state, log, change, &permits, &repaired);
         }
         self.add_partitions(&mut sample, state, log, &permits, &repaired);
         self.add_nodes(&mut sample, &permits);
@@ -153,30 +141,20 @@ impl Sampler {
         self.has_idle_partitions || self.causes.may_time_out(self.latency)
     }
 
-    /// Returns the dead node whose failover is complete, if nothing else permits a change.
-    fn only_cause(&self, state: &State) -> Option<NodeId> {
-        let down = self.replaced?;
-        let is_only = !self.is_slow() && self.causes.is_only_down(state, host_index(down));
-        is_only.then_some(down)
-    }
-
-    /// Returns whether the part, in its state in `former`, has no reason to change when this node is down.
-    fn is_independent(&self, part: Part, down: NodeId, former: &Image) -> bool {
-        match part {
-            Part::Node(host) => host != host_index(down),
-            Part::Partition(id) if !self.flips.is_injected(id) => {
-                let partition = former.partition(id);
-                partition
-                    .is_some_and(|partition| partition.leader.is_some() && !partition.isr.contains(&down))
-            }
-            _ => false,
-        }
+    /// Whether a cause can force this change: it concerns a blamed node or half of the voters, or has corrupted the partition.
+    fn is_explained(&self, part: Part, blamed: &[NodeId], permits: &Permits, log: &FaultLog) -> bool {
+        let is_suspect = |node: &NodeId| permits.suspects.contains(&host_index(*node));
+        let voters = log.newest.voters();
+        let lacks_majority = 2 * voters.iter().filter(|voter| is_suspect(voter)).count() >= voters.len();
+        let is_corrupt = matches!(part, Part::Partition(id) if self.flips.is_injected(id));
+        permits.changes && (self.is_slow() || lacks_majority || is_corrupt || blamed.iter().any(is_suspect))
     }
 
     fn add_change(
         &mut self,
         sample: &mut Sample,
         state: &mut State,
+        log: &FaultLog,
         change: Change,
         permits: &Permits,
         repaired: &BTreeSet<PartitionId>,
@@ -203,11 +181,14 @@ impl Sampler {
                 self.causes.note(state, "a recovery", Effect::outage(vec![], Severity::AtFirst))
             }
             Change::Minor => {}
-            Change::Forced { part, kind, detail } => {
-                if permits.changes || matches!(part, Part::Partition(id) if repaired.contains(&id)) {
+            Change::Forced { part, blamed, kind, detail } => {
+                let is_repaired = matches!(part, Part::Partition(id) if repaired.contains(&id));
+                if is_repaired || self.is_explained(part, &blamed, permits, log) {
                     sample.add(part, OUTAGE);
                     self.causes.note(state, "a change after a fault", upset);
                 } else {
+                    let suspects: Vec<_> = permits.suspects.iter().map(|host| host + 1).collect();
+                    let detail = format!("{detail}, while faults concern only the nodes {suspects:?}");
                     self.findings.entry(kind).or_insert(Some(detail));
                 }
             }
@@ -309,7 +290,6 @@ impl Sampler {
     /// Propagates the disruptions of nodes to the metadata and the partitions.
     fn spread(&mut self, sample: &mut Sample, log: &FaultLog, permits: &Permits, now: Duration) {
         let overdue = self.overdue(sample, log, now);
-        self.replaced = overdue;
         // Without a controller, leaders lose their sessions.
         let is_controlled = !permits.changes || overdue.is_some() || self.has_controller(sample, log);
         let common = if is_controlled { Duration::ZERO } else { OUTAGE };

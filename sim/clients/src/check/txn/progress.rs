@@ -1,9 +1,10 @@
 //! `txn-progress`: after the faults, every transaction ends, even if its producer is gone. Each last stable offset then reaches
 //! the high watermark, and no group has pending offsets. A transaction that has not timed out and was not fenced fails only
-//! because of a fault.
+//! because of a fault of its client, the metadata, the coordinators or the transactions' topics.
 
 use super::outcomes::events;
-use crate::check::{CheckContext, Log, Route, Subject, TxnEvent};
+use crate::check::{CheckContext, Log, Route, TxnEvent};
+use crate::client::needs;
 
 pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
     let problem = |event: &TxnEvent| match event {
@@ -11,8 +12,8 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
         TxnEvent::Stuck { tp: Some(tp), at, .. } if ctx.has_flip(tp, *at) => None,
         TxnEvent::Stuck { detail, at, .. } => Some(format!("{detail} at {:.3} s", at.as_secs_f64())),
         TxnEvent::Failed { txn, client, error, span } => {
-            let is_explained = ctx.may_fail(Some(*client), &Route::new(None, Subject::Cluster), *span);
-            if is_explained {
+            let route = Route { broker: None, needs: needs::for_transaction_ends() };
+            if ctx.may_fail(Some(*client), &route, *span) {
                 return None;
             }
             let at = span.done.as_secs_f64();

@@ -216,7 +216,7 @@ impl Connection {
         };
         let (to, reply) = oneshot::channel();
         let sent = self.who.history.now();
-        let mut needs = needs::for_request(request);
+        let mut needs = needs::for_request(R::KEY, request);
         if needs::has_session(R::KEY) {
             needs = needs::for_session(&mut self.waiting().fetched, needs);
         }

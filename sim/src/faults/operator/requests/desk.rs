@@ -148,7 +148,7 @@ impl Desk {
             prefix: self.prefix(),
             notes: round.notes.clone(),
             aim: None,
-            needs_anything: false,
+            needs: None,
         }
     }
 
@@ -216,7 +216,7 @@ impl Desk {
 
     fn begin(&self, api: String, needs: Needs, host: BrokerHost, draw: &Draw) -> Sent {
         self.witness.lock().begin(host.key);
-        let needs = if draw.needs_anything { Needs::Anything } else { needs };
+        let needs = draw.needs.unwrap_or(needs);
         Sent { api, version: draw.version, needs, host, aim: draw.aim, at: world().elapsed() }
     }
 
@@ -289,6 +289,13 @@ impl Desk {
         let own = sent.host.index;
         let mut scopes = vec![Scope::Metadata, Scope::Clients(own)];
         scopes.extend(sent.aim.map(Scope::Partition));
+        if sent.needs == Needs::Partitions {
+            for topic in self.newest.image().topics() {
+                scopes.extend(
+                    topic.partitions().map(|(index, _)| Scope::Replicas(PartitionId::new(topic.id, index))),
+                );
+            }
+        }
         // A broker waits for the leaders of new topics, and forwards changes to any node that is the controller.
         let others = self.injector.brokers.iter().filter(|host| host.is_member() && host.index != own);
         scopes.extend(others.map(|host| Scope::Peers(own, host.index)));

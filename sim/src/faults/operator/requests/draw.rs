@@ -9,7 +9,7 @@ use norn_protocol::topic::NAME_LENGTH_MAX;
 use norn_protocol::types::{PartitionId, PartitionIndex};
 use norn_quorum::Members;
 
-use super::apis::{OpenTransaction, OwnGroup};
+use super::apis::{Needs, OpenTransaction, OwnGroup};
 use crate::faults::{Fault, FaultKind};
 use crate::tape::Tape;
 
@@ -95,8 +95,8 @@ pub struct Draw {
     pub notes: Notes,
     /// The partition whose leader gets the request, in place of the round's broker.
     pub aim: Option<PartitionId>,
-    /// Whether this request may wait for anything, although others of its API do not.
-    pub needs_anything: bool,
+    /// The dependencies of this request, if it has more than the others of its API.
+    pub needs: Option<Needs>,
 }
 
 impl Draw {

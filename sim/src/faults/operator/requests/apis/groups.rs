@@ -78,7 +78,7 @@ pub fn require_coordinators(case: &mut Case, topic: &str, queried: &[i32]) {
 }
 
 impl Api for ListGroupsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let mut request = Self::default();
@@ -143,7 +143,7 @@ fn draw_ids(draw: &mut Draw, kind: GroupType) -> Option<Vec<GroupId>> {
     if draw.notes.group.is_some() {
         return Some(vec![OwnGroup::aimed_at(draw, &[kind])?.group_id()]);
     }
-    draw.needs_anything = true;
+    draw.needs = Some(Needs::Partitions);
     let mut ids = draw.notes.ids.clone();
     if draw.is_odd() {
         ids.push(UNKNOWN.to_owned());

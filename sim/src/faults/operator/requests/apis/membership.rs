@@ -193,7 +193,7 @@ impl Api for ConsumerGroupHeartbeatRequest {
 }
 
 impl Api for ShareGroupHeartbeatRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         if draw.notes.group.is_none() {

@@ -40,6 +40,9 @@ pub enum Needs {
     Change,
     /// The initial delay of a group, so that no bound applies.
     Rebalance,
+    /// Any partition, for example that of a coordinator.
+    Partitions,
+    /// Also the object store, or a mirror's source.
     Anything,
 }
 

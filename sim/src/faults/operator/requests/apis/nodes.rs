@@ -71,7 +71,7 @@ impl Api for RemoveRaftVoterRequest {
 }
 
 impl Api for UnregisterBrokerRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let mut needed = indispensable(draw);
@@ -173,7 +173,7 @@ impl Api for DescribeClusterRequest {
 }
 
 impl Api for DescribeQuorumRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let (name, index) = draw.mostly(&[(METADATA_TOPIC, 0)], &[(METADATA_TOPIC, 1), (UNKNOWN, 0)]);

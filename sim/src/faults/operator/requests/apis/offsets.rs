@@ -137,7 +137,9 @@ impl Api for DeleteGroupsRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &GroupType::ALL)?;
         // The state of a share group lies in other partitions.
-        draw.needs_anything = group.kind == GroupType::Share;
+        if group.kind == GroupType::Share {
+            draw.needs = Some(Needs::Partitions);
+        }
         Some(Self::default().with_groups_names(vec![group.group_id()]))
     }
 
@@ -190,7 +192,7 @@ impl Api for OffsetFetchRequest {
 }
 
 impl Api for AlterShareGroupOffsetsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;
@@ -229,7 +231,7 @@ impl Api for AlterShareGroupOffsetsRequest {
 }
 
 impl Api for DeleteShareGroupOffsetsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;
@@ -264,7 +266,7 @@ impl Api for DeleteShareGroupOffsetsRequest {
 }
 
 impl Api for DescribeShareGroupOffsetsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;

@@ -162,7 +162,7 @@ impl Api for ListPartitionReassignmentsRequest {
 }
 
 impl Api for ElectLeadersRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let kind = if draw.version == 0 { PREFERRED } else { draw.mostly(&[PREFERRED], &[UNCLEAN, 2, -1]) };
@@ -212,7 +212,7 @@ impl Api for ElectLeadersRequest {
 }
 
 impl Api for AlterReplicaLogDirsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     /// Asks for one replica in an unknown directory, and then in each real one.
     fn draw(draw: &mut Draw) -> Option<Self> {
@@ -249,7 +249,7 @@ impl Api for AlterReplicaLogDirsRequest {
 }
 
 impl Api for DescribeLogDirsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let topics = draw.some(|| {

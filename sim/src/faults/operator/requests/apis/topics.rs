@@ -196,7 +196,9 @@ impl Api for CreatePartitionsRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let validates = draw.flag();
         // The brokers probe the store before a tiered topic grows.
-        draw.needs_anything = validates;
+        if validates {
+            draw.needs = Some(Needs::Anything);
+        }
         let topics = draw.some(|| {
             let name = if validates { draw.any_topic() } else { draw.own_topic() };
             let present = draw.partition_count(&name);
@@ -315,7 +317,7 @@ impl Api for DeleteTopicsRequest {
 }
 
 impl Api for DeleteRecordsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let name = draw.any_topic();

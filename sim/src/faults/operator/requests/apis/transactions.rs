@@ -32,7 +32,7 @@ pub struct OpenTransaction {
 }
 
 impl Api for ListTransactionsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         if draw.image.topic_by_name(TRANSACTIONS_TOPIC).is_none() && !draw.is_odd() {
@@ -130,7 +130,7 @@ impl TransactionRow {
 }
 
 impl Api for DescribeTransactionsRequest {
-    const NEEDS: Needs = Needs::Anything;
+    const NEEDS: Needs = Needs::Partitions;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let odd = [UNKNOWN.to_owned(), String::new()];
@@ -186,7 +186,9 @@ impl Api for DescribeProducersRequest {
         let name = draw.mostly(&usual, &[UNKNOWN.to_owned(), draw.illegal_name()]);
         let index = draw.partition(&name);
         draw.aim_at(&name, index);
-        draw.needs_anything = draw.aim.is_none();
+        if draw.aim.is_none() {
+            draw.needs = Some(Needs::Partitions);
+        }
         Some(Self::default().with_topics(vec![
             TopicRequest::default().with_name(topic_name(&name)).with_partition_indexes(vec![index]),
         ]))
