@@ -115,7 +115,7 @@ def test_a_line_leads_to_what_had_reached_its_node(browser, opened):
 def test_the_causes_of_an_event_lead_back_through_disks_and_nodes(browser, opened, page, tmp_path):
     data = data_of(page)
     data["timeline"].update(
-        end=10_000, lanes=["broker-1", "broker-2", "client-0"], requests=[], faults=[], losses=[], partitions={},
+        end=10_000, lanes=["broker-1", "broker-2", "client-0"], requests=[], faults=[], partitions={},
         messages=[[1, 2, 100, 200, 1], [2, 0, 1_000, 1_200, 70], [1, 0, 1_500, 1_900, 2], [0, 2, 2_001, 2_300, 9], [1, 2, 2_000, None, 3]],
         disks=[[0, 1_201, 2_000, "sync journal", ""]], lines=[[2_300, 2, "FACT", "", "acknowledged"]])
     opened("#at=2300@2", page=with_data(page, data, tmp_path))
@@ -164,15 +164,13 @@ def test_nodes_and_kinds_can_be_hidden(browser, opened):
 @pytest.mark.parametrize(("verdict", "faults", "span"), [
     ("liveness", 1, "9.000000 s to 26.000000 s"),
     ("liveness", 11, "16.000000 s to 26.000000 s"),
-    ("failover", 1, "9.000000 s to 29.000000 s"),
     ("hang", 0, "26.000000 s to 30.000000 s"),
 ])
 def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser, opened, page, tmp_path, verdict, faults, span):
     data = data_of(page)
     detail = "no answer within 2.5s: sent at 20.000 s, not ended at 25.000 s"
     data.update(line=f"verdict={verdict}", findings=[{"checker": verdict, "detail": detail}])
-    data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults,
-                            losses=[[28_000_000, 30_000_000, 0, "broker-1 is Killed"]])
+    data["timeline"].update(end=30_000_000, faults=[[10_000_000, 12_000_000, 0, "kill broker-1"]] * faults)
     opened(page=with_data(page, data, tmp_path))
     assert text(browser, "#note").startswith(span)
     assert ("10.000000 s to 12.000000 s: kill broker-1" in text(browser, "#findings")) == (faults == 1)
@@ -180,10 +178,10 @@ def test_a_failure_opens_at_its_times_and_at_its_faults_if_they_are_few(browser,
 
 def test_the_loss_of_the_failover_check_is_shown_and_each_replica_has_its_flushed_offset(page):
     timeline = data_of(page)["timeline"]
-    began, ended, lane, what = timeline["losses"][-1]
-    assert what.startswith(timeline["lanes"][lane] + " is ") and "by the check `failover`" in what
     phases = {name: at for at, name in timeline["phases"]}
-    assert phases["ReadBack"] < began < ended < timeline["end"]
+    began, ended, lane, what = next(fault for fault in timeline["faults"] if fault[0] > phases["Done"])
+    assert timeline["lanes"][lane] in what
+    assert began < ended < phases.get("Liveness", timeline["end"])
     assert len({lane for _, lane, name, _ in timeline["partitions"]["failover-0"] if name == "flushed"}) == 3
 
 

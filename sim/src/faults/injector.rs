@@ -83,8 +83,10 @@ impl FaultInjector {
     /// Records that the active faults end now, and not when they were planned to.
     pub fn close_periods(&self) {
         let now = sim::world().elapsed();
-        for period in &mut self.fault_log.lock().periods {
+        let log = &mut *self.fault_log.lock();
+        for (index, period) in log.periods.iter_mut().enumerate() {
             period.span = *period.span.start()..=now.min(*period.span.end());
+            log.disruptions.set_applying(index, false);
         }
     }
 

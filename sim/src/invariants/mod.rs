@@ -225,7 +225,7 @@ impl Cluster {
             None => {
                 let Some(observation) = value.downcast_ref::<norn_quorum::Observation>() else { return };
                 let now = world().elapsed();
-                let is_tolerated = |since| host.was_suspended() || is_delayed(&fault_log.lock(), since, now);
+                let is_tolerated = |since| is_delayed(&fault_log.lock(), since, now);
                 let raft = self.quorum.observe(process, observation, now, is_tolerated);
                 let contents = self.check_level_and_removals(process.node, observation);
                 raft.and(contents)

@@ -73,9 +73,6 @@ impl Visit for Logged {
 
 /// The target of lines that name the world's phases.
 pub const PHASES: &str = "norn_sim::phase";
-/// The log target of the line that the check `failover` writes when it takes a `broker` down. A line without the field `broker`
-/// means that the broker is restarted.
-pub const LOSSES: &str = "norn_sim::fault::failover";
 
 /// A line of a recorded run.
 #[derive(Clone, Debug)]

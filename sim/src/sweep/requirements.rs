@@ -39,6 +39,8 @@ const COMMON_KINDS: [FaultKind; 12] = [
 ];
 /// One probe in this number may be rare. Probes on one path are missed together, so their misses are not independent.
 const RARE_PROBES_ONE_IN: usize = 5;
+/// The least share of the seeds with a liveness phase that run it. The others cannot lose a node, or have not recovered.
+const LIVENESS_SHARE: f64 = 0.9;
 
 /// Returns whether `hits` in `seeds` are too few to be chance, if each seed hits with the probability `share`.
 fn is_too_few(hits: u64, seeds: usize, share: f64) -> bool {
@@ -59,6 +61,11 @@ fn is_too_few(hits: u64, seeds: usize, share: f64) -> bool {
 /// Returns whether the median of all seeds is below `min`, estimated from the sample `values`.
 pub(super) fn is_median_below(values: &[u64], min: u64) -> bool {
     is_too_few(values.iter().filter(|value| **value >= min).count() as u64, values.len(), 0.5)
+}
+
+/// Returns whether too many of the seeds whose liveness phase was `due` have `skipped` it.
+pub(super) fn skips_liveness_too_often(skipped: u64, due: u64) -> bool {
+    is_too_few(due - skipped, due as usize, LIVENESS_SHARE)
 }
 
 /// The kinds of faults that too few of the seeds have applied.
@@ -116,6 +123,12 @@ mod tests {
     #[test]
     fn a_common_kind_is_missed_by_two_hundred_seeds() {
         assert!(lacks("kill", 0, 200) && !lacks("kill", 0, 100) && !lacks("kill", 5, 200));
+    }
+
+    #[test]
+    fn a_sweep_fails_if_many_seeds_skip_the_liveness_phase() {
+        assert!(!skips_liveness_too_often(0, 0) && !skips_liveness_too_often(8, 40));
+        assert!(skips_liveness_too_often(20, 40) && skips_liveness_too_often(300, 2_000));
     }
 
     #[test]

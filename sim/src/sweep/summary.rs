@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
-use super::tally::{Cost, FaultCount, Tally, costs};
+use super::tally::{Cost, FaultCount, LivenessCount, Tally, costs};
 use crate::probes::RARE_PREFIX;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::{Class, is_dense};
@@ -88,6 +88,7 @@ pub struct Summary {
     pub judged_decile: u64,
     pub cpu_median: f64,
     pub terms: TermsSpent,
+    pub liveness: LivenessCount,
     pub virtual_s: f64,
     pub cpu_s: f64,
     /// Virtual time per CPU time, over all seeds.
@@ -146,6 +147,7 @@ impl Summary {
             worlds: costs(reports, |seed| Class::for_seed(seed).name),
             kinds: costs(reports, |seed| if is_dense(seed) { "dense" } else { "broad" }),
             terms: TermsSpent::new(reports),
+            liveness: LivenessCount::new(reports),
             faults,
             probes,
             probe_seeds,
@@ -155,6 +157,10 @@ impl Summary {
             let is_broad = |report: &&Report| !is_dense(report.seed);
             let whole_broad: Vec<_> = whole().filter(is_broad).collect();
             summary.harness = too_little(Tally::new(reports.iter().filter(is_broad)), &whole_broad);
+            let LivenessCount { due, skipped } = summary.liveness;
+            if requirements::skips_liveness_too_often(skipped, due) {
+                summary.harness.push(format!("{skipped} of {due} seeds skipped their liveness phase"));
+            }
         }
         summary
     }
@@ -213,6 +219,8 @@ impl Summary {
             self.judged_median, self.cpu_median
         );
         println!("90 % of seeds: at least {} % of the chaos phase checked strictly", self.judged_decile);
+        let LivenessCount { due, skipped } = self.liveness;
+        println!("liveness phase: due in {due} seeds, skipped in {skipped} of them");
         self.terms.print();
         println!(
             "speed under load: {:.0} virtual s in {:.0} CPU s: {:.0} virtual s per CPU s (median seed \

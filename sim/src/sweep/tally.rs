@@ -6,6 +6,7 @@ use serde::Serialize;
 
 use crate::faults::FaultKind;
 use crate::report::Report;
+use crate::world::liveness::{PHASE_IS_DUE, PHASE_RUNS};
 
 /// Statistics of a kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
@@ -46,6 +47,21 @@ impl Tally {
             }
         }
         tally
+    }
+}
+
+/// The number of runs that reached a liveness phase, and of those that skipped it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub struct LivenessCount {
+    pub due: u64,
+    pub skipped: u64,
+}
+
+impl LivenessCount {
+    pub(super) fn new(reports: &[Report]) -> Self {
+        let count = |probe| reports.iter().filter(|report| report.probes.contains_key(probe)).count() as u64;
+        let due = count(PHASE_IS_DUE);
+        Self { due, skipped: due - count(PHASE_RUNS) }
     }
 }
 

@@ -19,11 +19,27 @@ pub struct Liveness {
     pub onset: Onset,
     /// Whether the last round of requests waits for the deadline. Otherwise the phase ends as soon as the clients succeed.
     pub awaits_deadline: bool,
-    /// Selects the data directory, the log, the probe and the checked partitions of the world's topics.
+    /// Selects the data directory, the log, the connection, the probe, the patient clients and the checked partitions of the world's topics.
     pub choice: u64,
     /// Whether the phase ends with administrative requests to a faulty broker, which must not answer from outdated metadata.
     #[serde(rename = "checks_stale_answers", default)]
     pub checks_stale_responses: bool,
+}
+
+impl Liveness {
+    /// A fault that begins at once on one node.
+    pub fn on_one_node(fault: LastingFault, broker: Option<usize>) -> Self {
+        let onset = Onset::Timed { after_ms: 0 };
+        Self {
+            fault,
+            broker,
+            nodes_max: 1,
+            onset,
+            awaits_deadline: false,
+            choice: 0,
+            checks_stale_responses: false,
+        }
+    }
 }
 
 /// A fault that can be permanent.
@@ -31,12 +47,20 @@ pub struct Liveness {
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum LastingFault {
     Kill,
+    /// The node shuts down cleanly.
+    Stop,
     PowerLoss,
+    /// The node loses power, and returns at once with an empty disk, while it is still in every ISR.
+    Wipe,
+    /// All nodes lose power, and the healthy ones regain it after a second.
+    Blackout,
     Pause,
     /// The links to all healthy nodes are cut. Clients still reach the node.
     Isolation {
         cut: Direction,
     },
+    /// One connection between the node and another one delivers nothing more. Both nodes stay healthy, and neither is told.
+    DroppedConnection,
     DiskStall {
         extent: Extent,
     },
@@ -81,7 +105,17 @@ pub enum Onset {
 }
 
 impl LastingFault {
-    /// Whether the nodes lose only the object store, and so keep their replicas and votes.
+    /// Whether the nodes keep their replicas and votes.
+    pub fn keeps_nodes(self) -> bool {
+        self.is_of_store() || self == Self::DroppedConnection
+    }
+
+    /// Whether clients may send requests to a node that neither answers nor closes their connections.
+    pub fn silences_nodes(self) -> bool {
+        matches!(self, Self::PowerLoss | Self::Wipe | Self::Blackout | Self::Pause)
+    }
+
+    /// Whether the nodes lose only the object store.
     pub fn is_of_store(self) -> bool {
         matches!(self, Self::StoreStall | Self::StoreError)
     }
@@ -90,11 +124,15 @@ impl LastingFault {
     pub fn description(self) -> &'static str {
         match self {
             Self::Kill => "a node is dead",
+            Self::Stop => "a node is stopped",
             Self::PowerLoss => "a node has no power",
+            Self::Wipe => "a node lacks the data of a disk",
+            Self::Blackout => "a node stays down after a blackout",
             Self::Pause => "a node is frozen",
             Self::Isolation { cut: Direction::Both } => "a node is isolated",
             Self::Isolation { cut: Direction::ToBroker } => "a node receives nothing from its peers",
             Self::Isolation { cut: Direction::FromBroker } => "a node sends nothing to its peers",
+            Self::DroppedConnection => "a connection between two nodes is silent",
             Self::DiskStall { extent: Extent::Log } => "the files of a log hang",
             Self::DiskStall { .. } => "a disk hangs",
             Self::WriteStall => "the writes of a disk hang",
@@ -162,19 +200,16 @@ fn draw_stale_responses(rng: &Stream, fault: LastingFault) -> bool {
         | LastingFault::DiskError { .. }
         | LastingFault::DiskFull { .. }
         | LastingFault::DiskSlow { .. } => rng.chance(STALE_RESPONSES_OF_DISKS),
-        LastingFault::Kill
-        | LastingFault::PowerLoss
-        | LastingFault::Pause
-        | LastingFault::StoreStall
-        | LastingFault::StoreError => false,
+        _ => false,
     }
 }
 
+/// Only the experiment `failover` has shutdowns, wipes and blackouts.
 fn draw_fault(rng: &Stream) -> LastingFault {
     use DiskVerb::{Meta, Read, SegmentSync, Sync, Write};
 
     let is_whole_node = rng.chance(0.3);
-    match rng.below(100) {
+    match rng.below(110) {
         0..5 => LastingFault::Kill,
         5..10 => LastingFault::PowerLoss,
         10..16 => LastingFault::Pause,
@@ -191,7 +226,8 @@ fn draw_fault(rng: &Stream) -> LastingFault {
             LastingFault::DiskError { op, is_whole_node: is_whole_node || op == Some(SegmentSync) }
         }
         80..93 => LastingFault::DiskFull { room_bytes: *rng.pick(&ROOM_BYTES), is_whole_node },
-        _ => LastingFault::DiskSlow { sync_ms: *rng.pick(&[100, 400, 1_500]) },
+        93..100 => LastingFault::DiskSlow { sync_ms: *rng.pick(&[100, 400, 1_500]) },
+        _ => LastingFault::DroppedConnection,
     }
 }
 
@@ -214,7 +250,7 @@ mod tests {
     fn seeds_draw_each_fault_and_each_kind_of_operation() {
         let phases: Vec<_> = (0..600).filter_map(|seed| Tape::draw(seed).liveness).collect();
         let faults: BTreeSet<_> = phases.iter().map(|phase| phase.fault.description()).collect();
-        assert_eq!(faults.len(), 14, "{faults:?}");
+        assert_eq!(faults.len(), 15, "{faults:?}");
         for &kind in Operation::VARIANTS {
             let is_aimed = |phase: &Liveness| matches!(phase.onset, Onset::AtOperation { operation, .. } if operation == kind);
             assert!(phases.iter().any(is_aimed), "{kind:?}");

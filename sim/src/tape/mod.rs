@@ -150,6 +150,8 @@ fn replication_factor(brokers: usize) -> usize {
     brokers.min(3)
 }
 
+/// The longest sync of a disk that is no hard disk, in microseconds.
+const FAST_SYNC_US_MAX: u64 = 10_000;
 /// The part of a response time without faults that is allowed for the broker's own pauses.
 const ANSWERED_WITHIN: Duration = Duration::from_millis(100);
 /// The slow syncs that a response may wait for.
@@ -251,6 +253,10 @@ pub struct DiskSpeed {
 const SLOW_UP_TO_FACTOR: u32 = 30;
 
 impl DiskSpeed {
+    pub fn is_hard_disk(&self) -> bool {
+        self.sync_us.end > FAST_SYNC_US_MAX
+    }
+
     /// This disk's part of [`World::latency_max`], without its queueing.
     pub fn latency_max(&self) -> Duration {
         Duration::from_micros(self.sync_us.end) * Latency::SLOW * SYNCS

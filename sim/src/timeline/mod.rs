@@ -33,7 +33,7 @@ use self::messages::Message;
 use self::partitions::Step;
 use crate::cli::{STALL_LIMIT_S, Which, stall_limit};
 use crate::report::{Finding, Report, Verdict};
-use crate::run::logs::{LOSSES, LogLine, PHASES};
+use crate::run::logs::{LogLine, PHASES};
 use crate::run::{RunOptions, run, waits};
 use crate::tape::mirror::at_source;
 use crate::world::{FaultLog, FaultPeriod};
@@ -137,8 +137,6 @@ pub struct Timeline {
     tracks: Vec<String>,
     phases: Vec<(u64, String)>,
     faults: Vec<FaultShown>,
-    /// The brokers that the check `failover` takes down, after the faults of the tape.
-    losses: Vec<FaultShown>,
     requests: Vec<RequestShown>,
     lines: Vec<Line>,
     messages: Vec<Message>,
@@ -212,15 +210,6 @@ impl Timeline {
         let at = us(line.at);
         match line.target {
             PHASES => self.phases.push((at, line.text())),
-            LOSSES => match line.field("broker") {
-                Some(name) => self.losses.push((at, self.end, tracks.named(name), line.message.clone())),
-                // The lost broker returns.
-                None => {
-                    for (_, to, ..) in &mut self.losses {
-                        *to = at;
-                    }
-                }
-            },
             REQUESTS => {
                 let took = line.field("took_us").and_then(|took| took.parse().ok()).unwrap_or(0);
                 let field = |name| line.field(name).unwrap_or_default().to_owned();

@@ -38,8 +38,7 @@ impl Timeline {
             }
         }
 
-        let faults =
-            self.faults.iter().chain(&self.losses).filter(|(from, to, ..)| from <= done && sent <= to);
+        let faults = self.faults.iter().filter(|(from, to, ..)| from <= done && sent <= to);
         lines.extend(faults.map(|(from, _, _, fault)| (*from, format!("simulator: {fault}"))));
         let mut appended = BTreeSet::new();
         for (node, line) in self.log.iter().filter(|(_, line)| span.contains(&us(line.at))) {

@@ -86,7 +86,6 @@ struct State {
     stop_requests: usize,
     /// Whether a fault has switched the power off.
     power_lost: bool,
-    was_suspended: bool,
     exits: Vec<Exit>,
     /// When processes ended, for any reason, and when the next ones began.
     restarts: Vec<Duration>,
@@ -198,16 +197,6 @@ impl BrokerHost {
         });
         Handle::current().kill(self.id);
         self.changed.send_replace(incarnation);
-    }
-
-    /// Suspends the process after the faults of the tape.
-    pub fn suspend(&self) {
-        self.with(|state| state.was_suspended = true);
-        Handle::current().pause(self.id);
-    }
-
-    pub fn was_suspended(&self) -> bool {
-        self.with(|state| state.was_suspended)
     }
 
     /// Starts a process, unless one is running or the host is to have none.

@@ -2,7 +2,7 @@
 //!
 //! After the faults, groups read to the end and the operator completes its changes. A new client reads all
 //! records, and the disks are compared. The experiments that the tape lists run next, and the idle gauges
-//! must reach zero. The checkers, the liveness phase and a clean shutdown end the run.
+//! must reach zero. The checkers, the lasting faults and a clean shutdown end the run.
 //!
 //! A world has all its hosts from the start, and a host's position gives its node id. A new fault or check
 //! takes the current members from `broker::presence`, and the voters from `newest`.
@@ -23,7 +23,6 @@ mod degraded;
 mod disks;
 mod disruptions;
 mod ending;
-mod failover;
 mod gauges;
 pub mod host_numbers;
 mod idle;
@@ -37,7 +36,6 @@ mod replicas;
 mod retention;
 pub mod security;
 mod shares;
-mod slow_disks;
 mod slow_network;
 mod stability;
 mod stored;
@@ -237,9 +235,7 @@ async fn run_phases(
     }
     drop(drive);
     if goes_on(&findings) {
-        let at_failover =
-            inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
-        waits = if waits.is_empty() { at_failover } else { waits };
+        inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
     }
     enter(Phase::Done);
 
@@ -287,7 +283,7 @@ fn is_flawless(
     fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
 }
 
-/// Runs the checkers and the liveness phase, stops the brokers, and combines all findings.
+/// Runs the checkers and the lasting faults, stops the brokers, and combines all findings.
 async fn conclude(
     tape: &Tape,
     brokers: &[BrokerHost],
@@ -306,14 +302,14 @@ async fn conclude(
 
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
-    if findings.is_empty() {
-        findings.extend(liveness::check(tape, brokers, injector, &mut waits).await);
+    if findings.is_empty()
+        && let Err(failed) = liveness::check(tape, brokers, injector).await
+    {
+        findings.push(failed.finding);
+        waits = failed.waits;
     }
-    if tape.liveness.is_some() {
-        // The permanent fault explains errors. It does not count as a fault of the healthy nodes, whose shutdown is checked as
-        // usual.
-        fault_log = injector.fault_log().with_applied_of(fault_log);
-    }
+    // A lasting fault explains errors. It does not count as a fault of the healthy nodes, whose shutdown is checked as usual.
+    fault_log = injector.fault_log().with_applied_of(fault_log);
     if !ending.at_first_finding || findings.is_empty() {
         findings.extend(stop_brokers(brokers, &fault_log).await);
     }
@@ -354,7 +350,7 @@ fn plan(tape: &Tape) -> Plan {
 }
 
 /// Examines the healed brokers once the clients have ended: their disks, their responses to the scenarios, their remaining resources,
-/// their stability meanwhile, and a failover. Returns the wait-for report if that failover does not end.
+/// and their stability meanwhile.
 async fn inspect(
     tape: &Tape,
     hosts: &[BrokerHost],
@@ -362,7 +358,7 @@ async fn inspect(
     fault_log: &FaultLog,
     began: Duration,
     findings: &mut Vec<Finding>,
-) -> Vec<String> {
+) {
     let nodes = &members(hosts);
     let brokers = &brokers(hosts);
     findings.extend(tier::check(tape, brokers, fault_log).await);
@@ -403,16 +399,9 @@ async fn inspect(
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
         findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.disruptions).await);
     }
-
-    let mut waits = vec![];
-    if runs(Experiment::Failover) {
-        findings.extend(failover::check(tape, hosts, fault_log, &mut waits).await);
-    }
     if findings.is_empty() {
-        findings.extend(slow_disks::check(tape, nodes, fault_log, &mut waits).await);
         recovery::await_verdict(hosts, fault_log).await;
     }
-    waits
 }
 
 /// Stops the brokers like an operator. Each must shut down cleanly.

@@ -70,11 +70,11 @@ def test_a_tape_must_reach_its_probe(tmp_path):
     assert run_corpus(tmp_path, "run").returncode == 15
 
 
-@pytest.mark.parametrize(("seed", "loss"), [("3", "Killed"), ("4", "Stopped")])
+@pytest.mark.parametrize(("seed", "loss"), [("3", "dead"), ("4", "stopped")])
 def test_a_broker_returns_after_the_failover(seed, loss, tmp_path):
     tape = tmp_path / "tape.json"
     subprocess.run([SIM, "replay", "--seed", seed, "--no-faults", "--until", "0", "--save-tape", tape], capture_output=True, timeout=120)
     tape.write_text(json.dumps(json.loads(tape.read_text()) | {"experiments": ["failover"]}))
     command = [SIM, "replay", "--tape", tape, "--trace", "info"]
     ran = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=120)
-    assert ran.returncode == 0 and "broker started in" in ran.stdout.partition(f"is {loss} by the check")[2]
+    assert ran.returncode == 0 and "broker started in" in ran.stdout.partition(f"from now on a node is {loss}")[2]

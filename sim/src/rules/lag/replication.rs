@@ -12,8 +12,6 @@ use crate::world::{BrokerHost, FaultLog, FaultPeriod};
 
 /// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.
 const CLOSE_RECORDS: i64 = 50;
-/// A disk with slower syncs may stay out of the ISR for `log.dir.slow.factor`.
-const FAST_SYNC_US_MAX: u64 = 10_000;
 /// A disk that has hung or was slow still counts as slow for this multiple of `log.dir.stall.timeout.ms`.
 const SLOW_FOR_TIMEOUTS: u32 = 2;
 
@@ -83,7 +81,7 @@ fn look_at_follower(
 
 /// Returns whether leaders may keep the replicas of this node out of their ISRs because of its disks.
 fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
-    if host.spec.disk.sync_us.end > FAST_SYNC_US_MAX {
+    if host.spec.disk.is_hard_disk() {
         return true;
     }
 
@@ -95,8 +93,7 @@ fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
         let is_long = period.span.end().saturating_sub(*period.span.start()) >= timeout / 2;
         period.fault.kind().delays_disk() && is_long && period.fault.broker() == Some(host.index)
     };
-    let periods = log.periods.iter().chain(log.failover_stall.get());
-    periods.filter(|period| period.meets(from, now)).any(is_cause)
+    log.periods.iter().filter(|period| period.meets(from, now)).any(is_cause)
 }
 
 fn is_election_due(scan: &ClusterScan<'_>, leader: &Replica<'_>) -> bool {

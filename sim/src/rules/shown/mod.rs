@@ -98,7 +98,7 @@ impl Rule {
     fn look(&mut self, host: &BrokerHost, log: &mut FaultLog, now: Duration) {
         let process = self.processes.entry(host.key).or_default();
         let is_new = std::mem::replace(&mut process.incarnation, host.incarnation()) != host.incarnation();
-        let is_checked = !is_new && host.is_member() && !host.is_stopping() && !host.was_suspended();
+        let is_checked = !is_new && host.is_member() && !host.is_stopping();
         let monitor = if is_checked { host.monitor() } else { None };
         let Some(monitor) = monitor else {
             process.since.clear();

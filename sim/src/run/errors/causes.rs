@@ -154,7 +154,7 @@ impl Cause {
             }
             Self::LostAsyncMarker => {
                 let is_async = error.topic.as_ref().is_some_and(|topic| log.async_txn_topics.contains(topic));
-                let mut losses = log.losses.iter().map(|(_, loss)| loss.start()).chain(log.blackout.get());
+                let mut losses = log.losses.iter().map(|(_, loss)| loss.start());
                 // The loss of a failing disk is recorded only at the end of its fault.
                 let is_failing = Self::Passing(&[FaultKind::DiskError]).explains(error, log);
                 is_async && (is_failing || losses.any(|at| *at <= error.at))

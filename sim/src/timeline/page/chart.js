@@ -86,7 +86,7 @@ function arrow(params, api) {
 
 function events() {
   const on = kind => !view.off.has(kind), matches = matcher(), concerns = matcherWithPartition();
-  const faults = !on('faults') ? [] : [...run.faults, ...run.losses].flatMap(([from, to, lane, text]) =>
+  const faults = !on('faults') ? [] : run.faults.flatMap(([from, to, lane, text]) =>
     (lane === null ? rows.map((_, row) => row) : rows.flatMap((row, at) => row.lane === lane ? [at] : []))
       .map(row => ({ row, from, to, color: color.fault, lane, text })));
   const requests = !on('requests') ? [] : run.requests.filter(request => !view.api || apiOf(request) === view.api);

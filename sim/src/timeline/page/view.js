@@ -2,7 +2,7 @@
 // The script of a run's page. `Timeline` in ../mod.rs describes the data. Times are in microseconds, lanes are indexes of `run.lanes`.
 
 const data = JSON.parse(document.getElementById('data').textContent);
-const nothing = { end: 1, lanes: [], phases: [], faults: [], losses: [], requests: [], lines: [], messages: [], disks: [], partitions: {} };
+const nothing = { end: 1, lanes: [], phases: [], faults: [], requests: [], lines: [], messages: [], disks: [], partitions: {} };
 const run = data.timeline || nothing;
 const $ = id => document.getElementById(id);
 
@@ -85,9 +85,7 @@ function findingText({ checker, detail, at_ms, node }) {
 const contradiction = [...(data.findings.map(findingText)[0] || '').matchAll(TIME)]
   .map(found => Number(found[1]) * 1e6).filter(time => time > 0 && time <= run.end);
 
-/// Each run of a cluster ends with the loss of a broker, which explains only a finding of that check.
-const causingLosses = data.findings[0]?.checker === 'failover' ? run.losses : [];
-const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? [...run.faults, ...causingLosses] : [];
+const listedFaults = data.findings.length && run.faults.length <= FAULTS_LISTED_MAX ? run.faults : [];
 
 const faultText = ([from, to, , text]) => `${seconds(from)} to ${seconds(to)}: ${text}`;
 

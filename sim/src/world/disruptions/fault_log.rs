@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use norn_clients::check::DeclaredLoss;
@@ -19,11 +19,6 @@ pub struct FaultLog {
     applied: Vec<Fault>,
     /// The periods in which unsynced bytes may have been lost, each with the broker's index.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
-    /// When the check `failover` cut the power of all brokers. The field is shared because that check has only a clone of this
-    /// log.
-    pub blackout: Arc<OnceLock<Duration>>,
-    /// The stall of a node's disks by the check `failover`, once it has ended. The field is shared for the same reason.
-    pub failover_stall: Arc<OnceLock<FaultPeriod>>,
     pub unclean: Unclean,
     pub declared_losses: Vec<DeclaredLoss>,
     /// The node keys in `norn_env::sim` of the hosts, and of the nodes on which clones have run.
@@ -149,7 +144,7 @@ impl FaultLog {
 
     /// Whether a replica of any partition may have dropped records that it had once, even uncommitted ones.
     pub fn may_have_dropped(&self) -> bool {
-        self.unclean > Unclean::Never || !self.losses.is_empty() || self.blackout.get().is_some()
+        self.unclean > Unclean::Never || !self.losses.is_empty()
     }
 
     /// The replicas of the partition in which this offset was corrupted.

@@ -1,15 +1,15 @@
 //! The topics and clients of the liveness phase, and the conditions under which each client can go on.
 
 use norn_clients::check::TopicPartition;
-use norn_clients::workload::liveness::{Client, NewTopic, Work};
+use norn_clients::workload::liveness::{Client, Settings, Work, assigned_topic};
 use norn_core::metadata::{Image, TIERED_SETTING};
 use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_core::txn::TRANSACTION_STATE_TOPIC;
 use norn_env::sim::Stream;
 use norn_protocol::types::PartitionIndex;
 
-use super::Phase;
 use super::victims::Victims;
+use super::{Phase, onset};
 use crate::tape::LastingFault;
 use crate::world::{BrokerHost, FaultLog};
 
@@ -22,11 +22,16 @@ const REPLICAS_MAX: usize = 3;
 const SEGMENT_BYTES: &str = "300";
 /// The most partitions of an internal topic that a finding describes.
 const DESCRIBED_MAX: usize = 5;
+/// The share of the clients that have the defaults of Java and librdkafka.
+const PATIENT: f64 = 0.5;
 
-/// What runs during the phase.
+/// What runs during a lasting fault.
 pub struct Load {
-    pub topics: Vec<NewTopic>,
-    pub clients: Vec<Client>,
+    /// The clients that create the topics of the others.
+    pub creators: Vec<Client>,
+    pub busy: Vec<Client>,
+    /// The clients that send nothing before the fault.
+    pub idle: Vec<Client>,
 }
 
 impl Load {
@@ -34,7 +39,7 @@ impl Load {
         let image = phase.fault_log.newest.image();
         let replicas = replicas(&phase.victims);
         let replication_factor = replicas[0].len();
-        let mut topics = vec![];
+        let mut creators = vec![];
         let mut works = vec![];
         let mut add = |name: &'static str, own: &[(&'static str, &str)], work: fn(TopicPartition) -> Work| {
             let min_isr = (replication_factor - 1).max(1).to_string();
@@ -44,9 +49,8 @@ impl Load {
             if matches!(phase.spec.fault, LastingFault::DiskSlow { .. }) {
                 common.push(("flush.mode", "sync"));
             }
-            let settings =
-                common.iter().chain(own).map(|(name, value)| (*name, (*value).to_owned())).collect();
-            topics.push(NewTopic { name, replicas: replicas.clone(), settings });
+            common.extend(own);
+            creators.push(phase.creator(assigned_topic(name, &replicas, &common)));
             works.extend((0..replicas.len()).map(|index| work(partition(name, index as i32))));
         };
 
@@ -69,12 +73,32 @@ impl Load {
             works.push(Work::Topics { replication_factor: replication_factor as i16 });
         }
 
+        let rng = Stream::detached(phase.spec.choice, "patience");
         let client = |work: Work| {
-            let request_timeout = phase.timeouts.request_of(&work);
-            Client::new(work, request_timeout)
+            let settings = if may_be_patient(phase.spec.fault, &work) && rng.chance(PATIENT) {
+                Settings::PATIENT
+            } else {
+                Settings::impatient(phase.timeouts.request_of(&work))
+            };
+            Client::new(work, settings)
         };
-        Self { topics, clients: works.into_iter().map(client).collect() }
+        // New topics cost the most CPU time, so they wait unless the onset needs them.
+        let is_busy = |client: &Client| match client.work {
+            Work::IdleRecords(_) => false,
+            Work::Topics { .. } => onset::needs_new_topics(phase.spec.onset),
+            _ => true,
+        };
+        let (busy, idle) = works.into_iter().map(client).partition(is_busy);
+        Self { creators, busy, idle }
     }
+}
+
+/// Whether each request of the work gets a response by the fault's deadline, however long the client would wait.
+fn may_be_patient(fault: LastingFault, work: &Work) -> bool {
+    // As in Kafka, a broker keeps a change of the metadata until its timeout while it reaches no controller.
+    let may_lack_controller =
+        matches!(fault, LastingFault::Isolation { .. }) && matches!(work, Work::Topics { .. });
+    !fault.silences_nodes() && !may_lack_controller
 }
 
 /// A partition that the first faulty broker led before the fault.
@@ -150,6 +174,7 @@ fn old_partitions(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
 fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
     let all = [
         (Work::Group(partition(EXPIRING, 0)), "offsets.topic.num.partitions"),
+        (Work::ConsumerGroup(partition(EXPIRING, 0)), "offsets.topic.num.partitions"),
         (Work::Transactions(partition(EXPIRING, 0)), "transaction.state.log.num.partitions"),
         (Work::ShareGroup(partition(EXPIRING, 0)), "share.coordinator.state.topic.num.partitions"),
     ];
@@ -160,7 +185,7 @@ fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
 
     let mut works = vec![];
     for (work, setting) in all {
-        let is_set_up = phase.victims.faulty[0].setting(setting).is_some();
+        let is_set_up = phase.victims.first().setting(setting).is_some();
         if is_set_up && internal_topics(&work).iter().all(is_intact) {
             works.push(work);
         }
@@ -170,7 +195,7 @@ fn coordinated_works(phase: &Phase<'_>, image: &Image) -> Vec<Work> {
 
 fn internal_topics(work: &Work) -> &'static [&'static str] {
     match work {
-        Work::Group(_) => &[OFFSETS_TOPIC],
+        Work::Group(_) | Work::ConsumerGroup(_) => &[OFFSETS_TOPIC],
         Work::Transactions(_) => &[TRANSACTION_STATE_TOPIC],
         Work::ShareGroup(_) => &[OFFSETS_TOPIC, SHARE_STATE_TOPIC],
         _ => &[],

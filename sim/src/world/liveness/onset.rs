@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use norn_env::clock;
-use norn_env::sim::{self, DiskCtl, Stream, probes, world};
+use norn_env::sim::{self, DiskCtl, NetCtl, Stream, probes, world};
 use norn_env::task::Tasks;
 use norn_log::LogId;
 
@@ -20,6 +20,8 @@ const FOREVER_MS: u64 = 1_800_000;
 const ONSET_WITHIN: Duration = Duration::from_secs(4);
 /// How long the probes are counted, to find those that the load passes.
 const PROBES_COUNTED_FOR: Duration = Duration::from_secs(1);
+/// How long the healthy nodes have no power in a blackout.
+const BLACKOUT_MS: u64 = 1_000;
 
 /// A fault that has begun.
 pub struct ActiveFault {
@@ -28,6 +30,8 @@ pub struct ActiveFault {
     began: Duration,
     onset: String,
     faults: Vec<Fault>,
+    /// The connection that delivers nothing.
+    dropped: Option<u64>,
     /// Each task keeps one fault active.
     _active: Tasks<()>,
 }
@@ -40,8 +44,8 @@ struct Place {
 }
 
 /// Waits for the onset, and begins the fault on all faulty nodes.
-pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> ActiveFault {
-    let injector = injector.ending_at(clock::now() + Duration::from_millis(FOREVER_MS));
+pub async fn begin(phase: &Phase<'_>) -> ActiveFault {
+    let injector = phase.injector.ending_at(clock::now() + Duration::from_millis(FOREVER_MS));
     let rng = Stream::detached(phase.spec.choice, "strike");
     let mut active = Tasks::new();
     let mut affected_path = None;
@@ -54,7 +58,7 @@ pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> ActiveFault {
             affected_path = await_operation(phase, operation, skipped, &injector, &mut active).await;
             affected_path.as_ref().map(|path| format!("the {operation:?} of {path}"))
         }
-        Onset::AtProbe => await_probe(&phase.victims.faulty[0], &rng).await.map(|probe| format!("`{probe}`")),
+        Onset::AtProbe => await_probe(phase.victims.first(), &rng).await.map(|probe| format!("`{probe}`")),
     };
     if onset.is_some() {
         norn_env::sometimes!("a lasting fault begins at a disk operation or a probe");
@@ -77,7 +81,45 @@ pub async fn begin(phase: &Phase<'_>, injector: &FaultInjector) -> ActiveFault {
         }
         all.extend(faults);
     }
-    ActiveFault { has_metadata_log, began: world().elapsed(), onset, faults: all, _active: active }
+
+    let began = world().elapsed();
+    let mut dropped = None;
+    for host in &phase.victims.faulty {
+        match phase.spec.fault {
+            LastingFault::Stop => _ = host.ended().await,
+            LastingFault::Wipe => wipe(host),
+            LastingFault::DroppedConnection => dropped = drop_connection(phase, host, &rng),
+            _ => {}
+        }
+    }
+    ActiveFault { has_metadata_log, began, onset, faults: all, dropped, _active: active }
+}
+
+/// Replaces the host's last disk. Unlike the fault `disk-replace`, it does not wait until the cluster can do without the data.
+fn wipe(host: &BrokerHost) {
+    host.lose_power();
+    let last = host.data_dirs().pop().expect("a broker has a data directory");
+    DiskCtl::current().replace(host.key, &last);
+    host.regain_power();
+}
+
+/// Holds all packets of one connection between the host and another node, and returns that connection.
+fn drop_connection(phase: &Phase<'_>, host: &BrokerHost, rng: &Stream) -> Option<u64> {
+    let net = NetCtl::current();
+    let is_other = |key: &u64| phase.victims.healthy.iter().any(|other| other.key == *key);
+    let mut connections = net.connections();
+    connections
+        .retain(|connection| connection.nodes.contains(&host.key) && connection.nodes.iter().any(is_other));
+    if connections.is_empty() {
+        return None;
+    }
+
+    let connection = rng.pick(&connections);
+    let [client, server] = connection.ends;
+    tracing::info!(target: "norn_sim::fault", "the connection from {client} to {server} delivers nothing more");
+    net.hold(connection.id, 0);
+    net.hold(connection.id, 1);
+    Some(connection.id)
 }
 
 /// Whether the onset waits for an operation that only a change of the metadata causes.
@@ -98,9 +140,9 @@ async fn await_operation(
     injector: &FaultInjector,
     active: &mut Tasks<()>,
 ) -> Option<String> {
-    let host = &phase.victims.faulty[0];
+    let host = phase.victims.first();
     let timeouts = &phase.timeouts;
-    if operation == Operation::Truncation && !phase.spec.fault.is_of_store() {
+    if operation == Operation::Truncation && !phase.spec.fault.keeps_nodes() {
         // A leader that is cut off for a session appends records which its successor lacks.
         let outage = timeouts.silence + timeouts.request + timeouts.latency;
         for fault in cuts(phase, host, Direction::Both, outage.as_millis() as u64) {
@@ -165,13 +207,20 @@ fn affected_dir(fault: LastingFault, place: &Place) -> Option<usize> {
     }
 }
 
-/// The faults that make up the lasting fault on one host.
+/// The ordinary faults that make up the lasting fault on one host.
 fn faults(phase: &Phase<'_>, host: &BrokerHost, place: Place, dir: Option<usize>) -> Vec<Fault> {
     let broker = host.index;
     let for_ms = FOREVER_MS;
     let fault = match phase.spec.fault {
         LastingFault::Kill => Fault::Kill { broker, down_ms: for_ms },
+        LastingFault::Stop => Fault::GracefulStop { broker, down_ms: for_ms },
         LastingFault::PowerLoss => Fault::PowerLoss { broker, down_ms: for_ms },
+        LastingFault::Blackout => {
+            let brief = |other: &BrokerHost| Fault::PowerLoss { broker: other.index, down_ms: BLACKOUT_MS };
+            let lasting = Fault::PowerLoss { broker, down_ms: for_ms };
+            return phase.victims.healthy.iter().map(brief).chain([lasting]).collect();
+        }
+        LastingFault::Wipe | LastingFault::DroppedConnection => return vec![],
         LastingFault::Pause => Fault::Pause { broker, for_ms },
         LastingFault::Isolation { cut } => return cuts(phase, host, cut, for_ms),
         LastingFault::DiskStall { extent } => match place.log {
@@ -203,28 +252,20 @@ fn cuts(phase: &Phase<'_>, host: &BrokerHost, cut: Direction, for_ms: u64) -> Ve
 }
 
 impl ActiveFault {
-    /// Takes the faulty nodes down, since they could not stop cleanly.
-    pub fn end(self, phase: &Phase<'_>, injector: &FaultInjector) {
-        injector.close_periods();
-        if phase.spec.fault.is_of_store() {
-            return;
-        }
-        for host in &phase.victims.faulty {
-            host.take_down();
+    /// Records the end of the fault. The caller heals the faulty nodes, or takes them down.
+    pub fn end(self, phase: &Phase<'_>) {
+        phase.injector.close_periods();
+        if let Some(connection) = self.dropped {
+            NetCtl::current().release(connection);
         }
     }
 }
 
 impl fmt::Display for ActiveFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let faults: Vec<_> = self.faults.iter().map(ToString::to_string).collect();
+        let faults: Vec<_> = self.faults.iter().map(|fault| format!("`{fault}`")).collect();
+        let faults = if faults.is_empty() { "the fault".to_owned() } else { faults.join(", ") };
         let disk = if self.has_metadata_log { "" } else { ", not on the metadata log" };
-        write!(
-            f,
-            "`{}`{disk} began at {:.3} s, at {}",
-            faults.join("`, `"),
-            self.began.as_secs_f64(),
-            self.onset
-        )
+        write!(f, "{faults}{disk} began at {:.3} s, at {}", self.began.as_secs_f64(), self.onset)
     }
 }

@@ -36,10 +36,10 @@ impl Victims {
             let others = victims.healthy.iter().filter(|other| other.key != host.key);
             let voters_left = others.clone().filter(|other| voters.contains(&other.node())).count();
             let brokers_left = others.filter(|other| other.is_broker()).count();
-            let is_dispensable = if spec.fault.is_of_store() {
-                host.is_broker()
-            } else {
-                2 * voters_left > voters.len() && brokers_left >= brokers_min
+            let is_dispensable = match spec.fault {
+                LastingFault::StoreStall | LastingFault::StoreError => host.is_broker(),
+                LastingFault::DroppedConnection => victims.faulty.is_empty(),
+                _ => 2 * voters_left > voters.len() && brokers_left >= brokers_min,
             };
             if is_dispensable && victims.faulty.len() < spec.nodes_max {
                 victims.healthy.retain(|other| other.key != host.key);
@@ -52,9 +52,13 @@ impl Victims {
         Some(victims)
     }
 
+    pub fn first(&self) -> &BrokerHost {
+        &self.faulty[0]
+    }
+
     /// The brokers whose replicas the fault may take.
     pub fn lost_brokers(&self) -> Vec<NodeId> {
-        if self.fault.is_of_store() {
+        if self.fault.keeps_nodes() {
             return vec![];
         }
         self.faulty.iter().filter(|host| host.is_broker()).map(BrokerHost::node).collect()

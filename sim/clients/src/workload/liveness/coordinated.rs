@@ -6,15 +6,18 @@ use kafka_protocol::messages::share_acknowledge_request::{
 };
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{
-    JoinGroupRequest, JoinGroupResponse, ShareAcknowledgeRequest, ShareFetchRequest,
-    ShareGroupHeartbeatRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, JoinGroupRequest, JoinGroupResponse, OffsetCommitRequest,
+    ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest,
 };
+use norn_env::clock;
 
-use super::session::{FETCH_WAIT_MS, Failure, Session};
-use super::{REBALANCE_TIMEOUT, SHARE_GROUP};
+use super::failure::{Cause, Failure};
+use super::session::{FETCH_WAIT_MS, Session};
+use super::{REBALANCE_TIMEOUT, RETRY_PAUSE, SHARE_GROUP};
 use crate::check::{AckType, TopicPartition};
 use crate::client::{Compression, Connection, ProduceResult, Sequenced, TxnBatch, topic_name};
 use crate::workload::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
+use crate::workload::heartbeats::{JOINS, LEAVES};
 use crate::workload::scenarios::groups::{commit_request, group_id};
 use crate::workload::txn::requests::Identity;
 use crate::workload::txn_plan::TIMEOUT_MS_MAX;
@@ -27,7 +30,9 @@ const TRANSACTIONAL_ID: &str = "liveness";
 const SESSION_TIMEOUT_MS: i32 = 20_000;
 const PROTOCOL_TYPE: &str = "connect";
 const PROTOCOL: &str = "default";
-const SHARE_MEMBER: &str = "bGl2ZW5lc3MtbWVtYmVyLQ";
+const CONSUMER_GROUP: &str = "liveness-consumers";
+/// The member id in the protocols in which the client chooses it.
+const MEMBER: &str = "bGl2ZW5lc3MtbWVtYmVyLQ";
 
 /// Rebalances the group that has the topic's name, and commits an offset in the new generation.
 pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartition) -> Result<(), Failure> {
@@ -46,11 +51,49 @@ pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartit
         .with_protocol_name(Some(PROTOCOL.into()));
     session.call(&coordinator, |_| sync, |response| response.error_code).await?;
 
-    // The newest version names the topic by its id.
-    let (_, topic_id) = session.leader(tp).await?;
-    let mut commit = commit_request(group, tp.partition)
+    let request = commit_request(group, tp.partition)
         .with_member_id(joined.member_id)
         .with_generation_id_or_member_epoch(joined.generation_id);
+    commit_offset(session, &coordinator, tp, request).await
+}
+
+/// Joins the group of the consumer protocol, and leaves it after a commit. Each step writes to the coordinator's log.
+pub(super) async fn join_commit_and_leave(session: &mut Session, tp: &TopicPartition) -> Result<(), Failure> {
+    let coordinator = session.coordinator(OF_GROUP, CONSUMER_GROUP).await?;
+    let heartbeat = |epoch| {
+        ConsumerGroupHeartbeatRequest::default()
+            .with_group_id(group_id(CONSUMER_GROUP))
+            .with_member_id(MEMBER.into())
+            .with_member_epoch(epoch)
+    };
+    let join = heartbeat(JOINS)
+        .with_rebalance_timeout_ms(REBALANCE_TIMEOUT.as_millis() as i32)
+        .with_subscribed_topic_names(Some(vec![topic_name(&tp.topic)]))
+        .with_topic_partitions(Some(vec![]));
+    let mut joined = session.call(&coordinator, |_| join, |response| response.error_code).await?;
+    while joined.assignment.as_ref().is_none_or(|assignment| assignment.topic_partitions.is_empty()) {
+        clock::sleep(RETRY_PAUSE).await;
+        let request = heartbeat(joined.member_epoch);
+        joined = session.call(&coordinator, |_| request, |response| response.error_code).await?;
+    }
+
+    let request = commit_request(&tp.topic, tp.partition)
+        .with_group_id(group_id(CONSUMER_GROUP))
+        .with_member_id(MEMBER.into())
+        .with_generation_id_or_member_epoch(joined.member_epoch);
+    commit_offset(session, &coordinator, tp, request).await?;
+    session.call(&coordinator, |_| heartbeat(LEAVES), |response| response.error_code).await?;
+    Ok(())
+}
+
+async fn commit_offset(
+    session: &mut Session,
+    coordinator: &Connection,
+    tp: &TopicPartition,
+    mut commit: OffsetCommitRequest,
+) -> Result<(), Failure> {
+    // The newest version names the topic by its id.
+    let (_, topic_id) = session.leader(tp).await?;
     let request = |version| {
         if version >= 10 {
             commit.topics[0].name = Default::default();
@@ -58,7 +101,7 @@ pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartit
         }
         commit
     };
-    session.call(&coordinator, request, |response| response.topics[0].partitions[0].error_code).await?;
+    session.call(coordinator, request, |response| response.topics[0].partitions[0].error_code).await?;
     Ok(())
 }
 
@@ -118,7 +161,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
     let coordinator = session.coordinator(OF_GROUP, SHARE_GROUP).await?;
     let join = ShareGroupHeartbeatRequest::default()
         .with_group_id(group_id(SHARE_GROUP))
-        .with_member_id(SHARE_MEMBER.into())
+        .with_member_id(MEMBER.into())
         .with_subscribed_topic_names(Some(vec![topic_name(&tp.topic)]));
     session.call(&coordinator, |_| join, |response| response.error_code).await?;
 
@@ -127,7 +170,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
     let partition = FetchPartition::default().with_partition_index(tp.partition);
     let fetch = ShareFetchRequest::default()
         .with_group_id(Some(group_id(SHARE_GROUP)))
-        .with_member_id(Some(SHARE_MEMBER.into()))
+        .with_member_id(Some(MEMBER.into()))
         .with_max_wait_ms(FETCH_WAIT_MS)
         .with_min_bytes(1)
         .with_max_bytes(1 << 20)
@@ -154,7 +197,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
         batches.push(batch.with_acknowledge_types(vec![AckType::Accept as i8]));
     }
     if batches.is_empty() {
-        return Err(session.no_records::<ShareFetchRequest>(&leader));
+        return Err(session.failure(Cause::NoRecords));
     }
 
     let partition = AcknowledgePartition::default()
@@ -163,7 +206,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
     let topic = AcknowledgeTopic::default().with_topic_id(topic_id).with_partitions(vec![partition]);
     let accept = ShareAcknowledgeRequest::default()
         .with_group_id(Some(group_id(SHARE_GROUP)))
-        .with_member_id(Some(SHARE_MEMBER.into()))
+        .with_member_id(Some(MEMBER.into()))
         .with_share_session_epoch(1)
         .with_topics(vec![topic]);
     session

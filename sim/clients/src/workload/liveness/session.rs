@@ -1,90 +1,43 @@
 //! The requests of a liveness client to leaders and the controller. Each is tried once, so that its caller sees every failure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
-use kafka_protocol::messages::{ApiKey, FetchRequest};
+use kafka_protocol::messages::{ApiKey, ProduceRequest, ProduceResponse};
 use kafka_protocol::protocol::{Request, StrBytes};
+use norn_env::clock::{self, Instant};
 use norn_env::seeded::Stream;
+use norn_env::sync::Mutex;
 use uuid::Uuid;
 
-use super::BROKER_TIMEOUT;
-use crate::broker_name;
-use crate::check::{Content, TopicPartition};
+use super::failure::{Cause, Failure, SentRequest};
+use super::{Settings, new_topic};
+use crate::check::{Content, Span, TopicPartition};
 use crate::client::{
     ACKS_ALL, ANY_VERSION, BatchSpec, CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
-    NO_AUTO_CREATE, ProduceResult, encode_keyed, produce_request,
+    NO_AUTO_CREATE, Pending, ProduceResult, encode_keyed, produce_request,
 };
-use crate::workload::errors::{LEADER_NOT_AVAILABLE, TOPIC_ALREADY_EXISTS};
+use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests;
 use crate::workload::scenarios::common;
 
-const BROKER_TIMEOUT_MS: i32 = BROKER_TIMEOUT.as_millis() as i32;
+/// The time until a producer's next batch is ready. It is sent only if the first one has no response by then.
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a fetch may wait for records.
 pub(super) const FETCH_WAIT_MS: i32 = 500;
 /// The number of records per batch. DeleteRecords keeps the last one.
 const RECORDS: u32 = 2;
 
-/// Why a round has failed.
-#[derive(Clone, Debug)]
-pub struct Failure {
-    request: String,
-    /// The node that the request went to, if the client got that far.
-    address: Option<SocketAddr>,
-    cause: Cause,
-}
-
-#[derive(Clone, Debug)]
-enum Cause {
-    NoResponse(CallError),
-    ErrorCode(i16),
-    NoRecords,
-}
-
-impl Failure {
-    fn for_request<R: Request>(address: Option<SocketAddr>, cause: Cause) -> Self {
-        let request = ApiKey::try_from(R::KEY).map_or(String::new(), |api| format!("{api:?}"));
-        Self { request, address, cause }
-    }
-
-    fn for_lookup(what: &str, address: SocketAddr, cause: Cause) -> Self {
-        Self { request: format!("the lookup of {what}"), address: Some(address), cause }
-    }
-
-    fn for_connect(address: Option<SocketAddr>, error: CallError) -> Self {
-        Self { request: "connecting".to_owned(), address, cause: Cause::NoResponse(error) }
-    }
-
-    pub(super) fn error_code(&self) -> Option<i16> {
-        match self.cause {
-            Cause::ErrorCode(error) => Some(error),
-            Cause::NoResponse(_) | Cause::NoRecords => None,
-        }
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.request)?;
-        // The last byte of a broker's address is its node id.
-        if let Some(SocketAddr::V4(address)) = self.address {
-            write!(f, " at {}", broker_name(usize::from(address.ip().octets()[3]) - 1))?;
-        }
-        match &self.cause {
-            Cause::NoResponse(error) => write!(f, ": {error}"),
-            Cause::ErrorCode(error) => write!(f, ": error {error}"),
-            Cause::NoRecords => f.write_str(": no records"),
-        }
-    }
-}
-
 /// One client's connections, and what it remembers between rounds.
 pub(super) struct Session {
     pub cluster: Cluster,
+    settings: Settings,
+    /// The request that the client waits for, or has last waited for.
+    pub awaited: Arc<Mutex<Option<SentRequest>>>,
     /// The position among the bootstrap addresses of the broker that answers lookups.
     requested: usize,
     known_topics: BTreeSet<Arc<str>>,
@@ -93,24 +46,23 @@ pub(super) struct Session {
     /// A counter that makes records, subscriptions and transactions unique.
     counter: u64,
     topics_deleted: u64,
-    /// The timeout in CreateTopics and DeleteTopics. It is derived from the request timeout, which allows for a slow controller.
-    change_timeout_ms: i32,
     /// The offset of the last acknowledged record.
     last_offset: Option<i64>,
 }
 
 impl Session {
-    pub fn new(bootstrap: Vec<SocketAddr>, request_timeout: Duration, rng: Stream) -> Self {
+    pub fn new(bootstrap: Vec<SocketAddr>, settings: Settings, rng: Stream) -> Self {
         let requested = rng.below(bootstrap.len() as u64) as usize;
         Self {
-            cluster: common::client("liveness", &bootstrap, request_timeout.as_millis() as u64, rng),
+            cluster: common::client("liveness", &bootstrap, settings.request_timeout.as_millis() as u64, rng),
+            settings,
+            awaited: Arc::default(),
             requested,
             known_topics: BTreeSet::new(),
             coordinator: None,
             member_id: StrBytes::default(),
             counter: 0,
             topics_deleted: 0,
-            change_timeout_ms: request_timeout.as_millis() as i32 * 9 / 10,
             last_offset: None,
         }
     }
@@ -119,6 +71,11 @@ impl Session {
     pub fn start_over(&mut self) {
         self.cluster.hang_up();
         self.coordinator = None;
+        self.forget_leaders();
+    }
+
+    /// Makes the client ask the next broker for the leaders.
+    pub fn forget_leaders(&mut self) {
         for topic in std::mem::take(&mut self.known_topics) {
             self.cluster.forget(&topic);
         }
@@ -134,12 +91,48 @@ impl Session {
         self.cluster.bootstrap()[self.requested]
     }
 
-    fn address_of(&self, connection: &Connection) -> Option<SocketAddr> {
-        self.cluster.bootstrap().get(connection.broker()).copied()
+    fn broker_timeout_ms(&self) -> i32 {
+        self.settings.broker_timeout.as_millis() as i32
+    }
+
+    /// The timeout in CreateTopics and DeleteTopics. It is derived from the request timeout, which allows for a slow controller.
+    fn change_timeout_ms(&self) -> i32 {
+        self.settings.request_timeout.as_millis() as i32 * 9 / 10
+    }
+
+    /// Notes that the client begins to wait for a step other than [`Self::call`].
+    fn begin(&self, name: &str, address: Option<SocketAddr>) {
+        *self.awaited.lock() = Some(SentRequest { name: name.to_owned(), address, sent: clock::now() });
+    }
+
+    fn await_response<R: Request>(&self, connection: &Connection, sent: Instant) {
+        let name = ApiKey::try_from(R::KEY).map_or(String::new(), |api| format!("{api:?}"));
+        let address = self.cluster.bootstrap().get(connection.broker()).copied();
+        *self.awaited.lock() = Some(SentRequest { name, address, sent });
+    }
+
+    /// The failure of the request that the client has last waited for.
+    pub fn failure(&self, cause: Cause) -> Failure {
+        let request = self.awaited.lock().clone().expect("a failure follows a request");
+        Failure { request, cause }
+    }
+
+    fn no_response(&self, error: CallError) -> Failure {
+        self.failure(Cause::NoResponse(error))
+    }
+
+    fn check(&self, error: i16) -> Result<(), Failure> {
+        if error == 0 { Ok(()) } else { Err(self.failure(Cause::ErrorCode(error))) }
     }
 
     async fn connect(&mut self, address: SocketAddr) -> Result<Arc<Connection>, Failure> {
-        self.cluster.connect(address).await.map_err(|error| Failure::for_connect(Some(address), error))
+        self.begin("connecting", Some(address));
+        self.cluster.connect(address).await.map_err(|error| self.no_response(error))
+    }
+
+    /// The connection to the broker that answers lookups.
+    pub async fn any_broker(&mut self) -> Result<Arc<Connection>, Failure> {
+        self.connect(self.requested_address()).await
     }
 
     /// Sends a request in the newest version. `error_of` finds the error code in its response.
@@ -149,43 +142,33 @@ impl Session {
         build: impl FnOnce(i16) -> R,
         error_of: impl FnOnce(&R::Response) -> i16,
     ) -> Result<R::Response, Failure> {
-        let address = self.address_of(connection);
+        self.await_response::<R>(connection, clock::now());
         let answered = self.cluster.call(connection, ANY_VERSION, build).await;
-        let (response, _) =
-            answered.map_err(|error| Failure::for_request::<R>(address, Cause::NoResponse(error)))?;
-        match error_of(&response) {
-            0 => Ok(response),
-            error => Err(Failure::for_request::<R>(address, Cause::ErrorCode(error))),
-        }
-    }
-
-    /// The failure of a fetch that has found nothing.
-    pub fn no_records<R: Request>(&self, connection: &Connection) -> Failure {
-        Failure::for_request::<R>(self.address_of(connection), Cause::NoRecords)
+        let (response, _) = answered.map_err(|error| self.no_response(error))?;
+        self.check(error_of(&response))?;
+        Ok(response)
     }
 
     /// The connection to the partition's leader, and the topic's id.
     pub async fn leader(&mut self, tp: &TopicPartition) -> Result<(Arc<Connection>, Uuid), Failure> {
         let requested = self.requested_address();
-        let failure = |cause| Failure::for_lookup("the leader", requested, cause);
+        self.begin("the lookup of the leader", Some(requested));
         if self.cluster.topic(&tp.topic).is_none() {
             self.known_topics.insert(tp.topic.clone());
-            let connection = self.connect(requested).await?;
-            match self.cluster.refresh_from(&connection, &tp.topic, NO_AUTO_CREATE).await {
-                Ok(0) => {}
-                Ok(error) => return Err(failure(Cause::ErrorCode(error))),
-                Err(error) => return Err(failure(Cause::NoResponse(error))),
-            }
+            let refreshed = match self.cluster.connect(requested).await {
+                Ok(connection) => self.cluster.refresh_from(&connection, &tp.topic, NO_AUTO_CREATE).await,
+                Err(error) => Err(error),
+            };
+            self.check(refreshed.map_err(|error| self.no_response(error))?)?;
         }
 
         let Some(leader) = self.cluster.leader_of(&tp.topic, tp.partition) else {
-            return Err(failure(Cause::ErrorCode(LEADER_NOT_AVAILABLE)));
+            return Err(self.failure(Cause::NoLeader));
         };
         let topic_id = self.cluster.topic(&tp.topic).map(|topic| topic.id).unwrap_or_default();
-        let connection = self.cluster.broker(leader).await.map_err(|error| Failure {
-            request: format!("connecting to the leader broker-{leader}"),
-            ..Failure::for_connect(None, error)
-        })?;
+        self.begin(&format!("connecting to the leader broker-{leader}"), None);
+        let connected = self.cluster.broker(leader).await;
+        let connection = connected.map_err(|error| self.failure(Cause::UnreachableLeader(error)))?;
         Ok((connection, topic_id))
     }
 
@@ -199,11 +182,11 @@ impl Session {
         let requested = self.requested_address();
         self.cluster.hang_up();
         self.connect(requested).await?;
-        let failure = |cause| Failure::for_lookup("the coordinator", requested, cause);
+        self.begin("the lookup of the coordinator", Some(requested));
         let address = match self.cluster.find_coordinator(key_type, key, ANY_VERSION).await {
             Ok(Some(address)) => address,
-            Ok(None) => return Err(failure(Cause::NoResponse(CallError::Lost))),
-            Err(error) => return Err(failure(Cause::ErrorCode(error))),
+            Ok(None) => return Err(self.no_response(CallError::Lost)),
+            Err(error) => return Err(self.failure(Cause::ErrorCode(error))),
         };
         let connection = self.connect(address).await?;
         self.coordinator = Some(connection.clone());
@@ -227,6 +210,8 @@ impl Session {
         self.produce_to(&connection, tp, topic_id, 1).await
     }
 
+    /// Sends a batch, and further ones while it has no response. Like an idempotent producer, the client then waits for all
+    /// responses before it reacts to an error. Returns the base offset of the last batch.
     async fn produce_to(
         &mut self,
         broker: &Connection,
@@ -234,16 +219,54 @@ impl Session {
         topic_id: Uuid,
         acks: i16,
     ) -> Result<i64, Failure> {
+        self.await_response::<ProduceRequest>(broker, clock::now());
+        let first = self.send_batch(broker, tp, topic_id, acks).await?;
+        let mut first = pin!(first.response(self.cluster.deadline()));
+        let mut later = vec![];
+        let answered = loop {
+            if later.len() + 1 == self.settings.in_flight_max {
+                break first.await;
+            }
+            match clock::wait_until(clock::now() + BATCH_INTERVAL, &mut first).await {
+                Ok(answered) => break answered,
+                Err(_) => later.push((clock::now(), self.send_batch(broker, tp, topic_id, acks).await?)),
+            }
+        };
+
+        let mut result = self.base_offset(answered);
+        for (sent, pending) in later {
+            self.await_response::<ProduceRequest>(broker, sent);
+            let answered = pending.response(sent + self.settings.request_timeout).await;
+            result = result.and(self.base_offset(answered));
+        }
+        let base_offset = result?;
+        self.last_offset = Some(base_offset + i64::from(RECORDS) - 1);
+        Ok(base_offset)
+    }
+
+    async fn send_batch<'a>(
+        &mut self,
+        broker: &'a Connection,
+        tp: &TopicPartition,
+        topic_id: Uuid,
+        acks: i16,
+    ) -> Result<Pending<'a, ProduceRequest>, Failure> {
         let content = Content { client: 0, stream: 0, counter: self.next_number() };
         // Compacted topics need a key.
         let batch = encode_keyed(&BatchSpec { count: RECORDS, ..BatchSpec::single(content) });
         let batches = vec![(tp.partition, batch)];
+        let version = self.cluster.version::<ProduceRequest>(broker, ANY_VERSION);
+        let version = version.map_err(|error| self.no_response(error))?;
         let request =
-            |version| produce_request(version, acks, BROKER_TIMEOUT_MS, (&tp.topic, topic_id), batches);
-        let response = self.call(broker, request, |response| ProduceResult::all(response)[0].error).await?;
-        let base_offset = ProduceResult::all(&response)[0].base_offset;
-        self.last_offset = Some(base_offset + i64::from(RECORDS) - 1);
-        Ok(base_offset)
+            produce_request(version, acks, self.broker_timeout_ms(), (&tp.topic, topic_id), batches);
+        broker.send_at(version, &request).await.map_err(|error| self.no_response(error))
+    }
+
+    fn base_offset(&self, answered: Result<(ProduceResponse, Span), CallError>) -> Result<i64, Failure> {
+        let (response, _) = answered.map_err(|error| self.no_response(error))?;
+        let result = ProduceResult::all(&response)[0];
+        self.check(result.error)?;
+        Ok(result.base_offset)
     }
 
     pub async fn produce_and_fetch(&mut self, tp: &TopicPartition) -> Result<(), Failure> {
@@ -286,7 +309,7 @@ impl Session {
         if partitions.any(|partition| partition.records.as_ref().is_some_and(|bytes| !bytes.is_empty())) {
             Ok(())
         } else {
-            Err(self.no_records::<FetchRequest>(&leader))
+            Err(self.failure(Cause::NoRecords))
         }
     }
 
@@ -294,15 +317,15 @@ impl Session {
     pub async fn delete_records(&mut self, tp: &TopicPartition) -> Result<(), Failure> {
         let Some(before) = self.last_offset else { return Ok(()) };
         let (leader, _) = self.leader(tp).await?;
-        let request = requests::delete_records(tp, before).with_timeout_ms(BROKER_TIMEOUT_MS);
+        let request = requests::delete_records(tp, before).with_timeout_ms(self.broker_timeout_ms());
         self.call(&leader, |_| request, |response| response.topics[0].partitions[0].error_code).await?;
         Ok(())
     }
 
     /// Creates the topic, unless an earlier attempt has.
     pub async fn create(&mut self, topic: CreatableTopic) -> Result<(), Failure> {
-        let broker = self.connect(self.requested_address()).await?;
-        let request = requests::create(topic).with_timeout_ms(self.change_timeout_ms);
+        let broker = self.any_broker().await?;
+        let request = requests::create(topic).with_timeout_ms(self.change_timeout_ms());
         match self.call(&broker, |_| request, |response| response.topics[0].error_code).await {
             Err(failure) if failure.error_code() != Some(TOPIC_ALREADY_EXISTS) => Err(failure),
             _ => Ok(()),
@@ -313,15 +336,13 @@ impl Session {
     pub async fn use_new_topic(&mut self, replication_factor: i16) -> Result<(), Failure> {
         let name: Arc<str> = format!("liveness-new{}", self.topics_deleted).into();
         // The controller may place all replicas but one on faulty nodes.
-        let min_isr = common::config("min.insync.replicas", Some("1"));
-        let topic = requests::topic(&name, 1).with_replication_factor(replication_factor);
-        self.create(topic.with_configs(min_isr)).await?;
+        self.create(new_topic(&name, 1, replication_factor, &[("min.insync.replicas", "1")])).await?;
         self.produce(&TopicPartition::new(&name, 0)).await?;
 
         // A deletion that times out may still take effect, so the name is not used again.
         self.topics_deleted += 1;
-        let broker = self.connect(self.requested_address()).await?;
-        let timeout_ms = self.change_timeout_ms;
+        let broker = self.any_broker().await?;
+        let timeout_ms = self.change_timeout_ms();
         let request = |version| requests::delete(version, &[&name]).with_timeout_ms(timeout_ms);
         self.call(&broker, request, |response| response.responses[0].error_code).await?;
         Ok(())

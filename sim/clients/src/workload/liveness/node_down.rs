@@ -6,25 +6,24 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kafka_protocol::messages::MetadataResponse;
-use kafka_protocol::protocol::Request;
-use norn_env::clock;
+use kafka_protocol::messages::{CreatePartitionsResponse, MetadataResponse};
 use norn_env::seeded::Stream;
 
-use super::errors::{INVALID_PARTITIONS, TOPIC_ALREADY_EXISTS, passes};
-use super::racks::RACKS;
-use super::requests::{self, TIMEOUT_MS};
-use super::scenarios::common;
+use super::session::Session;
+use super::{Failure, Settings, new_topic};
 use crate::check::Content;
-use crate::client::{ANY_VERSION, BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
+use crate::workload::errors::{INVALID_PARTITIONS, passes};
+use crate::workload::racks::RACKS;
+use crate::workload::requests::{self, TIMEOUT_MS};
+use crate::workload::scenarios::common;
 
-const TOPIC: &str = "node-down";
+pub const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
 const PARTITIONS: [i32; 2] = [3, 7];
 /// The number of partitions that one broker leads beforehand, so that the brokers' leader counts differ.
 const SKEW: usize = 4;
-const REQUEST_TIMEOUT_MS: u64 = 5_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The broker that is down.
 #[derive(Clone, Copy, Debug)]
@@ -37,24 +36,19 @@ pub struct Down {
 /// Creates, grows and fills the topic through the `others`, given by id and address. An error says what was wrong.
 pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -> Result<(), String> {
     let (up, bootstrap): (Vec<i32>, Vec<SocketAddr>) = others.into_iter().unzip();
-    let replicas = up.len() + 1;
     let absent = down.node;
     // One broker answers all requests, so each response shows the changes before it.
-    let mut cluster = client(seed, "node-down", &bootstrap[..1]);
-    let skewed = common::assigned("skewed", &[&up[..1]; SKEW]);
-    let topic = requests::topic(TOPIC, PARTITIONS[0]).with_replication_factor(replicas as i16);
-    for topic in [skewed, topic] {
-        let create = requests::create(topic);
-        change(&mut cluster, bootstrap[0], create, TOPIC_ALREADY_EXISTS, |response| {
-            response.topics[0].error_code
-        })
-        .await?;
-    }
+    let settings = Settings::impatient(REQUEST_TIMEOUT);
+    let mut session = Session::new(bootstrap[..1].to_vec(), settings, Stream::detached(seed, TOPIC));
+    let metadata = loop {
+        match create_and_grow(&mut session, &up).await {
+            Ok(metadata) => break metadata,
+            Err(failure) if failure.error_code().is_none_or(passes) => session.cluster.pause().await,
+            Err(failure) => return Err(format!("a topic cannot be created or grown: {failure}")),
+        }
+    };
 
-    let grow = requests::grow(TOPIC, PARTITIONS[1]);
-    change(&mut cluster, bootstrap[0], grow, INVALID_PARTITIONS, |response| response.results[0].error_code)
-        .await?;
-    let metadata = call(&mut cluster, bootstrap[0], common::metadata(TOPIC)).await;
+    let mut cluster = session.cluster;
     if down.was_stopped && metadata.brokers.iter().any(|broker| broker.node_id.0 == absent) {
         return Err(format!("Metadata lists node {absent}"));
     }
@@ -64,6 +58,20 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
         common::produce(&mut cluster, (TOPIC, partition), -1, TIMEOUT_MS, batch).await;
     }
     check_read_replicas(&mut cluster, absent).await
+}
+
+/// Returns the metadata of the grown topic. An earlier attempt may have completed any step.
+async fn create_and_grow(session: &mut Session, up: &[i32]) -> Result<MetadataResponse, Failure> {
+    session.create(common::assigned("skewed", &[&up[..1]; SKEW])).await?;
+    session.create(new_topic(TOPIC, PARTITIONS[0], up.len() as i16 + 1, &[])).await?;
+
+    let broker = session.any_broker().await?;
+    let error_of = |response: &CreatePartitionsResponse| match response.results[0].error_code {
+        INVALID_PARTITIONS => 0,
+        error => error,
+    };
+    session.call(&broker, |_| requests::grow(TOPIC, PARTITIONS[1]), error_of).await?;
+    session.call(&broker, |_| common::metadata(TOPIC), |response| response.error_code).await
 }
 
 /// Checks that no consumer, in any rack, is redirected to the broker that is down.
@@ -84,22 +92,6 @@ async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), S
     Ok(())
 }
 
-/// Waits until all replicas of the topic are in sync.
-pub async fn until_in_sync(seed: u64, bootstrap: Vec<SocketAddr>) {
-    let requested = bootstrap[0];
-    let replicas = bootstrap.len();
-    let mut cluster = client(seed, "node-back", &bootstrap);
-    loop {
-        let metadata = call(&mut cluster, requested, common::metadata(TOPIC)).await;
-        let partitions = metadata.topics.iter().flat_map(|topic| &topic.partitions);
-        let in_sync = partitions.filter(|partition| partition.isr_nodes.len() == replicas).count();
-        if in_sync == PARTITIONS[1] as usize {
-            return;
-        }
-        clock::sleep(POLL_INTERVAL).await;
-    }
-}
-
 fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String> {
     let mut preferred: BTreeMap<i32, i32> = up.iter().map(|node| (*node, 0)).collect();
     for partition in metadata.topics.iter().flat_map(|topic| &topic.partitions) {
@@ -117,44 +109,5 @@ fn check_placement(metadata: &MetadataResponse, up: &[i32]) -> Result<(), String
         Ok(())
     } else {
         Err(format!("the {total} partitions of {TOPIC} have these preferred leaders: {preferred:?}"))
-    }
-}
-
-fn client(seed: u64, name: &str, bootstrap: &[SocketAddr]) -> Cluster {
-    common::client(name, bootstrap, REQUEST_TIMEOUT_MS, Stream::detached(seed, name))
-}
-
-/// Repeats a request until the broker responds.
-async fn call<R: Request + Clone + 'static>(
-    cluster: &mut Cluster,
-    broker: SocketAddr,
-    request: R,
-) -> R::Response {
-    loop {
-        if let Ok(connection) = cluster.connect(broker).await
-            && let Ok((response, _)) = cluster.call(&connection, ANY_VERSION, |_| request.clone()).await
-        {
-            return response;
-        }
-        cluster.hang_up();
-        cluster.pause().await;
-    }
-}
-
-/// Retries a change until it succeeds. `repeated` is the error code which means that an earlier attempt succeeded.
-async fn change<R: Request + Clone + 'static>(
-    cluster: &mut Cluster,
-    broker: SocketAddr,
-    request: R,
-    repeated: i16,
-    error_of: fn(&R::Response) -> i16,
-) -> Result<(), String> {
-    loop {
-        let error = error_of(&call(cluster, broker, request.clone()).await);
-        match error {
-            _ if error == 0 || error == repeated => return Ok(()),
-            _ if passes(error) => cluster.pause().await,
-            _ => return Err(format!("a topic cannot be created or grown: error {error}")),
-        }
     }
 }
