@@ -33,7 +33,10 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         "partition-metadata-corrupt" => &[CorruptFile(FileKind::PartitionMetadata), CorruptReplica],
         "log-start-corrupt" => &[CorruptReplica],
         "segment-missing" => &[LostSegment, CorruptReplica],
-        "segment-corrupt" => &[CorruptRecords, CorruptReplica, LostTruncation, FailedSync],
+        // A partial copy lacks the journal, which had the only durable copy of some records, also of rolled segments.
+        "segment-corrupt" => {
+            &[CorruptRecords, CorruptReplica, LostTruncation, FailedSync, Passing(&[FaultKind::PartialCopy])]
+        }
         "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptReplica],
         // A failed sync may drop bytes that a reader still expects.
         "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&[FaultKind::DiskError])],
