@@ -15,11 +15,11 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    task,
+    select, task,
 };
 use norn_log::{Decoding, ReadError, TimestampedOffset};
 use norn_node::budgets::Budgets;
-use norn_partition::partition::{Partition, ReadySet, View};
+use norn_partition::partition::{Partition, View};
 use norn_protocol::{
     ErrorCode,
     types::{LeaderEpoch, Offset, TopicId},
@@ -29,7 +29,7 @@ use super::{
     Call, READ_COMMITTED, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
         authorization::access::{Denied, Need},
-        partitions::lookup::PartitionLookup,
+        partitions::{lookup::PartitionLookup, views::wait_for_view},
     },
 };
 use crate::server::Reply;
@@ -274,33 +274,28 @@ impl Lookup {
         offset: Offset,
         epoch: LeaderEpoch,
     ) -> Result<(), ErrorCode> {
-        let changes = Arc::new(ReadySet::default());
-        partition.watch(&changes, 0);
-        let committed = async {
-            loop {
-                let view = partition.view();
-                if view.unavailable.is_some() || view.epoch != epoch {
-                    return Err(ErrorCode::NotLeaderOrFollower);
-                }
-                if view.high_watermark > offset {
-                    return Ok(());
-                }
-                changes.changed().await;
-                changes.take();
+        let committed = wait_for_view(partition, |view| {
+            if view.unavailable.is_some() || view.epoch != epoch {
+                return Some(Err(ErrorCode::NotLeaderOrFollower));
             }
-        };
+            (view.high_watermark > offset).then_some(Ok(()))
+        });
         let what = || format!("offset {offset} to be committed");
         let committed = task::wait(what, clock::timeout_at(self.commit_deadline, committed)).await;
         committed.unwrap_or(Err(ErrorCode::OffsetNotAvailable))
     }
 
-    /// Awaits a search by timestamp.
+    /// Awaits a search by timestamp. A read that hangs does not keep the client after this replica has resigned.
     async fn search(
         &self,
         partition: &Partition,
         search: impl Future<Output = Result<Option<TimestampedOffset>, ReadError>>,
     ) -> Result<Option<TimestampedOffset>, ErrorCode> {
-        match clock::timeout_at(self.deadline, search).await {
+        let searched = select! {
+            searched = clock::timeout_at(self.deadline, search) => searched,
+            error = wait_for_view(partition, |view| view.unavailable) => return Err(error),
+        };
+        match searched {
             Ok(Ok(found)) => Ok(found),
             Ok(Err(ReadError::Truncated)) => Err(ErrorCode::NotLeaderOrFollower),
             Ok(Err(cause)) => {

@@ -256,10 +256,18 @@ impl Collector {
             }
 
             let until = (limits.deadline + READS_TIMEOUT).max(began + READ_TIMEOUT_MIN);
+            let is_local =
+                || partition.as_ref().is_ok_and(|partition| !is_remote(&partition.view(), request.offset));
             let ended = select! {
                 ended = clock::timeout_at(until, &mut read) => ended,
                 // Boxed, so that the futures of all other reads stay small.
-                refusal = Box::pin(until_refused(replicas, subscription)) => Ok((refusal, 0)),
+                refusal = Box::pin(until_refused(replicas, subscription)) => {
+                    // The next read from this disk would keep the refusal from the client.
+                    if is_local() {
+                        self.hanging.extend(dir);
+                    }
+                    return (refusal, 0);
+                }
             };
             if let Ok(read) = ended {
                 return read;
@@ -268,9 +276,7 @@ impl Collector {
             // A read that began late has only lacked the time that others took.
             let has_hung = until - began >= READS_TIMEOUT / 2;
             match partition {
-                Ok(partition) if has_hung && !is_remote(&partition.view(), request.offset) => {
-                    partition.report_hanging_read()
-                }
+                Ok(partition) if has_hung && is_local() => partition.report_hanging_read(),
                 _ => {}
             }
         }

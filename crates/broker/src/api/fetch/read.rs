@@ -1,13 +1,11 @@
 //! Reads one partition for a Fetch: checks the client's epoch and offset against the published view, and locates the file range
 //! to send. The read does not go through the partition's task.
 
-use std::sync::Arc;
-
 use norn_core::replica::{Bounds, FetchAt, check_epoch};
 use norn_env::disk::File;
 use norn_log::{FilePosition, ReadError};
 use norn_partition::{
-    partition::{Partition, ReadySet, View},
+    partition::{Partition, View},
     remote::{RemoteLog, is_remote},
 };
 use norn_protocol::{
@@ -22,7 +20,10 @@ use super::{
     subscription::{PartitionKey, PartitionRequest, Subscription},
     tiered::{Loads, TierReader, Tiered},
 };
-use crate::api::{Replicas, common::partitions::new_leader::new_leader};
+use crate::api::{
+    Replicas,
+    common::partitions::{new_leader::new_leader, views::wait_for_view},
+};
 
 /// The space that is left in a response for one partition.
 #[derive(Clone, Copy)]
@@ -82,15 +83,7 @@ pub(super) async fn until_refused(
     subscription: &Subscription,
 ) -> FetchedPartition<File> {
     let Ok(partition) = &subscription.partition else { return std::future::pending().await };
-    let changes = Arc::new(ReadySet::default());
-    partition.watch(&changes, 0);
-    loop {
-        if let Some(refusal) = refusal(replicas, &partition.view(), &subscription.key, subscription.request) {
-            return refusal;
-        }
-        changes.changed().await;
-        changes.take();
-    }
+    wait_for_view(partition, |view| refusal(replicas, view, &subscription.key, subscription.request)).await
 }
 
 /// Reads as much as the response has space for. Also returns how many bytes the partition has for the client in total.
