@@ -48,7 +48,7 @@ pub enum Message {
     ToLeader,
     /// All messages to the topic's followers. Leaders that resign meanwhile stay in the ISR, each with records that the others lack.
     Replication,
-    /// A message of the hold's broker to a peer that is neither a call nor about the topic: mostly one of Raft.
+    /// A message of the hold's broker to a peer that is neither a call nor about a topic: mostly one of Raft.
     Raft,
 }
 
@@ -75,7 +75,8 @@ struct Filter {
     clients: Vec<u64>,
     /// The key of the hold's broker.
     own: u64,
-    topic_id: Vec<u8>,
+    /// The id of the hold's topic, or those of all topics if the hold is about the metadata log.
+    topic_ids: Vec<[u8; 16]>,
 }
 
 impl Filter {
@@ -87,6 +88,7 @@ impl Filter {
 
         let contains =
             |part: &[u8]| !part.is_empty() && bytes.windows(part.len()).any(|window| window == part);
+        let names_topic = || self.topic_ids.iter().any(|id| contains(id));
         let is_of_peers = self.brokers.contains(&client) && client != server;
         // An HTTP/2 frame has a length of three bytes, and then the type DATA or HEADERS. Other frames have a length of four bytes.
         let is_call = is_of_peers && matches!(bytes, [_, _, _, 0 | 1, ..] if !is_length_prefixed(bytes));
@@ -98,11 +100,11 @@ impl Filter {
                 self.clients.contains(&client) && is_length_prefixed(bytes) && has_key
             }
             (Message::ControllerCall(text), 0) => is_call && contains(text.as_bytes()),
-            (Message::TopicCall, 0) => is_call && contains(&self.topic_id),
+            (Message::TopicCall, 0) => is_call && names_topic(),
             (Message::ToFollower | Message::Replication, 0) | (Message::ToLeader, 1) => {
-                is_frame && contains(&self.topic_id)
+                is_frame && names_topic()
             }
-            (Message::Raft, 0) => is_frame && client == self.own && !contains(&self.topic_id),
+            (Message::Raft, 0) => is_frame && client == self.own && !names_topic(),
             _ => false,
         }
     }
@@ -181,13 +183,14 @@ impl FaultInjector {
 
     fn filter(&self, message: &Message, broker: usize, log: Option<&str>) -> Filter {
         let image = self.newest().image();
-        let topic = log.and_then(LogId::parse_dir_name).and_then(|(topic, _)| image.topic_by_name(topic));
+        let name = log.and_then(LogId::parse_dir_name).map(|(topic, _)| topic);
+        let topics = image.topics().filter(|topic| name.is_none_or(|name| *topic.name == *name));
         Filter {
             message: message.clone(),
             brokers: self.brokers.iter().map(|host| host.key).collect(),
             clients: self.clients.keys(),
             own: self.brokers[broker].key,
-            topic_id: topic.map(|topic| topic.id.0.as_bytes().to_vec()).unwrap_or_default(),
+            topic_ids: topics.map(|topic| topic.id.0.into_bytes()).collect(),
         }
     }
 
@@ -305,8 +308,13 @@ mod tests {
     use super::*;
 
     fn accepts(message: Message, nodes: [u64; 2], side: usize, bytes: &[u8]) -> bool {
-        let filter =
-            Filter { message, brokers: vec![1, 2], clients: vec![7], own: 1, topic_id: b"ID".to_vec() };
+        let filter = Filter {
+            message,
+            brokers: vec![1, 2],
+            clients: vec![7],
+            own: 1,
+            topic_ids: vec![*b"0123456789abcdef"],
+        };
         let connection = ConnectionInfo { id: 1, nodes, ends: ["10.0.0.1:1".parse().unwrap(); 2] };
         filter.accepts(&Segment { connection, side, bytes })
     }
@@ -322,8 +330,8 @@ mod tests {
 
     #[test]
     fn calls_and_replication_share_a_port_but_not_their_framing() {
-        let call = b"\0\0\x02\0\x01\0\0\0\x03ID";
-        let append = b"\0\0\0\x02ID";
+        let call = b"\0\0\x10\0\x01\0\0\0\x030123456789abcdef";
+        let append = b"\0\0\0\x100123456789abcdef";
         assert!(
             accepts(Message::TopicCall, [1, 2], 0, call) && !accepts(Message::TopicCall, [1, 2], 0, append)
         );
