@@ -39,7 +39,7 @@ pub(super) fn for_code(code: &str) -> &'static [Cause] {
         }
         "log-incomplete" | "log-reset" => &[CorruptRecords, CorruptReplica],
         // A failed sync may drop bytes that a reader still expects.
-        "read-corrupt" => &[CorruptRecords, CorruptLeader, Passing(&[FaultKind::DiskError])],
+        "read-corrupt" => &[CorruptRecords, CorruptLeader, CorruptSource, Passing(&[FaultKind::DiskError])],
         "repair-impossible" | "group-state-lost" | "share-state-lost" | "transaction-state-unreadable" => {
             &[CorruptRecords, CorruptLeader]
         }
@@ -87,6 +87,8 @@ pub(super) enum Cause {
     CorruptReplica,
     /// An unclean election may have chosen a corrupted replica before its repair.
     CorruptLeader,
+    /// `log-damage` affected this replica and another one, which may ask this one for the records of its repair.
+    CorruptSource,
     /// The replica truncated its log, then its journal was corrupted, and then it lost power. That looks like lost records.
     LostTruncation,
     /// A failed fsync dropped unsynced records. If the process ends before it has recorded that, its next startup cannot tell
@@ -144,6 +146,9 @@ impl Cause {
             }
             Self::CorruptReplica => logs.any(|corrupt| is_here(corrupt.broker)),
             Self::CorruptLeader => logs.next().is_some() && Self::DeclaredLoss.explains(error, log),
+            Self::CorruptSource => {
+                logs.any(|corrupt| !is_here(corrupt.broker)) && Self::CorruptReplica.explains(error, log)
+            }
             Self::LostTruncation => own.any(|period| {
                 corruptions(period, FileKind::Journal) && is_truncation_lost(error, *period.span.start(), log)
             }),
