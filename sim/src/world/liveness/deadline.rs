@@ -22,6 +22,8 @@ const SLOW_SYNCS: u32 = 12;
 const SYNCS_PER_CHANGE: u32 = 4;
 /// No client may wait for the store at all. The time lets several requests to the store fail before the clients are checked.
 const STORE_FAILS_FOR: Duration = Duration::from_secs(6);
+/// A broker delays the response to CreateTopics for up to this time on purpose, so that the new partitions can open.
+const NEW_PARTITIONS_WAIT: Duration = Duration::from_secs(5);
 /// Nodes replace a connection for replication or for calls after a silence of this length.
 const CONNECTION_SILENCE: Duration = Duration::from_secs(3);
 
@@ -158,6 +160,12 @@ impl Timeouts {
             LastingFault::DiskStall { .. } => host.stall_timeout() + HUNG_MARGIN,
             _ => self.detection(true),
         }
+    }
+
+    /// The time after the deadline in which a request of this work must get its response.
+    pub fn response(&self, work: &Work) -> Duration {
+        let wait = if matches!(work, Work::Topics { .. }) { NEW_PARTITIONS_WAIT } else { Duration::ZERO };
+        self.request_of(work) + wait
     }
 
     /// The time after the `deadline` in which the client must complete a round.

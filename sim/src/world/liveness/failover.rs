@@ -37,6 +37,7 @@ use crate::world::{
 };
 
 pub const CHECK: &str = "failover";
+const ELECTION: &str = "controller elected";
 const PARTITIONS: i32 = 6;
 const REPLICATION_FACTOR: i16 = 3;
 /// The smallest number of voters that tolerates the loss of one.
@@ -139,7 +140,7 @@ async fn lose_node(phase: &Phase<'_>, load: &Load, rng: &Stream) -> Result<(), F
         outage_max += LATE_FRAME_DELAY;
     }
 
-    let elections_before = controller_elections();
+    let elections_before = probes::hits(ELECTION);
     let is_blackout = kind == LastingFault::Blackout;
     let scope = if is_blackout { Scope::Anything } else { Scope::Node(lost.index) };
     let disruption = phase.fault_log.disruptions.declare("a node is lost", &[scope]);
@@ -156,7 +157,7 @@ async fn lose_node(phase: &Phase<'_>, load: &Load, rng: &Stream) -> Result<(), F
     }
 
     // Only the first controller after the blackout knows which replicas were in sync then. A later one awaits the last member.
-    let has_second_controller = controller_elections() > elections_before + 1;
+    let has_second_controller = probes::hits(ELECTION) > elections_before + 1;
     let is_exempt = is_blackout && has_second_controller && is_awaited(lost, &phase.fault_log);
     lost.heal();
     if is_exempt { Ok(()) } else { resumed }
@@ -225,10 +226,6 @@ async fn bring_back(phase: &Phase<'_>, load: &Load, occasion: &str) -> Result<()
             "a broker did not rejoin the ISRs under load within {LASTS_MAX:?} of its restart {occasion}"
         ))
         .await
-}
-
-fn controller_elections() -> u64 {
-    probes::probes().get("controller elected").copied().unwrap_or(0)
 }
 
 /// Whether a partition of the producers waits for this node, although an eligible leader replica runs.

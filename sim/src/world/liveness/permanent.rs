@@ -133,7 +133,7 @@ impl Phase<'_> {
         let allowance = |client: &Client| self.timeouts.round(deadline, &client.work, &self.victims);
         // A request may be the first to meet the fault, so its deadline counts from when it is sent.
         let overdue_request = |client: &Client| {
-            let limit = deadline + self.timeouts.request_of(&client.work);
+            let limit = deadline + self.timeouts.response(&client.work);
             client.awaited().filter(|request| clock::now() > request.sent.max(injected_at) + limit)
         };
         let is_late = |client: &Client, due: clock::Instant| {

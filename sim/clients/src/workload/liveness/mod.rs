@@ -58,22 +58,19 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(500);
 pub struct Settings {
     request_timeout: Duration,
     /// The timeout in Produce and DeleteRecords.
-    broker_timeout: Duration,
+    broker_timeout_ms: i32,
     /// The most Produce requests without a response.
     in_flight_max: usize,
 }
 
 impl Settings {
     /// The defaults of Java and librdkafka. Such a client depends on the broker to answer each request.
-    pub const PATIENT: Self = Self {
-        request_timeout: Duration::from_secs(30),
-        broker_timeout: Duration::from_secs(30),
-        in_flight_max: 5,
-    };
+    pub const PATIENT: Self =
+        Self { request_timeout: Duration::from_secs(30), broker_timeout_ms: 30_000, in_flight_max: 5 };
 
     /// A client that soon gives up a request, and so also gets past a silent broker.
     pub fn impatient(request_timeout: Duration) -> Self {
-        Self { request_timeout, broker_timeout: BROKER_TIMEOUT, in_flight_max: 1 }
+        Self { request_timeout, broker_timeout_ms: BROKER_TIMEOUT.as_millis() as i32, in_flight_max: 1 }
     }
 }
 

@@ -91,10 +91,6 @@ impl Session {
         self.cluster.bootstrap()[self.requested]
     }
 
-    fn broker_timeout_ms(&self) -> i32 {
-        self.settings.broker_timeout.as_millis() as i32
-    }
-
     /// The timeout in CreateTopics and DeleteTopics. It is derived from the request timeout, which allows for a slow controller.
     fn change_timeout_ms(&self) -> i32 {
         self.settings.request_timeout.as_millis() as i32 * 9 / 10
@@ -258,7 +254,7 @@ impl Session {
         let version = self.cluster.version::<ProduceRequest>(broker, ANY_VERSION);
         let version = version.map_err(|error| self.no_response(error))?;
         let request =
-            produce_request(version, acks, self.broker_timeout_ms(), (&tp.topic, topic_id), batches);
+            produce_request(version, acks, self.settings.broker_timeout_ms, (&tp.topic, topic_id), batches);
         broker.send_at(version, &request).await.map_err(|error| self.no_response(error))
     }
 
@@ -317,7 +313,7 @@ impl Session {
     pub async fn delete_records(&mut self, tp: &TopicPartition) -> Result<(), Failure> {
         let Some(before) = self.last_offset else { return Ok(()) };
         let (leader, _) = self.leader(tp).await?;
-        let request = requests::delete_records(tp, before).with_timeout_ms(self.broker_timeout_ms());
+        let request = requests::delete_records(tp, before).with_timeout_ms(self.settings.broker_timeout_ms);
         self.call(&leader, |_| request, |response| response.topics[0].partitions[0].error_code).await?;
         Ok(())
     }
