@@ -7,7 +7,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    pin::pin,
     sync::Arc,
 };
 
@@ -248,20 +247,20 @@ impl Collector {
         let Subscription { key, request, partition, .. } = subscription;
         let dir = partition.as_ref().ok().map(|partition| partition.dir());
         if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let mut read = pin!(read_partition(replicas, partition, key, *request, space, &mut self.loads));
+            let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
             let began = clock::now();
-            // Most reads end sooner, and need not watch their partition.
-            if let Ok(read) = clock::wait_until(began + READ_TIMEOUT_MIN, &mut read).await {
-                return read;
-            }
-
+            let refused = async {
+                // Most reads end sooner, and need not watch their partition.
+                clock::idle_until(began + READ_TIMEOUT_MIN).await;
+                // Boxed, so that the futures of all other reads stay small.
+                Box::pin(until_refused(replicas, subscription)).await
+            };
             let until = (limits.deadline + READS_TIMEOUT).max(began + READ_TIMEOUT_MIN);
             let is_local =
                 || partition.as_ref().is_ok_and(|partition| !is_remote(&partition.view(), request.offset));
             let ended = select! {
-                ended = clock::timeout_at(until, &mut read) => ended,
-                // Boxed, so that the futures of all other reads stay small.
-                refusal = Box::pin(until_refused(replicas, subscription)) => {
+                ended = clock::timeout_at(until, read) => ended,
+                refusal = refused => {
                     // The next read from this disk would keep the refusal from the client.
                     if is_local() {
                         self.hanging.extend(dir);
