@@ -7,7 +7,6 @@
 # crates/CRATE/mutants/ contains the bugs as patches. NAMES are patterns of these (default: *). One copy of the tree is
 # compiled incrementally for each patch. The tests print the first failed history as "history of seed N: what", or as
 # "history of state N: what" where they enumerate states. NORN_SEED and NORN_HISTORIES select the seeds.
-# A patch for another model than replication's or Raft's names that property test, in a line "model: NAME".
 # A patch whose bug no history finds names the unit test that does, in a line "test: NAME".
 # The run fails if the tests fail without a patch, or if a mutant does not apply, does not compile, or survives.
 set -uo pipefail
@@ -35,9 +34,7 @@ copy_tree() {
 # Prints the tests that look for the bug of a patch, the most likely one first.
 tests_for() {
     local raft='histories::raft_is_safe histories::members_change' bootstrap=(bootstrap::histories::no_order bootstrap::histories::nor_does)
-    if grep -q '^model: ' "$1"; then
-        sed -n 's/^model: //p' "$1"
-    elif [[ $crate == core ]]; then
+    if [[ $crate == core ]]; then
         echo replica::histories::committed_records
     elif grep -qE '^\+\+\+ .*/src/(bootstrap/|members\.rs)' "$1"; then
         echo "${bootstrap[@]}" $raft
@@ -61,21 +58,11 @@ passes() { # BINARY PATCH
     done
 }
 
-# Runs the property tests that the crate's patches name.
-passes_models() { # BINARY
-    local patch
-    for patch in "$root/crates/$crate"/mutants/*.patch; do
-        ! grep -q '^model: ' "$patch" || passes "$1" "$patch" || return 1
-    done
-}
-
 # Prints the first failed history of the log. The message of a panic stands in the line after its location.
-# A property test reports the number of cases that passed before.
 failed_history() {
     awk '
         /panicked at/ && !panic { getline; panic = $0 }
         /^history of (seed|state) [0-9]+: / { sub(/it panicked/, "panic: " panic); print substr($0, 12, 130); found = 1; exit }
-        /^\tsuccesses: / { print substr("case " $2 + 1 ": " panic, 1, 130); found = 1; exit }
         END { exit !found }
     ' "$log"
 }
@@ -102,7 +89,7 @@ if [[ $crate == --check ]]; then
     exit $failed
 fi
 copy_tree && cd "$tree" || exit 1
-if ! { binary=$(build) && passes "$binary" /dev/null && passes_models "$binary"; }; then
+if ! { binary=$(build) && passes "$binary" /dev/null; }; then
     cat "$log"
     echo 'the tests fail without any mutant'
     exit 1
