@@ -31,7 +31,7 @@ mod replication;
 mod response;
 mod sessions;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod tiers;
 mod topics;
 mod undelete;

@@ -27,7 +27,7 @@ fn at_level(level: FeatureLevel) -> Cluster {
         ],
     };
     let mut cluster = Cluster::with(ControllerConfig { broker_configs: &WITH_MODE, ..settings() });
-    cluster.ask(Request::FormCluster { cluster_id: "c".to_owned(), feature_level: level.0 });
+    cluster.ask(form(level));
     cluster
 }
 

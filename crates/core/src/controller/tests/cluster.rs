@@ -57,8 +57,7 @@ fn epochs_of_brokers_rise_over_all_of_them_and_under_every_controller() {
 
 #[test]
 fn a_build_that_does_not_support_the_feature_level_cannot_register() {
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: 3 });
+    let mut cluster = Cluster::at_level(FeatureLevel(3));
     let with = |min, max| {
         let features = FeatureRange { min, max };
         Request::RegisterBroker(Registration { features, ..registration(1, 1, &[]) })

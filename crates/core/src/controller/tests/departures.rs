@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
 
-use super::reassignment::{form, reassign};
+use super::reassignment::reassign;
 use super::*;
 use crate::metadata::MoveWait;
 use crate::nodes::{
@@ -33,7 +33,7 @@ impl World {
     /// A topic with three replicas on brokers 1 to 3. All brokers vote.
     fn new(brokers: i32, partitions: i32) -> World {
         let mut cluster = Cluster::with_brokers(3);
-        cluster.ask(form());
+        cluster.ask(form(FeatureLevel::LOWEST_SERVED));
         cluster
             .create(CreatableTopic { partitions, replication_factor: 3, id: id(1), ..plain("orders") })
             .unwrap();

@@ -1,6 +1,5 @@
 //! How replicas and leaders are spread over the data directories of a broker.
 
-use super::reassignment::form;
 use super::*;
 use crate::metadata::ReplicaCount;
 
@@ -18,7 +17,7 @@ fn with_directories(count: u128) -> Cluster {
             &directories_of(node, count),
         )));
     }
-    cluster.ask(form());
+    cluster.ask(form(FeatureLevel::LOWEST_SERVED));
     cluster
 }
 

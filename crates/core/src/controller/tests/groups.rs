@@ -1,16 +1,6 @@
 //! Changes of the settings of groups.
 
 use super::*;
-use crate::metadata::FeatureLevel;
-
-pub(super) fn formed() -> Cluster {
-    let level = FeatureLevel::LOWEST_SERVED;
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    let features = level.and_below();
-    cluster.start(Request::RegisterBroker(Registration { features, ..registration(1, 1, &[]) }));
-    cluster
-}
 
 fn set(group: &str, name: &str, value: &str) -> Request {
     alter(ConfigTarget::Group(group.into()), Wanted::Edited(vec![edit(name, ConfigOp::Set, Some(value))]))
@@ -25,7 +15,7 @@ fn error(response: Response) -> Option<ErrorCode> {
 
 #[test]
 fn a_group_without_settings_leaves_nothing_in_the_image() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     let bytes = cluster.image().bytes();
     assert_eq!(error(cluster.ask(set("g", "share.delivery.count.limit", " +3"))), None);
     assert_eq!(cluster.image().group_configs("g").unwrap()["share.delivery.count.limit"], "3");
@@ -36,7 +26,7 @@ fn a_group_without_settings_leaves_nothing_in_the_image() {
 
 #[test]
 fn an_invalid_change_is_rejected() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     for (name, value) in
         [("retention.ms", "1"), ("share.isolation.level", "some"), ("share.session.timeout.ms", "0")]
     {

@@ -85,7 +85,7 @@ struct World {
 impl World {
     fn new() -> World {
         let mut cluster = Cluster::with_brokers(3);
-        cluster.ask(super::reassignment::form());
+        cluster.ask(form(FeatureLevel::LOWEST_SERVED));
         let follower = State::restore(cluster.state.snapshot(64)).unwrap();
         let committed = cluster.controller.leadership.as_ref().unwrap().next_batch;
         World {

@@ -10,8 +10,7 @@ fn register_with(node: i32, incarnation: u128, max: u16) -> Request {
 
 /// A cluster at level 1, whose nodes from 1 on support these levels.
 fn with_builds(highest: &[u16]) -> Cluster {
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: 1 });
+    let mut cluster = Cluster::at_level(FeatureLevel(1));
     for (node, max) in (1..).zip(highest) {
         cluster.start(register_with(node, node as u128, *max));
     }

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use norn_protocol::types::Offset;
 use proptest::prelude::*;
 
+use super::mirrors::formed;
 use super::*;
 use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
-use crate::metadata::{Exclusions, FeatureLevel, Mirror, MirrorOptions};
+use crate::metadata::{Exclusions, Mirror, MirrorOptions};
 use crate::mirror::acceptance::{self, Unaccepted};
 use crate::mirror::definition::{self, Selection};
 use crate::mirror::incompatibility::{Incompatibilities, Incompatibility, IncompatibilityKind};
@@ -21,23 +22,11 @@ fn options(topics: &str) -> MirrorOptions {
 }
 
 fn mirror() -> Box<Mirror> {
-    Box::new(Mirror {
-        name: "old".into(),
-        id: MIRROR,
-        source_cluster: "there".into(),
-        options: options(".*"),
-        epoch: 0,
-        was_promoted: false,
-    })
+    Box::new(Mirror { id: MIRROR, options: options(".*"), ..super::mirrors::mirror() })
 }
 
 fn mirroring() -> Cluster {
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster {
-        cluster_id: "here".to_owned(),
-        feature_level: FeatureLevel::SAFEGUARDS.0,
-    });
-    cluster.start(register(1, 1));
+    let mut cluster = formed();
     let creation = MirrorRequest::Create { mirror: mirror(), replace: false };
     assert_eq!(cluster.ask(Request::ChangeMirrors(creation)), Response::Done);
     cluster

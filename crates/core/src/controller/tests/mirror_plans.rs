@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use norn_protocol::types::Offset;
 use proptest::prelude::*;
 
+use super::mirrors::{acl, formed};
 use super::*;
 use crate::Millis;
-use crate::acl::{Acl, Operation, PatternType, Permission, ResourceType};
-use crate::metadata::{FeatureLevel, Mirror, MirrorOptions, Topic, TopicConfig};
+use crate::acl::{Acl, Permission};
+use crate::metadata::{Mirror, MirrorOptions, Topic, TopicConfig};
 use crate::mirror::acls;
 use crate::mirror::defaults::Defaults;
 use crate::mirror::definition::Selection;
@@ -32,14 +33,8 @@ struct Move {
 }
 
 fn mirror() -> Mirror {
-    Mirror {
-        name: "old".into(),
-        id: Uuid::from_u128(7),
-        source_cluster: "there".into(),
-        options: MirrorOptions { topics: ".*".into(), ..MirrorOptions::default() },
-        epoch: 0,
-        was_promoted: false,
-    }
+    let options = MirrorOptions { topics: ".*".into(), ..MirrorOptions::default() };
+    Mirror { options, ..super::mirrors::mirror() }
 }
 
 fn described(replicas: usize, entries: &[Entry]) -> SourceSettings {
@@ -53,12 +48,8 @@ fn names(incompatibilities: &[Incompatibility]) -> Vec<&str> {
 
 impl Move {
     fn to(brokers: i32) -> Move {
-        let mut cluster = Cluster::with(settings());
-        cluster.ask(Request::FormCluster {
-            cluster_id: "here".to_owned(),
-            feature_level: FeatureLevel::SAFEGUARDS.0,
-        });
-        for node in 1..=brokers {
+        let mut cluster = formed();
+        for node in 2..=brokers {
             cluster.start(register(node, node as u128));
         }
         let creation = MirrorRequest::Create { mirror: Box::new(mirror()), replace: false };
@@ -340,15 +331,7 @@ fn only_a_promoted_topic_inherits_and_only_if_all_defaults_are_known() {
 fn acls_differ_unless_each_broker_enforces_each_of_them() {
     let mut moving = Move::to(2);
     let incompatibilities = |moving: &Move, principal: &str, unknown: usize| {
-        let acl = Acl {
-            principal: principal.to_owned(),
-            resource_type: ResourceType::Topic,
-            pattern: PatternType::Literal,
-            name: "t".to_owned(),
-            host: "*".to_owned(),
-            operation: Operation::Read,
-            permission: Permission::Deny,
-        };
+        let acl = Acl { principal: principal.to_owned(), permission: Permission::Deny, ..acl(0) };
         acls::incompatibilities(moving.cluster.image(), &moving.defaults(), &BTreeSet::from([acl]), unknown)
     };
     for broker in 1..=2 {

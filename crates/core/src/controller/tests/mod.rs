@@ -45,8 +45,8 @@ use uuid::Uuid;
 
 use super::*;
 use crate::metadata::{
-    Allowed, Batch, ConfigDef, ConfigType, Endpoint, FeatureRange, Partition, PartitionEpoch, RequestId,
-    UpdateMode,
+    Allowed, Batch, ConfigDef, ConfigType, Endpoint, FeatureLevel, FeatureRange, Partition, PartitionEpoch,
+    RequestId, TIERED_SETTING, UpdateMode,
 };
 
 /// The time-out of sessions in ticks.
@@ -66,7 +66,7 @@ static BROKER_CONFIGS: ConfigTable = ConfigTable {
     ],
 };
 
-fn settings() -> ControllerConfig {
+pub(crate) fn settings() -> ControllerConfig {
     ControllerConfig {
         node: NodeId(1),
         num_partitions: 2,
@@ -108,6 +108,21 @@ impl Cluster {
         controller.step(Event::Elected { term: 1, state: state.clone() }, &mut actions);
         assert!(actions.is_empty() && controller.is_leading());
         Cluster { controller, state, index: 0, term: 1, request_count: 0 }
+    }
+
+    /// A formed cluster without brokers.
+    fn at_level(level: FeatureLevel) -> Cluster {
+        let mut cluster = Cluster::with(settings());
+        cluster.ask(form(level));
+        cluster
+    }
+
+    /// A formed cluster with broker 1, whose build supports no higher level.
+    fn with_one_broker(level: FeatureLevel) -> Cluster {
+        let mut cluster = Cluster::at_level(level);
+        let features = level.and_below();
+        cluster.start(Request::RegisterBroker(Registration { features, ..registration(1, 1, &[]) }));
+        cluster
     }
 
     /// Brokers 1 to `brokers` that serve, in the epochs of the same numbers, with incarnations likewise.
@@ -342,6 +357,14 @@ fn plain(name: &str) -> CreatableTopic {
     }
 }
 
+fn tiered_topic(name: &str) -> CreatableTopic {
+    CreatableTopic { configs: vec![(TIERED_SETTING.to_owned(), Some("true".to_owned()))], ..plain(name) }
+}
+
+fn form(level: FeatureLevel) -> Request {
+    Request::FormCluster { cluster_id: "c".to_owned(), feature_level: level.0 }
+}
+
 fn create_all(topics: Vec<CreatableTopic>) -> Request {
     Request::CreateTopics { topics, validate_only: false, protect_internal: true }
 }
@@ -372,19 +395,10 @@ fn registration(node: i32, incarnation: u128, directories: &[u128]) -> Registrat
     Registration {
         node: NodeId(node),
         incarnation: Uuid::from_u128(incarnation),
-        previous_epoch: None,
         directories: directories.iter().copied().map(Uuid::from_u128).collect(),
         endpoints: BTreeMap::from([("PLAINTEXT".into(), Endpoint { host: "localhost".into(), port: 9092 })]),
-        replication: None,
-        rpc: None,
-        rack: None,
         features: FeatureRange { min: 0, max: 9 },
-        logs_max: None,
-        min_insync_replicas: 0,
-        lost_unsynced: None,
-        lacks_authorizer: false,
-        authorization: None,
-        retention: None,
+        ..Registration::default()
     }
 }
 

@@ -6,24 +6,11 @@ use crate::tier::{FencingToken, OwnerEpoch};
 
 /// One broker, and the tiered topics `t1` to `t3` with the ids 1 to 3.
 fn tiered() -> Cluster {
-    let level = FeatureLevel::LOWEST_SERVED;
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    cluster.start(Request::RegisterBroker(Registration {
-        features: level.and_below(),
-        ..registration(1, 1, &[])
-    }));
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     assert!(writes(&mut cluster, TierRequest::RegisterStore { id: Uuid::from_u128(5), replaces: None }));
     for topic in 1..=3 {
-        let configs = vec![(TIERED_SETTING.to_owned(), Some("true".to_owned()))];
-        cluster
-            .create(CreatableTopic {
-                id: id(topic),
-                configs,
-                assignments: by_hand(&[&[1]]),
-                ..plain(&format!("t{topic}"))
-            })
-            .unwrap();
+        let tiered = tiered_topic(&format!("t{topic}"));
+        cluster.create(CreatableTopic { id: id(topic), assignments: by_hand(&[&[1]]), ..tiered }).unwrap();
     }
     cluster
 }

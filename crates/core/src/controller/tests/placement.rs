@@ -6,7 +6,6 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::controller::DiskReport;
-use crate::metadata::FeatureLevel;
 
 proptest! {
     #![proptest_config(norn_test_size::config(128))]
@@ -178,8 +177,7 @@ fn a_topic_needs_one_broker_that_is_up() {
 
 #[test]
 fn a_full_broker_gets_only_the_replicas_that_no_other_can_take() {
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "full".into(), feature_level: FeatureLevel::HIGHEST.0 });
+    let mut cluster = Cluster::at_level(FeatureLevel::HIGHEST);
     for node in 1..=2 {
         cluster.start(register(node, node as u128));
     }

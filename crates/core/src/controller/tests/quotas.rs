@@ -1,6 +1,5 @@
 //! Changes of client quotas, and the quota on created and deleted partitions.
 
-use super::groups::formed;
 use super::*;
 use crate::quota::{Payer, QuotaChange};
 
@@ -14,7 +13,7 @@ fn set_rate(rate: Option<f64>, validate_only: bool) -> Request {
 
 /// Alice may change one partition a second, and has saved 11.
 fn limited() -> Cluster {
-    let mut cluster = formed();
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     cluster.ask(set_rate(Some(1.0), false));
     cluster
 }
@@ -43,7 +42,7 @@ fn outcome(response: Response) -> (u32, Vec<Option<ErrorCode>>) {
 
 #[test]
 fn an_entity_disappears_with_its_last_quota() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     let bytes = cluster.image().bytes();
     for (rate, validate_only, entities) in [(Some(1.0), true, 0), (Some(1.0), false, 1), (None, false, 0)] {
         assert_eq!(outcome(cluster.ask(set_rate(rate, validate_only))), (0, vec![None]));

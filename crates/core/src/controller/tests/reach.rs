@@ -2,7 +2,7 @@
 
 use super::reassignment::reassign;
 use super::*;
-use crate::metadata::{FeatureLevel, StoreReach, TIERED_SETTING};
+use crate::metadata::StoreReach;
 use crate::nodes::{Roster, Usage, blocked_removals, check_removal, next_steps};
 
 const STORE: Uuid = Uuid::from_u128(5);
@@ -24,17 +24,14 @@ fn lacking(cluster: &mut Cluster, node: i32) {
     cluster.ask(reach(ReachRequest::Lacking { store: STORE, node, broker_epoch }));
 }
 
-fn tiered(name: &str) -> CreatableTopic {
-    CreatableTopic { configs: vec![(TIERED_SETTING.to_owned(), Some("true".to_owned()))], ..plain(name) }
-}
-
 /// Three brokers without reports, and the tiered topic 1 with one partition on these.
 fn formed(replicas: &[i32]) -> Cluster {
-    let level = FeatureLevel::LOWEST_SERVED;
     let mut cluster = Cluster::with_brokers(3);
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
+    cluster.ask(form(FeatureLevel::LOWEST_SERVED));
     cluster.ask(Request::Tier(TierRequest::RegisterStore { id: STORE, replaces: None }));
-    cluster.create(CreatableTopic { id: id(1), assignments: by_hand(&[replicas]), ..tiered("t") }).unwrap();
+    cluster
+        .create(CreatableTopic { id: id(1), assignments: by_hand(&[replicas]), ..tiered_topic("t") })
+        .unwrap();
     cluster
 }
 
@@ -80,15 +77,15 @@ fn a_report_counts_only_for_its_store_its_process_and_its_disks() {
 #[test]
 fn a_broker_that_has_never_found_the_store_gets_no_new_tiered_partition() {
     let mut cluster = guarded(&[1], &[1, 2]);
-    cluster.create(CreatableTopic { partitions: 6, replication_factor: 2, ..tiered("two") }).unwrap();
+    cluster.create(CreatableTopic { partitions: 6, replication_factor: 2, ..tiered_topic("two") }).unwrap();
     cluster.item(grow("t", 6, None)).unwrap();
     assert_eq!(cluster.image().replicas_on(NodeId(3)).all, 0);
 
-    let three = CreatableTopic { replication_factor: 3, ..tiered("three") };
+    let three = CreatableTopic { replication_factor: 3, ..tiered_topic("three") };
     let failure = cluster.create(three.clone()).unwrap_err();
     assert_eq!(failure.code, ErrorCode::InvalidReplicationFactor);
     assert!(failure.message.contains("broker(s) 3") && failure.message.contains(ADVICE), "{failure}");
-    let manual = CreatableTopic { assignments: by_hand(&[&[1, 3]]), ..tiered("manual") };
+    let manual = CreatableTopic { assignments: by_hand(&[&[1, 3]]), ..tiered_topic("manual") };
     assert_eq!(code(cluster.create(manual)), ErrorCode::InvalidReplicaAssignment);
     assert_eq!(code(cluster.item(grow("t", 7, Some(&[&[3]])))), ErrorCode::InvalidReplicaAssignment);
     cluster.assign("local", 2, &[&[3]]).unwrap();

@@ -8,10 +8,6 @@ use crate::metadata::{FeatureLevel, KNOWN_MEMBER, MoveWait};
 
 const BROKERS: i32 = 5;
 
-pub(super) fn form() -> Request {
-    Request::FormCluster { cluster_id: "c".to_owned(), feature_level: FeatureLevel::LOWEST_SERVED.0 }
-}
-
 pub(super) fn reassign(topic: u128, target: Option<&[i32]>, may_change_factor: bool) -> Request {
     let requested =
         PartitionMove { topic: id(topic), partition: PartitionIndex(0), target: target.map(nodes) };
@@ -26,7 +22,7 @@ impl Cluster {
     /// Five brokers, and topic 1 with one partition on these.
     fn with_partition(replicas: &[i32], min_insync_replicas: usize) -> Cluster {
         let mut cluster = Cluster::with_brokers(BROKERS);
-        cluster.ask(form());
+        cluster.ask(form(FeatureLevel::LOWEST_SERVED));
         cluster.assign("t", 1, &[replicas]).unwrap();
         cluster.item(min_isr(min_insync_replicas)).unwrap();
         cluster

@@ -14,13 +14,7 @@ fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Failure> 
 
 /// One broker, which leads the tiered topic with id 1.
 fn tiered() -> Cluster {
-    let mut cluster = Cluster::with(settings());
-    let level = FeatureLevel::LOWEST_SERVED;
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    cluster.start(Request::RegisterBroker(Registration {
-        features: level.and_below(),
-        ..registration(1, 1, &[])
-    }));
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::LOWEST_SERVED);
     cluster.assign("t", 1, &[&[1]]).unwrap();
     assert_eq!(
         code(set(&mut cluster, &[(TIERED_SETTING, "true")])),

@@ -4,22 +4,14 @@ use norn_protocol::types::Offset;
 
 use super::*;
 use crate::controller::ReachRequest;
-use crate::metadata::{FeatureLevel, TIERED_SETTING};
 
 fn tiered(topic: u128) -> CreatableTopic {
-    let configs = vec![(TIERED_SETTING.to_owned(), Some("true".to_owned()))];
-    CreatableTopic { id: id(topic), configs, assignments: by_hand(&[&[1]]), ..plain("t") }
+    CreatableTopic { id: id(topic), assignments: by_hand(&[&[1]]), ..tiered_topic("t") }
 }
 
 /// One broker, and the deleted topic with id 1.
 fn deleted() -> Cluster {
-    let mut cluster = Cluster::with(settings());
-    let level = FeatureLevel::HIGHEST;
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    cluster.start(Request::RegisterBroker(Registration {
-        features: level.and_below(),
-        ..registration(1, 1, &[])
-    }));
+    let mut cluster = Cluster::with_one_broker(FeatureLevel::HIGHEST);
     cluster.ask(Request::Tier(TierRequest::RegisterStore { id: Uuid::from_u128(5), replaces: None }));
     cluster.create(tiered(1)).unwrap();
     cluster.item(delete(1)).unwrap();

@@ -5,13 +5,6 @@ use proptest::prelude::*;
 use super::*;
 use crate::metadata::{FeatureLevel, ScramCredential, ScramMechanism, ScramMechanism::*};
 
-fn formed() -> Cluster {
-    let level = FeatureLevel::LOWEST_SERVED;
-    let mut cluster = Cluster::with(settings());
-    cluster.ask(Request::FormCluster { cluster_id: "c".into(), feature_level: level.0 });
-    cluster
-}
-
 fn credential(mechanism: ScramMechanism, byte: u8) -> ScramCredential {
     let key = vec![byte; mechanism.key_bytes()];
     ScramCredential { salt: vec![1], stored_key: key.clone(), server_key: key, iterations: 4096 }
@@ -30,7 +23,7 @@ fn alter_user(change: UserChange) -> Request {
 
 #[test]
 fn a_deleted_first_user_does_not_return_after_a_snapshot() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::at_level(FeatureLevel::LOWEST_SERVED);
     let first = || Request::ChangeUsers(UserRequest::CreateFirst(change("admin", &[(Sha256, Some(1))])));
     assert_eq!(cluster.ask(first()), Response::Done);
     assert_eq!(cluster.item(alter_user(change("admin", &[(Sha256, None)]))), Ok(()));
@@ -42,7 +35,7 @@ fn a_deleted_first_user_does_not_return_after_a_snapshot() {
 
 #[test]
 fn an_invalid_change_leaves_all_credentials_of_its_user() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::at_level(FeatureLevel::LOWEST_SERVED);
     let with =
         |credential| UserChange { user: "a".to_owned(), credentials: vec![(Sha256, Some(credential))] };
     let valid = || credential(Sha256, 1);
@@ -63,7 +56,7 @@ fn an_invalid_change_leaves_all_credentials_of_its_user() {
 
 #[test]
 fn keys_show_neither_in_debug_output_nor_in_a_copy_without_users() {
-    let mut cluster = formed();
+    let mut cluster = Cluster::at_level(FeatureLevel::LOWEST_SERVED);
     let request = alter_user(change("a", &[(Sha512, Some(213))]));
     let bytes = cluster.image().bytes();
     assert!(!format!("{request:?}").contains("213"));
@@ -80,7 +73,7 @@ proptest! {
     fn a_credential_counts_as_deleted_from_its_deletion_on_and_snapshots_keep_that(
         steps in prop::collection::vec((0..2_usize, 0..2_usize, prop::option::of(any::<u8>())), 0..20),
     ) {
-        let mut cluster = formed();
+        let mut cluster = Cluster::at_level(FeatureLevel::LOWEST_SERVED);
         let mut live = BTreeMap::new();
         let mut deleted = vec![];
         for (user, mechanism, byte) in steps {

@@ -1,17 +1,16 @@
 //! The real controller with its metadata log, and requests that arrive late, twice or never.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use crate::controller::{
     Action, Controller, ControllerConfig, CorrelationId, CreatableTopic, Election, Event, IncomingRequest,
-    Registration, Request, Response, SessionEvent,
+    Registration, Request, Response, SessionEvent, tests::settings,
 };
-use crate::metadata::{Batch, ConfigMap, ConfigTable, FeatureLevel, Partition, State};
+use crate::metadata::{Batch, ConfigTable, FeatureLevel, Partition, State};
 
 static NO_BROKER_CONFIGS: ConfigTable = ConfigTable { what: "broker", defs: &[] };
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
@@ -69,18 +68,8 @@ impl Cluster {
     }
 
     fn from_state(state: State, min_isr: usize) -> Cluster {
-        let mut controller = Controller::new(ControllerConfig {
-            node: NodeId(1),
-            num_partitions: 1,
-            default_replication_factor: 1,
-            caps_default_replicas: false,
-            change_internal_topics: false,
-            broker_session_timeout: Duration::from_secs(9),
-            broker_silence_timeout: Duration::from_secs(9),
-            static_configs: ConfigMap::new(),
-            broker_configs: &NO_BROKER_CONFIGS,
-            effective_edits: Ok,
-        });
+        let config = ControllerConfig { broker_configs: &NO_BROKER_CONFIGS, ..settings() };
+        let mut controller = Controller::new(config);
         controller.step(Event::Elected { term: 1, state: state.clone() }, &mut vec![]);
 
         let index = state.image().applied();
@@ -166,17 +155,8 @@ impl Cluster {
             incarnation: id(1, node, incarnation),
             directories: vec![id(2, node, disk), other_disk(node)],
             previous_epoch: self.state.image().broker(node).map(|broker| broker.epoch),
-            endpoints: BTreeMap::new(),
-            replication: None,
-            rpc: None,
-            rack: None,
             features: FeatureLevel::HIGHEST.and_below(),
-            logs_max: None,
-            min_insync_replicas: 0,
-            lost_unsynced: None,
-            lacks_authorizer: false,
-            authorization: None,
-            retention: None,
+            ..Registration::default()
         }
     }
 

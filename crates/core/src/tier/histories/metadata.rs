@@ -1,6 +1,6 @@
 //! The metadata of a cluster with one broker and one tiered partition. Only the real controller changes it.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex};
 use uuid::Uuid;
@@ -8,12 +8,9 @@ use uuid::Uuid;
 use crate::{
     controller::{
         Action, Controller, ControllerConfig, CorrelationId, CreatableTopic, Event, IncomingRequest,
-        Registration, Request, SessionEvent, TierRequest,
+        Registration, Request, SessionEvent, TierRequest, tests::settings,
     },
-    metadata::{
-        Batch, ConfigMap, Endpoint, FeatureLevel, State, TIERED_SETTING, TOPIC_CONFIGS, Tier, TierStore,
-        Topic,
-    },
+    metadata::{Batch, Endpoint, FeatureLevel, State, TIERED_SETTING, TOPIC_CONFIGS, Tier, TierStore, Topic},
     tier::{OwnerEpoch, Prefix, TierChange, TierCommit, store_folder},
 };
 
@@ -61,16 +58,8 @@ impl Metadata {
                 "PLAINTEXT".into(),
                 Endpoint { host: "localhost".into(), port: 9092 },
             )]),
-            replication: None,
-            rpc: None,
-            rack: None,
             features: LEVEL.and_below(),
-            logs_max: None,
-            min_insync_replicas: 0,
-            lost_unsynced: None,
-            lacks_authorizer: false,
-            authorization: None,
-            retention: None,
+            ..Registration::default()
         }));
         let broker_epoch = self.state.image().broker(NODE).unwrap().epoch;
         self.ask(Request::UnfenceBroker { node: NODE, broker_epoch });
@@ -92,18 +81,8 @@ impl Metadata {
 
     /// A controller cannot be cloned, so each request gets a new one.
     fn ask(&mut self, request: Request) {
-        let mut controller = Controller::new(ControllerConfig {
-            node: NODE,
-            num_partitions: 1,
-            default_replication_factor: 1,
-            caps_default_replicas: false,
-            change_internal_topics: false,
-            broker_session_timeout: Duration::from_secs(9),
-            broker_silence_timeout: Duration::from_secs(9),
-            static_configs: ConfigMap::new(),
-            broker_configs: &TOPIC_CONFIGS,
-            effective_edits: Ok,
-        });
+        let config = ControllerConfig { broker_configs: &TOPIC_CONFIGS, ..settings() };
+        let mut controller = Controller::new(config);
         self.step(&mut controller, Event::Elected { term: 1, state: self.state.clone() });
         self.step(
             &mut controller,
