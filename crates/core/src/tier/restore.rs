@@ -142,7 +142,7 @@ mod tests {
     use norn_protocol::types::{Offset, TopicId};
 
     use super::*;
-    use crate::tier::{EpochStart, ObjectEntry, Uploads};
+    use crate::tier::{EpochStart, ObjectEntry, Uploads, revision_tests::entry};
 
     fn prefix(cluster: usize) -> Prefix {
         Prefix { cluster: cluster.to_string().into(), topic_id: TopicId::default(), partition: 0 }
@@ -157,16 +157,7 @@ mod tests {
         let next = first.plus(10);
         assert!(id > manifest.id && Some(epoch) > manifest.last_epoch());
 
-        let entry = ObjectEntry {
-            id,
-            origin: 0,
-            first,
-            next,
-            bytes: 100,
-            footer_bytes: 1,
-            max_timestamp: 1,
-            copied_ms: 0,
-        };
+        let entry = ObjectEntry { bytes: 100, max_timestamp: 1, ..entry(id, first.0..next.0) };
         manifest.add(entry, &[EpochStart { epoch, start: first }]);
         manifest.id = uploads.next_id(0);
         manifest.name_of(&entry)

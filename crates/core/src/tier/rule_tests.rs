@@ -6,24 +6,12 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use proptest::prelude::*;
 use uuid::Uuid;
 
+use super::revision_tests::entry;
 use super::*;
 use crate::metadata::Tier;
 
 fn prefix(cluster: &str) -> Prefix {
     Prefix { cluster: cluster.into(), topic_id: TopicId(Uuid::from_u128(7)), partition: 0 }
-}
-
-fn entry(id: ObjectId, first: Offset, next: Offset) -> ObjectEntry {
-    ObjectEntry {
-        id,
-        origin: 0,
-        first,
-        next,
-        bytes: 10,
-        footer_bytes: 1,
-        max_timestamp: next.0,
-        copied_ms: 0,
-    }
 }
 
 struct Leader {
@@ -106,7 +94,7 @@ impl World {
                 assert_eq!(self.store.insert(base.prefix.records(id), None), None, "a name is used once");
                 let first = leader.uploads.next_offset(&tier, local_start);
                 if is_confirmed {
-                    leader.uploads.add(entry(id, first, first.plus(2 + at as i64)), vec![]);
+                    leader.uploads.add(entry(id, first.0..first.0 + 2 + at as i64), vec![]);
                 }
             }
             Step::Publish { is_confirmed } => {
@@ -180,7 +168,7 @@ fn objects_of_a_restores_origin_are_garbage_only_if_it_was_taken_over() {
     let expired = uploads.next_id(0);
     let origin = prefix("old");
     let mut manifest = Manifest::new(origin.clone(), Offset(5));
-    manifest.add(entry(kept, Offset(5), Offset(9)), &[]);
+    manifest.add(entry(kept, 5..9), &[]);
 
     let foreign = format!("{}/notes.txt", origin.folder());
     let names = vec![

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::super::*;
-use super::world::World;
+use super::world::{World, plain_commit};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(1));
 /// What consumers of this cluster commit. The offsets of copies are lower.
@@ -38,17 +38,7 @@ fn copy(round: u64, is_last: bool) -> Event {
 }
 
 fn commit() -> Event {
-    let request = CommitRequest {
-        group_id: "g".into(),
-        generation: -1,
-        member_id: "".into(),
-        instance_id: None,
-        retention_ms: None,
-        knows_group_id_not_found: true,
-        transaction: None,
-        topics: topics(LOCAL),
-    };
-    Event::CommitOffsets { slot: Slot(0), request }
+    Event::CommitOffsets { slot: Slot(0), request: plain_commit("g", topics(LOCAL)) }
 }
 
 fn stored(world: &World) -> Option<(u64, LeaderEpoch)> {

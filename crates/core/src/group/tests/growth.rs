@@ -8,7 +8,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
 use super::super::*;
-use super::world::World;
+use super::world::{World, plain_commit};
 use crate::state_limit::{Growth, Priority};
 
 fn commit(group: &str, topic: &str, partitions: i32, metadata: &str) -> Event {
@@ -19,17 +19,8 @@ fn commit(group: &str, topic: &str, partitions: i32, metadata: &str) -> Event {
         metadata: Some(metadata.into()),
     };
     let partitions = (0..partitions).map(commit).collect();
-    let request = CommitRequest {
-        group_id: group.into(),
-        generation: -1,
-        member_id: "".into(),
-        instance_id: None,
-        retention_ms: None,
-        knows_group_id_not_found: true,
-        transaction: None,
-        topics: vec![TopicCommits { topic: topic.into(), topic_id: TopicId::NONE, partitions }],
-    };
-    Event::CommitOffsets { slot: Slot(0), request }
+    let topics = vec![TopicCommits { topic: topic.into(), topic_id: TopicId::NONE, partitions }];
+    Event::CommitOffsets { slot: Slot(0), request: plain_commit(group, topics) }
 }
 
 fn join(group: &str, instance: &str, metadata_bytes: usize) -> Event {

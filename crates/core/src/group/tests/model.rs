@@ -12,7 +12,7 @@ use uuid::Uuid;
 
 use super::super::*;
 use super::ops::{Op, any_op};
-use super::world::{TopicIds, World};
+use super::world::{TopicIds, World, plain_commit};
 
 pub(super) const GROUPS: [&str; 2] = ["g", "h"];
 
@@ -216,19 +216,12 @@ impl Model {
         let slot = self.ask(PendingRequest::Commit { group: group_id.clone(), offset });
         let partition = PartitionIndex(partition);
         let commit = PartitionCommit { partition, offset, leader_epoch: LeaderEpoch::NONE, metadata: None };
+        let topic = TopicCommits { topic: "t".into(), topic_id: self.topic_id(), partitions: vec![commit] };
         let request = CommitRequest {
-            group_id,
             generation: client.as_ref().map_or(-1, |client| client.generation),
             member_id: client.as_ref().map_or("".into(), |client| client.member_id.clone()),
             instance_id: client.and_then(|client| client.instance_id),
-            retention_ms: None,
-            knows_group_id_not_found: true,
-            transaction: None,
-            topics: vec![TopicCommits {
-                topic: "t".into(),
-                topic_id: self.topic_id(),
-                partitions: vec![commit],
-            }],
+            ..plain_commit(&group_id, vec![topic])
         };
         self.world.step(Event::CommitOffsets { slot, request })
     }

@@ -10,7 +10,7 @@ use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::super::*;
-use super::world::{World, ending, transaction};
+use super::world::{World, ending, plain_commit, transaction};
 
 const PARTITIONS: i32 = 3;
 
@@ -114,19 +114,11 @@ impl Model {
     fn commit(&self, producer: Option<i64>, partition: PartitionIndex) -> CommitRequest {
         let offset = Offset(self.requests as i64);
         let commit = PartitionCommit { partition, offset, leader_epoch: LeaderEpoch::NONE, metadata: None };
+        let topic = TopicCommits { topic: "t".into(), topic_id: self.topic_id(), partitions: vec![commit] };
         CommitRequest {
-            group_id: "g".into(),
-            generation: -1,
-            member_id: "".into(),
-            instance_id: None,
-            retention_ms: None,
             knows_group_id_not_found: false,
             transaction: producer.map(transaction),
-            topics: vec![TopicCommits {
-                topic: "t".into(),
-                topic_id: self.topic_id(),
-                partitions: vec![commit],
-            }],
+            ..plain_commit("g", vec![topic])
         }
     }
 

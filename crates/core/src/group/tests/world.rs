@@ -76,6 +76,20 @@ impl Topics for TopicIds {
     }
 }
 
+/// A commit from outside the group's members, and outside of a transaction.
+pub(super) fn plain_commit(group: &str, topics: Vec<TopicCommits>) -> CommitRequest {
+    CommitRequest {
+        group_id: group.into(),
+        generation: -1,
+        member_id: "".into(),
+        instance_id: None,
+        retention_ms: None,
+        knows_group_id_not_found: true,
+        transaction: None,
+        topics,
+    }
+}
+
 /// A transaction of this producer id. Only the partition looks at the other fields.
 pub(super) fn transaction(producer: i64) -> Transaction {
     let verified = Verified { since: Offset::ZERO, coordinator_epoch: LeaderEpoch(0), bumps_epoch: false };

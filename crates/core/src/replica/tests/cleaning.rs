@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::replica::{Append, Cleaned, EpochStart, LeaderCleaned};
+use crate::replica::{Cleaned, EpochStart};
 
 const LEADER: NodeId = NodeId(2);
 const OPEN: OpenId = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
@@ -59,13 +59,10 @@ fn open(node: &mut Node) -> Vec<Action> {
 fn send(node: &mut Node, end: i64, sparse_end: i64, everywhere: i64) -> Vec<Action> {
     let prev = node.replica.state().last;
     let append = Append {
-        prev,
-        end: Offset(end),
         epochs: vec![EpochStart { epoch: LeaderEpoch(1), start: prev.end }],
         high_watermark: prev.end,
-        log_start: Offset(0),
         cleaned: LeaderCleaned { sparse_end: Offset(sparse_end), everywhere: Offset(everywhere) },
-        others_disk_time: None,
+        ..append_after(prev, Offset(end))
     };
     tell(node, Body::Append(append))
 }

@@ -1,7 +1,7 @@
 //! What a follower truncates, and when it refuses to.
 
 use super::*;
-use crate::replica::{Append, EpochStart, LeaderCleaned, OfflineReason};
+use crate::replica::{EpochStart, OfflineReason};
 
 /// A follower of node 2 in epoch 4, whose records from 6 on are of epoch 2, after the leader said that it has none of them.
 fn diverged(flush_mode: FlushMode, high_watermark: i64, last_unclean_epoch: i32) -> Vec<Action> {
@@ -210,15 +210,8 @@ fn incomplete(isr: &[i32]) -> Node {
 /// Such a follower, and what it sends for the leader's first Append.
 fn repairing(isr: &[i32]) -> (Node, Vec<Body>) {
     let mut node = incomplete(isr);
-    let append = crate::replica::Append {
-        prev: EpochEnd { epoch: LeaderEpoch(1), end: Offset(10) },
-        end: Offset(10),
-        epochs: vec![],
-        high_watermark: Offset(10),
-        log_start: Offset(0),
-        cleaned: crate::replica::LeaderCleaned::NONE,
-        others_disk_time: None,
-    };
+    let prev = EpochEnd { epoch: LeaderEpoch(1), end: Offset(10) };
+    let append = Append { high_watermark: Offset(10), ..append_after(prev, Offset(10)) };
     let id = OpenId { leader_epoch: LeaderEpoch(4), attempt: 1 };
     let received = |body| Event::Received { from: NodeId(2), message: Message { id, body } };
     node.step(received(Body::Open { partition_epoch: PartitionEpoch(9) }));
@@ -261,15 +254,9 @@ fn records_are_taken_only_with_epochs_that_rise_up_to_the_leaders() {
         let mut tell = |body| node.step(Event::Received { from: NodeId(2), message: Message { id, body } });
         tell(Body::Open { partition_epoch: PartitionEpoch(9) });
         let start = |(at, epoch): (i64, &i32)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(at) };
-        let append = Append {
-            prev: EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) },
-            end: Offset(10),
-            epochs: (0..).zip(epochs).map(start).collect(),
-            high_watermark: Offset(0),
-            log_start: Offset(0),
-            cleaned: LeaderCleaned::NONE,
-            others_disk_time: None,
-        };
+        let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) };
+        let epochs = (0..).zip(epochs).map(start).collect();
+        let append = Append { epochs, ..append_after(prev, Offset(10)) };
         tell(Body::Append(append)).contains(&Action::AppendReceived)
     };
     assert!(is_taken(&[0, 3, 4]));
@@ -285,17 +272,8 @@ fn a_follower_whose_writes_outlast_each_session_still_acknowledges_them() {
         Event::Received { from: NodeId(2), message: Message { id, body } }
     };
     let open = || Body::Open { partition_epoch: PartitionEpoch(9) };
-    let append = |prev: EpochEnd, epochs| {
-        Body::Append(Append {
-            prev,
-            end: prev.end.plus(10),
-            epochs,
-            high_watermark: Offset(0),
-            log_start: Offset(0),
-            cleaned: LeaderCleaned::NONE,
-            others_disk_time: None,
-        })
-    };
+    let append =
+        |prev: EpochEnd, epochs| Body::Append(Append { epochs, ..append_after(prev, prev.end.plus(10)) });
 
     node.step(received(1, open()));
     let empty = EpochEnd { epoch: LeaderEpoch::NONE, end: Offset(0) };

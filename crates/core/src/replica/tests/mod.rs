@@ -22,8 +22,8 @@ use norn_protocol::ErrorCode;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 
 use super::{
-    Acks, Action, AlterOutcome, Body, DiskReport, EpochEnd, Event, LogStatus, Message, OpenId, OpenedLog,
-    Replica, Settings, Slot,
+    Acks, Action, AlterOutcome, Append, Body, DiskReport, EpochEnd, Event, LeaderCleaned, LogStatus, Message,
+    OpenId, OpenedLog, Replica, Settings, Slot,
 };
 use crate::metadata::{FlushMode, KNOWN_MEMBER, Partition, PartitionEpoch};
 
@@ -156,6 +156,19 @@ impl Node {
     fn flush(&mut self, end: i64) -> Vec<Action> {
         assert_eq!(self.step(Event::FlushStarted), []);
         self.step(Event::Flushed { end: Offset(end) })
+    }
+}
+
+/// The records from `prev` to `end`, which begin no epoch. The leader has neither committed nor cleaned any.
+fn append_after(prev: EpochEnd, end: Offset) -> Append {
+    Append {
+        prev,
+        end,
+        epochs: vec![],
+        high_watermark: Offset(0),
+        log_start: Offset(0),
+        cleaned: LeaderCleaned::NONE,
+        others_disk_time: None,
     }
 }
 

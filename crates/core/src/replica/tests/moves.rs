@@ -1,6 +1,5 @@
 //! What replicas do while their partition moves.
 
-use super::super::Append;
 use super::*;
 
 /// The partition in epoch 5 under `leader`, on its way from `original` to `target`.
@@ -102,17 +101,7 @@ fn without_syncs_an_added_replica_still_acknowledges_only_what_it_has_synced() {
     let from_leader = |body| Event::Received { from: NodeId(2), message: Message { id, body } };
     node.step(moving(2, &[2], &[2], &[1]));
     node.step(from_leader(Body::Open { partition_epoch: PartitionEpoch(1) }));
-    let prev = node.replica.state().last;
-    let zero = Offset(0);
-    let append = Append {
-        prev,
-        end: Offset(10),
-        epochs: vec![],
-        high_watermark: zero,
-        log_start: zero,
-        cleaned: crate::replica::LeaderCleaned::NONE,
-        others_disk_time: None,
-    };
+    let append = append_after(node.replica.state().last, Offset(10));
     node.step(from_leader(Body::Append(append)));
     assert!(node.replica.needs_syncs());
 

@@ -1,6 +1,6 @@
 //! Which followers serve consumers.
 
-use super::super::{Append, Bounds, Following, ReadReplica};
+use super::super::{Bounds, Following, ReadReplica};
 use super::*;
 
 #[test]
@@ -24,15 +24,7 @@ fn a_follower_serves_in_the_isr_once_its_log_matches_the_leaders_of_this_epoch()
     node.step(partition(Some(2), 5, 0, &[1, 2], &[1, 2]));
     let end = Offset(0);
     let prev = node.replica.state().last;
-    let append = Append {
-        prev,
-        end,
-        epochs: vec![],
-        high_watermark: end,
-        log_start: end,
-        cleaned: crate::replica::LeaderCleaned::NONE,
-        others_disk_time: None,
-    };
+    let append = append_after(prev, end);
     for body in [Body::Open { partition_epoch: PartitionEpoch(0) }, Body::Append(append)] {
         assert_eq!(node.replica.following(), None);
         let message = Message { id: OpenId { leader_epoch: epoch, attempt: 1 }, body };

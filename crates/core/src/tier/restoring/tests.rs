@@ -12,6 +12,7 @@ use crate::{
     tier::{
         DropCause, Dropped, Manifest, ObjectEntry, ObjectId, Prefix,
         api::{Restore, Source},
+        revision_tests::entry,
     },
 };
 
@@ -20,16 +21,8 @@ fn prefix(cluster: &str) -> Prefix {
 }
 
 fn object(offsets: Range<i64>) -> ObjectEntry {
-    ObjectEntry {
-        id: ObjectId { sequence: offsets.end as u64, nonce: offsets.start as u64, ..ObjectId::default() },
-        origin: 0,
-        first: Offset(offsets.start),
-        next: Offset(offsets.end),
-        bytes: 1,
-        footer_bytes: 1,
-        max_timestamp: 1,
-        copied_ms: 0,
-    }
+    let id = ObjectId { sequence: offsets.end as u64, nonce: offsets.start as u64, ..ObjectId::default() };
+    ObjectEntry { bytes: 1, max_timestamp: 1, ..entry(id, offsets) }
 }
 
 /// The manifest of the old cluster, with an object between each two of these offsets.

@@ -179,23 +179,14 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::tier::Prefix;
+    use crate::tier::{Prefix, revision_tests::entry};
 
     fn id(sequence: u64) -> ObjectId {
         ObjectId { sequence, epoch: LeaderEpoch(3), nonce: 0 }
     }
 
     fn object(sequence: u64, offsets: Range<i64>) -> ObjectEntry {
-        ObjectEntry {
-            id: id(sequence),
-            origin: 0,
-            first: Offset(offsets.start),
-            next: Offset(offsets.end),
-            bytes: 100,
-            footer_bytes: 1,
-            max_timestamp: 1,
-            copied_ms: 0,
-        }
+        ObjectEntry { bytes: 100, max_timestamp: 1, ..entry(id(sequence), offsets) }
     }
 
     fn empty() -> Manifest {

@@ -4,7 +4,7 @@ use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionId};
 
 use super::CLASSIC_TOPIC;
 use super::client::{CLASSIC_TOPIC_ID, Client, GROUP, Partitions};
-use crate::group::tests::world::transaction;
+use crate::group::tests::world::{plain_commit, transaction};
 use crate::group::*;
 
 /// A request that a client has sent in an earlier state.
@@ -71,19 +71,14 @@ impl Former {
             leader_epoch: LeaderEpoch::NONE,
             metadata: None,
         };
+        let topic =
+            TopicCommits { topic: CLASSIC_TOPIC.into(), topic_id: id.topic, partitions: vec![commit] };
         CommitRequest {
-            group_id: GROUP.into(),
             generation: self.client.epoch,
             member_id: self.client.id.clone(),
             instance_id: self.client.instance_id.clone(),
-            retention_ms: None,
-            knows_group_id_not_found: true,
             transaction: (id.index.0 % 2 == 1).then(|| transaction(1)),
-            topics: vec![TopicCommits {
-                topic: CLASSIC_TOPIC.into(),
-                topic_id: id.topic,
-                partitions: vec![commit],
-            }],
+            ..plain_commit(GROUP, vec![topic])
         }
     }
 
