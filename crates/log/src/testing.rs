@@ -1,8 +1,18 @@
-//! Batches for the tests of this crate.
+//! Data directories and batches for the tests of this crate.
+
+use std::path::PathBuf;
 
 use bytes::Bytes;
 use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
 use norn_protocol::types::{LeaderEpoch, Offset};
+
+/// Runs a test in a new data directory.
+pub(crate) fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
+    norn_env::testing::run(move || async move {
+        let root = tempfile::tempdir().unwrap();
+        test(root.path().to_owned()).await;
+    });
+}
 
 /// A batch of `count` records with values of `value_len` bytes, the record at offset `o` stamped `1000 + o`.
 pub(crate) fn batch_at(base: i64, count: i64, epoch: i32, value_len: usize) -> Bytes {

@@ -15,7 +15,6 @@ use norn_env::{
     clock,
     disk::{Disk, Open},
     net::Port,
-    testing::run,
 };
 use norn_protocol::{
     batch::BatchOptions,
@@ -23,7 +22,7 @@ use norn_protocol::{
     types::{ProducerEpoch, ProducerId, Sequence},
 };
 
-use crate::support::{Node, TIMEOUT, batch, batch_with, fetch_request};
+use crate::support::{Node, TIMEOUT, batch, batch_with, fetch_request, run};
 
 const KAFKA_STORAGE_ERROR: i16 = 56;
 const NOT_LEADER_OR_FOLLOWER: i16 = 6;
@@ -97,9 +96,8 @@ async fn produce(nodes: &[Node], topic: &str, partition: i32, value: &str) -> i6
 
 #[test]
 fn each_of_three_nodes_creates_topics_and_all_know_them() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let nodes = start_three(root.path(), &voters()).await;
+    run(|root| async move {
+        let nodes = start_three(&root, &voters()).await;
         for (at, node) in nodes.iter().enumerate() {
             node.connect().await.create_topic(&format!("t{at}"), 3, &[]).await;
         }
@@ -117,9 +115,8 @@ fn each_of_three_nodes_creates_topics_and_all_know_them() {
 
 #[test]
 fn producer_ids_are_unique_and_need_no_controller_for_a_while() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let mut nodes = start_three(root.path(), &voters()).await;
+    run(|root| async move {
+        let mut nodes = start_three(&root, &voters()).await;
         let request = InitProducerIdRequest::default().with_transactional_id(None);
         let mut ids = std::collections::BTreeSet::new();
         let mut take_ids = async |node: &Node, count| {
@@ -141,9 +138,8 @@ fn producer_ids_are_unique_and_need_no_controller_for_a_while() {
 
 #[test]
 fn records_are_replicated_and_survive_the_end_of_any_node() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let mut nodes = start_three(root.path(), &voters()).await;
+    run(|root| async move {
+        let mut nodes = start_three(&root, &voters()).await;
         create_replicated(&nodes[0], "t", 3).await;
         for value in 0..5 {
             for partition in 0..3 {
@@ -201,24 +197,23 @@ async fn elect_preferred(node: &Node) -> Vec<Vec<i16>> {
 
 #[test]
 fn a_leader_gets_a_corrupt_record_from_another_replica() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let voters = voters();
-        let mut nodes = start_three(root.path(), &voters).await;
+        let mut nodes = start_three(&root, &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         for value in 0..5 {
             produce(&nodes, "t", 0, &format!("{value}")).await;
         }
         let corrupted = leader(&nodes[0]).await as usize;
         nodes.remove(corrupted - 1).stop().await;
-        let disk = Disk::open(&root.path().join(corrupted.to_string())).unwrap();
+        let disk = Disk::open(&root.join(corrupted.to_string())).unwrap();
         let file = disk.open_file("t-0/00000000000000000000.log", Open::Write).await.unwrap();
         let whole = file.read_at(0, file.len().await.unwrap() as usize).await.unwrap();
         // The last byte of the second of five equal batches.
         let at = whole.len() as u64 / 5 * 2 - 1;
         file.write_at(at, vec![b"!".as_slice().into()]).await.unwrap();
         file.sync_data().await.unwrap();
-        nodes.insert(corrupted - 1, start(root.path(), &voters, corrupted).await);
+        nodes.insert(corrupted - 1, start(&root, &voters, corrupted).await);
         wait_for_isr(&nodes[0], "t", 3).await;
         assert_eq!(elect_preferred(&nodes[0]).await, [[0]]);
 
@@ -248,10 +243,9 @@ fn a_leader_gets_a_corrupt_record_from_another_replica() {
 
 #[test]
 fn a_preferred_leader_is_elected_on_request() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let voters = voters();
-        let mut nodes = start_three(root.path(), &voters).await;
+        let mut nodes = start_three(&root, &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         let preferred = leader(&nodes[0]).await;
         nodes.remove(preferred as usize - 1).stop().await;
@@ -259,7 +253,7 @@ fn a_preferred_leader_is_elected_on_request() {
         eventually(async || leader(&nodes[0]).await, |leader| *leader != preferred).await;
 
         let successor = leader(&nodes[0]).await;
-        nodes.push(start(root.path(), &voters, preferred as usize).await);
+        nodes.push(start(&root, &voters, preferred as usize).await);
         wait_for_isr(&nodes[0], "t", 3).await;
         assert_eq!(leader(&nodes[0]).await, successor);
         assert_eq!(elect_preferred(&nodes[0]).await, [[0]]);
@@ -274,10 +268,9 @@ fn a_preferred_leader_is_elected_on_request() {
 
 #[test]
 fn a_broker_without_a_replica_says_at_once_that_it_does_not_lead() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let voters = voters();
-        let nodes = start_three(root.path(), &voters).await;
+        let nodes = start_three(&root, &voters).await;
         nodes[0].connect().await.create_topic("t", 1, &[]).await;
         let leader = leader(&nodes[0]).await;
         for (_, node) in (1..).zip(&nodes).filter(|(id, _)| *id != leader) {
@@ -306,9 +299,8 @@ async fn describe_quorum(node: &Node) -> describe_quorum_response::PartitionData
 
 #[test]
 fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let nodes = start_three(root.path(), &voters()).await;
+    run(|root| async move {
+        let nodes = start_three(&root, &voters()).await;
         create_replicated(&nodes[0], "t", 1).await;
         produce(&nodes, "t", 0, "one").await;
         let leader = nodes[0].connect().await.metadata("t").await.topics[0].partitions[0].leader_id;
@@ -358,10 +350,9 @@ fn each_node_names_the_leaders_of_partitions_and_of_the_quorum() {
 
 #[test]
 fn a_node_with_an_empty_disk_follows_again_and_bootstraps_no_other_cluster() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let voters = voters();
-        let mut nodes = start_three(root.path(), &voters).await;
+        let mut nodes = start_three(&root, &voters).await;
         create_replicated(&nodes[0], "t", 1).await;
         produce(&nodes, "t", 0, "before").await;
         nodes.pop().unwrap().stop().await;

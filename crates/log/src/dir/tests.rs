@@ -10,9 +10,10 @@ mod truncation;
 use super::*;
 use crate::durability::{DirtyRange, FileChange, SyncFuture, SyncRequest};
 use crate::log_id::{LogId, RenameReason};
+use crate::testing::run;
 use bytes::Bytes;
 use norn_env::disk::File;
-use norn_env::testing::{run, run_on_hanging_disk};
+use norn_env::testing::run_on_hanging_disk;
 use norn_protocol::types::{Offset, TopicId};
 use std::path::Path;
 
@@ -133,15 +134,14 @@ async fn fill(dir: &LogDir, logs: usize, rounds: usize) -> Vec<(String, Vec<u8>)
 
 #[test]
 fn no_range_is_lost_when_files_of_the_ring_are_used_again() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         // 8 logs, 100 bytes and 800 appends use the ring of 192 KiB several times.
         let logs = fill(&dir, 8, 800).await;
         crash(dir, task).await;
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         for (name, written) in &logs {
-            assert!(content(root.path(), name).await == written, "{name}");
+            assert!(content(&root, name).await == written, "{name}");
             // A log's last append is recorded later if it missed the group commit of the others.
             let end = dir.recovery_point(name).unwrap().end.0 as usize;
             assert!(end + 110 > written.len() && end <= written.len(), "{name}: {end} of {}", written.len());
@@ -151,27 +151,25 @@ fn no_range_is_lost_when_files_of_the_ring_are_used_again() {
 
 #[test]
 fn a_replay_does_not_overwrite_what_followed_a_truncation() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         fill(&dir, 4, 10).await;
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.truncate(50).await;
         writer.append(b"newer").await.await.unwrap();
-        let expected = content(root.path(), "t-0").await;
+        let expected = content(&root, "t-0").await;
         crash(dir, task).await;
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         assert!(dir.report().bytes_replayed > 0);
-        assert_eq!(content(root.path(), "t-0").await, expected);
+        assert_eq!(content(&root, "t-0").await, expected);
         assert_eq!(expected.len(), 55);
     });
 }
 
 #[test]
 fn a_new_log_gets_nothing_of_a_removed_one_with_its_name() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         fill(&dir, 4, 10).await;
         let (key, _) = dir.queue.register("t-0".into());
         dir.forget_log(key).await.unwrap();
@@ -179,17 +177,16 @@ fn a_new_log_gets_nothing_of_a_removed_one_with_its_name() {
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"new").await.await.unwrap();
         crash(dir, task).await;
-        let (dir, _task) = open(root.path()).await;
-        assert_eq!(content(root.path(), "t-0").await, b"new".as_ref());
+        let (dir, _task) = open(&root).await;
+        assert_eq!(content(&root, "t-0").await, b"new".as_ref());
         assert!(dir.recovery_point("t-0").is_none_or(|point| point.end <= Offset(3)));
     });
 }
 
 #[test]
 fn a_renamed_log_frees_its_name_and_a_start_lists_it_for_removal() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let logs = fill(&dir, 4, 10).await;
         let log = |n: i32| LogId { topic: "t".into(), partition: n, topic_id: TopicId::NONE };
         assert!(format!("{:?}", dir.queue).contains("t-0"));
@@ -201,22 +198,21 @@ fn a_renamed_log_frees_its_name_and_a_start_lists_it_for_removal() {
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"new").await.await.unwrap();
         crash(dir, task).await;
-        let (dir, _task) = open(root.path()).await;
-        assert_eq!(content(root.path(), "t-0").await, b"new".as_ref());
-        assert_eq!(content(root.path(), &deleted).await, logs[0].1);
-        assert_eq!(content(root.path(), &stray).await, logs[1].1);
+        let (dir, _task) = open(&root).await;
+        assert_eq!(content(&root, "t-0").await, b"new".as_ref());
+        assert_eq!(content(&root, &deleted).await, logs[0].1);
+        assert_eq!(content(&root, &stray).await, logs[1].1);
         assert_eq!(dir.deleted().await.unwrap(), vec![deleted.clone()]);
         dir.remove_deleted(&deleted).await.unwrap();
         assert!(dir.deleted().await.unwrap().is_empty());
-        assert_eq!(content(root.path(), &stray).await, logs[1].1);
+        assert_eq!(content(&root, &stray).await, logs[1].1);
     });
 }
 
 #[test]
 fn only_a_log_without_records_is_discarded() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, _task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, _task) = open(&root).await;
         let log = |n: i32| LogId { topic: "t".into(), partition: n, topic_id: TopicId::NONE };
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"record").await.await.unwrap();
@@ -224,16 +220,15 @@ fn only_a_log_without_records_is_discarded() {
         assert!(!dir.discard_empty(&log(0)).await.unwrap());
         assert!(dir.discard_empty(&log(1)).await.unwrap());
         assert!(dir.discard_empty(&log(2)).await.unwrap());
-        assert_eq!(content(root.path(), "t-0").await, b"record".as_ref());
+        assert_eq!(content(&root, "t-0").await, b"record".as_ref());
         assert!(!dir.disk().exists("t-1").await.unwrap());
     });
 }
 
 #[test]
 fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, _task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, _task) = open(&root).await;
         let log = |partition, id| LogId {
             topic: "t".into(),
             partition,
@@ -272,9 +267,8 @@ fn an_unidentified_log_is_distinguished_from_an_interrupted_creation() {
 
 #[test]
 fn a_log_that_is_removed_in_place_keeps_its_topic_id_until_the_end() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, _task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, _task) = open(&root).await;
         let log = LogId { topic: "t".into(), partition: 0, topic_id: TopicId(uuid::Uuid::from_u128(9)) };
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"record").await.await.unwrap();
@@ -293,16 +287,15 @@ fn a_log_that_is_removed_in_place_keeps_its_topic_id_until_the_end() {
 
 #[test]
 fn a_clean_shutdown_marker_is_used_once() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         fill(&dir, 4, 10).await;
         dir.close().await.unwrap();
         assert!(matches!(task.await, Ok(Ok(()))));
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         assert!(dir.report().clean);
         crash(dir, task).await;
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         assert!(!dir.report().clean, "the process that used it did not end cleanly");
         crash(dir, task).await;
     });
@@ -310,9 +303,8 @@ fn a_clean_shutdown_marker_is_used_once() {
 
 #[test]
 fn all_flushes_fail_when_the_directory_goes_offline() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let mut writer = Writer::open(&dir, "t-0").await;
         dir.close().await.unwrap();
         assert!(matches!(task.await, Ok(Ok(()))));
@@ -343,21 +335,20 @@ async fn await_recorded(root: &Path, name: &str, end: u64) {
 
 #[test]
 fn flushed_offsets_of_logs_that_are_synced_in_place_survive_a_kill() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let mut writer = Writer::open(&dir, "t-0").await;
         // The journal gets copies of smaller writes.
         let large = [7; 20_000];
         for _ in 0..100 {
             writer.append(&large).await.await.unwrap();
         }
-        await_recorded(root.path(), "t-0", 2_000_000).await;
+        await_recorded(&root, "t-0", 2_000_000).await;
         writer.append(&large).await.await.unwrap();
-        await_recorded(root.path(), "t-0", 2_020_000).await;
+        await_recorded(&root, "t-0", 2_020_000).await;
         crash(dir, task).await;
 
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         assert_eq!(dir.report().bytes_replayed, 0);
         let point = RecoveryPoint { segment: SEGMENT, position: 2_020_000, end: Offset(2_020_000) };
         assert_eq!(dir.recovery_point("t-0"), Some(point));
@@ -366,15 +357,14 @@ fn flushed_offsets_of_logs_that_are_synced_in_place_survive_a_kill() {
 
 #[test]
 fn flushed_offsets_survive_an_interrupted_start() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"0123456789").await.await.unwrap();
-        await_recorded(root.path(), "t-0", 10).await;
+        await_recorded(&root, "t-0", 10).await;
         crash(dir, task).await;
 
-        let files = Files { disk: Disk::open(root.path()).unwrap() };
+        let files = Files { disk: Disk::open(&root).unwrap() };
         for start in 0..5 {
             let ring = |index: usize| format!(".journal/{index:04}");
             let mut before = Vec::new();
@@ -382,7 +372,7 @@ fn flushed_offsets_survive_an_interrupted_start() {
                 before.push(files.read(&ring(index)).await.unwrap());
             }
 
-            let (dir, task) = open(root.path()).await;
+            let (dir, task) = open(&root).await;
             assert_eq!(dir.recovery_point("t-0").map(|point| point.position), Some(10));
             crash(dir, task).await;
 
@@ -420,19 +410,18 @@ fn flushed_offsets_survive_a_start_without_space_for_a_larger_journal() {
 
 #[test]
 fn flushed_offsets_of_unopened_logs_survive_a_clean_shutdown_and_a_kill() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let logs = fill(&dir, 4, 10).await;
         // Some may have been synced in place, which the journal records a little later.
         for (name, written) in &logs {
-            await_recorded(root.path(), name, written.len() as u64).await;
+            await_recorded(&root, name, written.len() as u64).await;
         }
         crash(dir, task).await;
 
         // None of the logs is opened from here on.
         for end_cleanly in [true, false, true, true, false] {
-            let (dir, task) = open(root.path()).await;
+            let (dir, task) = open(&root).await;
             for (name, written) in &logs {
                 assert_eq!(dir.recovery_point(name).unwrap().end, Offset(written.len() as i64));
                 assert!(

@@ -23,35 +23,33 @@ async fn corrupt_frames(root: &Path, chosen: impl Fn(u64, u64) -> bool) {
 
 #[test]
 fn a_new_directory_has_no_corrupt_journal() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, _task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, _task) = open(&root).await;
         assert!(!dir.is_journal_corrupt);
     });
 }
 
 #[test]
 fn only_corrupt_frames_that_the_replay_needs_are_reported() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         fill(&dir, 3, 200).await;
         crash(dir, task).await;
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         crash(dir, task).await;
-        corrupt_frames(root.path(), |sequence, newest| sequence != newest).await;
-        let (dir, task) = open(root.path()).await;
+        corrupt_frames(&root, |sequence, newest| sequence != newest).await;
+        let (dir, task) = open(&root).await;
         assert!(!dir.is_journal_corrupt);
         fill(&dir, 1, 5).await;
         crash(dir, task).await;
-        corrupt_frames(root.path(), |sequence, newest| sequence == newest).await;
-        assert!(open(root.path()).await.0.is_journal_corrupt);
+        corrupt_frames(&root, |sequence, newest| sequence == newest).await;
+        assert!(open(&root).await.0.is_journal_corrupt);
     });
 }
 
 #[test]
 fn a_valid_frame_of_an_unknown_kind_is_not_taken_for_corrupt() {
-    run(|| async {
+    norn_env::testing::run(|| async {
         // A frame of kind 77, and a group commit with one entry of that kind.
         for payload in [&[77_u8][..], &[2, 1, 0, 0, 0, 77]] {
             let root = tempfile::tempdir().unwrap();
@@ -75,19 +73,18 @@ fn a_valid_frame_of_an_unknown_kind_is_not_taken_for_corrupt() {
 
 #[test]
 fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         fill(&dir, 2, 5).await;
         crash(dir, task).await;
-        corrupt_frames(root.path(), |sequence, newest| sequence == newest).await;
-        let (dir, task) = open(root.path()).await;
+        corrupt_frames(&root, |sequence, newest| sequence == newest).await;
+        let (dir, task) = open(&root).await;
         crash(dir, task).await;
 
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         assert!(dir.is_journal_corrupt, "the start that found it ended before it had opened a log");
         dir.close().await.unwrap();
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         assert!(dir.report().clean && dir.is_journal_corrupt);
         for log in ["t-0", "t-1"] {
             let (key, _) = dir.queue.register(log.into());
@@ -96,7 +93,7 @@ fn logs_verify_their_epochs_until_all_were_opened_after_a_corrupt_journal() {
             dir.queue.unregister(key);
         }
         dir.close().await.unwrap();
-        assert!(!open(root.path()).await.0.is_journal_corrupt);
+        assert!(!open(&root).await.0.is_journal_corrupt);
     });
 }
 
@@ -117,50 +114,47 @@ async fn overwrite_in_second_process(root: &Path) -> &'static str {
 
 #[test]
 fn the_loss_of_the_newest_file_is_noticed_and_older_ranges_replace_nothing() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let newest = overwrite_in_second_process(root.path()).await;
-        Disk::open(root.path()).unwrap().remove(newest).await.unwrap();
-        assert!(open(root.path()).await.0.is_journal_corrupt);
-        assert_eq!(content(root.path(), "u-0").await, "new");
+    run(|root| async move {
+        let newest = overwrite_in_second_process(&root).await;
+        Disk::open(&root).unwrap().remove(newest).await.unwrap();
+        assert!(open(&root).await.0.is_journal_corrupt);
+        assert_eq!(content(&root, "u-0").await, "new");
     });
 }
 
 #[test]
 fn frames_after_a_corrupt_checkpoint_are_replayed() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let newest = overwrite_in_second_process(root.path()).await;
-        let file = Disk::open(root.path()).unwrap().open_file(newest, Open::Write).await.unwrap();
+    run(|root| async move {
+        let newest = overwrite_in_second_process(&root).await;
+        let file = Disk::open(&root).unwrap().open_file(newest, Open::Write).await.unwrap();
         file.write_at(0, vec![Bytes::from_static(b"rot!")]).await.unwrap();
         // The power has failed.
-        segment(root.path(), "u-0").await.truncate(0).await.unwrap();
-        Disk::open(root.path()).unwrap().remove(crate::dir::LOCK).await.unwrap();
-        assert!(open(root.path()).await.0.is_journal_corrupt);
-        assert_eq!(content(root.path(), "u-0").await, "new");
+        segment(&root, "u-0").await.truncate(0).await.unwrap();
+        Disk::open(&root).unwrap().remove(crate::dir::LOCK).await.unwrap();
+        assert!(open(&root).await.0.is_journal_corrupt);
+        assert_eq!(content(&root, "u-0").await, "new");
     });
 }
 
 #[test]
 fn a_log_gets_nothing_of_a_former_one_whose_deletion_the_journal_has_lost() {
     for (len, has_power) in [(0, true), (150, true), (150, false)] {
-        run(move || async move {
+        run(move |root| async move {
             let new = Bytes::from(vec![b'n'; len]);
-            let root = tempfile::tempdir().unwrap();
-            let (dir, task) = open(root.path()).await;
+            let (dir, task) = open(&root).await;
             fill(&dir, 3, 5).await;
             crash(dir, task).await;
-            let disk = Disk::open(root.path()).unwrap();
+            let disk = Disk::open(&root).unwrap();
             disk.remove(".journal/0002").await.unwrap();
             if !has_power {
                 disk.remove(crate::dir::LOCK).await.unwrap();
             }
 
-            let file = segment(root.path(), "t-0").await;
+            let file = segment(&root, "t-0").await;
             file.truncate(0).await.unwrap();
             file.write_at(0, vec![new.clone()]).await.unwrap();
-            let (dir, _task) = open(root.path()).await;
-            assert_eq!(content(root.path(), "t-0").await, new);
+            let (dir, _task) = open(&root).await;
+            assert_eq!(content(&root, "t-0").await, new);
             let flushed = |log| dir.recovery_point(log).unwrap().position;
             assert_eq!((flushed("t-0"), flushed("t-1") > 0), (0, true));
         });
@@ -180,27 +174,25 @@ async fn lose_truncation_and_power(root: &Path) {
 
 #[test]
 fn truncated_records_are_not_restored_before_a_newer_segment() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        lose_truncation_and_power(root.path()).await;
+    run(|root| async move {
+        lose_truncation_and_power(&root).await;
         let newer = format!("t-0/{:020}.log", 150);
-        Disk::open(root.path()).unwrap().open_file(&newer, Open::Create).await.unwrap();
+        Disk::open(&root).unwrap().open_file(&newer, Open::Create).await.unwrap();
 
-        let (dir, _task) = open(root.path()).await;
-        assert_eq!(content(root.path(), "t-0").await.len(), 100);
+        let (dir, _task) = open(&root).await;
+        assert_eq!(content(&root, "t-0").await.len(), 100);
         assert_eq!(dir.recovery_point("t-0").unwrap().end, Offset(150));
     });
 }
 
 #[test]
 fn truncated_records_are_not_restored_before_newer_bytes() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        lose_truncation_and_power(root.path()).await;
-        segment(root.path(), "t-0").await.write_at(300, vec![Bytes::from_static(b"new")]).await.unwrap();
-        let expected = content(root.path(), "t-0").await;
+    run(|root| async move {
+        lose_truncation_and_power(&root).await;
+        segment(&root, "t-0").await.write_at(300, vec![Bytes::from_static(b"new")]).await.unwrap();
+        let expected = content(&root, "t-0").await;
 
-        let (_dir, _task) = open(root.path()).await;
-        assert_eq!(content(root.path(), "t-0").await, expected);
+        let (_dir, _task) = open(&root).await;
+        assert_eq!(content(&root, "t-0").await, expected);
     });
 }

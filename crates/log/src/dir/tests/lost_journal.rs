@@ -21,9 +21,8 @@ async fn reports_loss(root: &Path) -> bool {
 fn a_lost_journal_counts_only_without_the_page_cache_and_until_it_is_forgotten() {
     for lost in [".journal", ".journal/0000", ".journal/0002"] {
         for has_cache in [true, false] {
-            run(move || async move {
-                let root = tempfile::tempdir().unwrap();
-                let disk = killed(root.path()).await;
+            run(move |root| async move {
+                let disk = killed(&root).await;
                 if lost == ".journal" {
                     disk.remove_dir(lost).await.unwrap();
                 } else {
@@ -33,15 +32,15 @@ fn a_lost_journal_counts_only_without_the_page_cache_and_until_it_is_forgotten()
                     disk.remove(LOCK).await.unwrap();
                 }
                 for _ in 0..2 {
-                    assert_eq!(reports_loss(root.path()).await, !has_cache, "{lost}");
+                    assert_eq!(reports_loss(&root).await, !has_cache, "{lost}");
                 }
 
                 disk.replace_file(ACCEPT_LOSS_FILE, vec![]).await.unwrap();
-                let (dir, task) = open(root.path()).await;
+                let (dir, task) = open(&root).await;
                 assert!(dir.report().is_loss_accepted);
                 dir.forget_lost_journal().await.unwrap();
                 crash(dir, task).await;
-                let (dir, _task) = open(root.path()).await;
+                let (dir, _task) = open(&root).await;
                 assert!(!dir.report().lost_journal && !dir.report().is_loss_accepted, "{lost}");
             });
         }
@@ -50,26 +49,24 @@ fn a_lost_journal_counts_only_without_the_page_cache_and_until_it_is_forgotten()
 
 #[test]
 fn a_journal_that_is_put_back_is_not_lost() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let disk = killed(root.path()).await;
+    run(|root| async move {
+        let disk = killed(&root).await;
         disk.remove(LOCK).await.unwrap();
         disk.rename(".journal", "away").await.unwrap();
-        assert!(reports_loss(root.path()).await);
+        assert!(reports_loss(&root).await);
 
         disk.remove_dir(".journal").await.unwrap();
         disk.rename("away", ".journal").await.unwrap();
-        assert!(!reports_loss(root.path()).await);
+        assert!(!reports_loss(&root).await);
     });
 }
 
 #[test]
 fn a_journal_that_was_never_used_is_not_lost() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         crash(dir, task).await;
-        Disk::open(root.path()).unwrap().remove(LOCK).await.unwrap();
-        assert!(!reports_loss(root.path()).await);
+        Disk::open(&root).unwrap().remove(LOCK).await.unwrap();
+        assert!(!reports_loss(&root).await);
     });
 }

@@ -6,11 +6,10 @@ const LOGS: usize = 150;
 
 #[test]
 fn the_checkpoint_has_all_logs_however_long_their_names_are() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let open = || async {
             let config = DirConfig { journal: JournalConfig { files: 3, file_bytes: 8 << 10 }, ..config() };
-            LogDir::open(Disk::open(root.path()).unwrap(), config).await.unwrap()
+            LogDir::open(Disk::open(&root).unwrap(), config).await.unwrap()
         };
         let name = |n: usize| format!("{}-{n}", "t".repeat(200));
         let (dir, task) = open().await;
@@ -24,7 +23,7 @@ fn the_checkpoint_has_all_logs_however_long_their_names_are() {
             busy.append(&[7; 1000]).await.await.unwrap();
         }
         for n in 0..LOGS {
-            await_recorded(root.path(), &name(n), 10).await;
+            await_recorded(&root, &name(n), 10).await;
         }
         crash(dir, task).await;
         for _ in 0..2 {

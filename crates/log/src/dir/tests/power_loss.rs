@@ -4,57 +4,55 @@ use super::*;
 
 #[test]
 fn only_a_machine_that_starts_anew_loses_what_was_not_synced() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
+    run(|root| async move {
         let lost = |dir: &LogDir| dir.report().lost_unsynced;
-        let disk = Disk::open(root.path()).unwrap();
+        let disk = Disk::open(&root).unwrap();
         let start_machine_anew = || disk.replace_file(LOCK, vec!["another boot".into()]);
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         assert!(!lost(&dir), "a new directory has nothing to lose");
         crash(dir, task).await;
 
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         assert!(!lost(&dir), "the process was killed, and the machine went on");
         crash(dir, task).await;
         start_machine_anew().await.unwrap();
         for _ in 0..2 {
-            let (dir, task) = open(root.path()).await;
+            let (dir, task) = open(&root).await;
             assert!(lost(&dir), "nobody knows of the loss yet");
             assert!(!dir.close().await.unwrap().has_marker, "the marker would hide it");
             drop(task);
         }
 
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         dir.note_boot().await.unwrap();
         crash(dir, task).await;
-        let (dir, task) = open(root.path()).await;
+        let (dir, task) = open(&root).await;
         assert!(!lost(&dir));
         dir.close().await.unwrap();
         drop(task);
         start_machine_anew().await.unwrap();
-        let (dir, _task) = open(root.path()).await;
+        let (dir, _task) = open(&root).await;
         assert!(!lost(&dir), "a clean shutdown syncs everything");
     });
 }
 
 #[test]
 fn a_clean_shutdown_does_not_sync_a_log_that_it_has_not_opened() {
-    run(|| async {
-        let root = tempfile::tempdir().unwrap();
-        let (dir, task) = open(root.path()).await;
+    run(|root| async move {
+        let (dir, task) = open(&root).await;
         let mut writer = Writer::open(&dir, "t-0").await;
         writer.append(b"synced").await.await.unwrap();
-        await_recorded(root.path(), "t-0", 6).await;
+        await_recorded(&root, "t-0", 6).await;
         writer.write(b"unsynced").await;
         drop(writer);
         crash(dir, task).await;
         for _ in 0..2 {
-            let (dir, _task) = open(root.path()).await;
+            let (dir, _task) = open(&root).await;
             assert!(!dir.report().lost_unsynced, "the machine went on");
             assert!(dir.close().await.unwrap().has_marker);
         }
-        Disk::open(root.path()).unwrap().replace_file(LOCK, vec!["another boot".into()]).await.unwrap();
-        let (dir, _task) = open(root.path()).await;
+        Disk::open(&root).unwrap().replace_file(LOCK, vec!["another boot".into()]).await.unwrap();
+        let (dir, _task) = open(&root).await;
         assert!(dir.report().clean && dir.report().lost_unsynced);
     });
 }

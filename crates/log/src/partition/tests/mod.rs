@@ -30,15 +30,7 @@ use crate::epoch_changes::EpochChanges;
 use crate::error::ReadError;
 use crate::format_version::FORMAT_VERSION_MAX;
 use crate::partition::Visit;
-use crate::testing::produced;
-
-/// Runs a test in a new data directory.
-fn run<F: Future<Output = ()>>(test: impl FnOnce(PathBuf) -> F + Send + 'static) {
-    norn_env::testing::run(move || async move {
-        let root = tempfile::tempdir().unwrap();
-        test(root.path().to_owned()).await;
-    });
-}
+use crate::testing::{produced, run};
 
 /// Small segments with dense indexes.
 fn small() -> LogConfig {
