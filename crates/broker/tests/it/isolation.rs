@@ -3,10 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use kafka_protocol::messages::{
-    AddPartitionsToTxnRequest, DescribeProducersRequest, EndTxnRequest, FetchRequest, FindCoordinatorRequest,
-    InitProducerIdRequest, ListOffsetsRequest, ProduceRequest, ProducerId, TransactionalId,
-    WriteTxnMarkersRequest,
-    add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+    DescribeProducersRequest, FetchRequest, ListOffsetsRequest, ProduceRequest, WriteTxnMarkersRequest,
     describe_producers_request::TopicRequest,
     fetch_response::PartitionData,
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
@@ -17,13 +14,13 @@ use norn_protocol::{
     ErrorCode,
     batch::{BatchIter, BatchOptions},
     client::topic_name,
-    types::{self, ProducerEpoch, Sequence},
+    types::{ProducerEpoch, ProducerId, Sequence},
 };
 
 use crate::support::{
     Client, Node, TIMEOUT, batch, batch_with, fetch_request, produce_request, run, run_on_real_disk,
-    str_bytes,
 };
+use crate::txn_coordinator::Session;
 
 const SETTINGS: &[(&str, &str)] =
     &[("transaction.state.log.num.partitions", "1"), ("transaction.max.timeout.ms", "600000")];
@@ -33,38 +30,22 @@ const ADDS: i16 = 12;
 
 /// The producer with the transactional id "p", which writes to the only partition of "t".
 struct Producer {
-    client: Client,
-    id: ProducerId,
-    epoch: i16,
+    session: Session,
     sequence: i32,
-}
-
-fn transactional_id() -> TransactionalId {
-    TransactionalId(str_bytes("p"))
 }
 
 async fn start(dir: &Path) -> (Node, Producer) {
     let node = Node::start(dir, SETTINGS).await;
-    let mut producer = Producer { client: node.connect().await, id: ProducerId(-1), epoch: -1, sequence: 0 };
-    producer.client.create_topic("t", 1, &[]).await;
-    let find = FindCoordinatorRequest::default().with_key_type(1).with_key(str_bytes("p"));
-    assert_eq!(producer.client.ask_patiently(3, &find, |response| response.error_code).await.0, None);
-    let init = InitProducerIdRequest::default().with_transactional_id(Some(transactional_id()));
-    let (error, response) = producer
-        .client
-        .ask_patiently(4, &init.with_transaction_timeout_ms(600_000), |response| response.error_code)
-        .await;
-    assert_eq!(error, None);
-    producer.id = response.producer_id;
-    producer.epoch = response.producer_epoch;
+    node.connect().await.create_topic("t", 1, &[]).await;
+    let producer = Producer { session: Session::start(&node, "p").await, sequence: 0 };
     (node, producer)
 }
 
 impl Producer {
     fn options(&self, transactional: bool) -> BatchOptions {
         BatchOptions {
-            producer_id: types::ProducerId(self.id.0),
-            producer_epoch: ProducerEpoch(self.epoch),
+            producer_id: ProducerId(self.session.producer_id.0),
+            producer_epoch: ProducerEpoch(self.session.epoch),
             base_sequence: Sequence(self.sequence),
             transactional,
             ..BatchOptions::default()
@@ -74,11 +55,12 @@ impl Producer {
     /// A request with the next batch, of one record.
     fn next(&self, transactional: bool) -> ProduceRequest {
         let records = batch_with(&["value"], self.options(transactional));
-        produce_request("t", 0, -1, records).with_transactional_id(Some(transactional_id()))
+        produce_request("t", 0, -1, records).with_transactional_id(Some(self.session.id.clone()))
     }
 
     async fn send(&mut self, version: i16, request: ProduceRequest) -> Option<ErrorCode> {
         let (error, _) = self
+            .session
             .client
             .ask_patiently(version, &request, |response| {
                 response.responses[0].partition_responses[0].error_code
@@ -91,20 +73,7 @@ impl Producer {
     /// Begins a transaction with one record.
     async fn begin(&mut self, version: i16) {
         if version < ADDS {
-            let topic =
-                AddPartitionsToTxnTopic::default().with_name(topic_name("t")).with_partitions(vec![0]);
-            let add = AddPartitionsToTxnRequest::default()
-                .with_v3_and_below_transactional_id(transactional_id())
-                .with_v3_and_below_producer_id(self.id)
-                .with_v3_and_below_producer_epoch(self.epoch)
-                .with_v3_and_below_topics(vec![topic]);
-            let (error, _) = self
-                .client
-                .ask_patiently(3, &add, |response| {
-                    response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
-                })
-                .await;
-            assert_eq!(error, None);
+            assert_eq!(self.session.add("t", &[0]).await, None);
         }
         let request = self.next(true);
         assert_eq!(self.send(version, request).await, None);
@@ -112,23 +81,13 @@ impl Producer {
 
     /// Ends the transaction, and waits for its marker.
     async fn end(&mut self, version: i16, is_commit: bool) {
-        let before = latest(&mut self.client, 0).await;
-        let request = EndTxnRequest::default()
-            .with_transactional_id(transactional_id())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_committed(is_commit);
-        let (error, response) = self
-            .client
-            .ask_patiently(if version < ADDS { 4 } else { 5 }, &request, |response| response.error_code)
-            .await;
-        assert_eq!(error, None);
+        let before = latest(&mut self.session.client, 0).await;
+        let end_version = if version < ADDS { 4 } else { 5 };
+        assert_eq!(self.session.end(end_version, is_commit).await, None);
         if version >= ADDS {
-            self.id = response.producer_id;
-            self.epoch = response.producer_epoch;
             self.sequence = 0;
         }
-        let marker = self.client.ask(12, &fetch_request("t", before, 100_000)).await;
+        let marker = self.session.client.ask(12, &fetch_request("t", before, 100_000)).await;
         assert_eq!(offsets(&marker.responses[0].partitions[0]), [before]);
     }
 }
@@ -189,7 +148,7 @@ fn read_committed_ends_at_an_open_transaction_and_names_aborted_ones_also_after_
                 producer.end(version, is_commit).await;
             }
             producer.begin(version).await;
-            producer.client.produce("t", 0, batch(&["outside"])).await;
+            producer.session.client.produce("t", 0, batch(&["outside"])).await;
 
             // From memory, from a snapshot, and from the log.
             for round in 0..3 {
@@ -259,7 +218,8 @@ fn batches_that_no_marker_would_end_are_rejected() {
             producer.end(version, false).await;
             assert_eq!(producer.send(version, late).await, Some(error));
         }
-        assert_eq!((latest(&mut producer.client, 1).await, latest(&mut producer.client, 0).await), (4, 4));
+        let client = &mut producer.session.client;
+        assert_eq!((latest(client, 1).await, latest(client, 0).await), (4, 4));
         node.stop().await;
     });
 }
@@ -276,7 +236,7 @@ fn the_second_batch_of_a_new_producer_does_not_overtake_its_first() {
             assert_eq!(producer.send(ADDS, request).await, None);
         }
         producer.end(ADDS, true).await;
-        assert_eq!(offsets(&fetch(&mut producer.client, committed(0, 0)).await), [0, 1, 2]);
+        assert_eq!(offsets(&fetch(&mut producer.session.client, committed(0, 0)).await), [0, 1, 2]);
         node.stop().await;
     });
 }
@@ -288,10 +248,10 @@ fn batches_that_wait_for_a_verification_keep_their_order() {
         for sequence in 0..5 {
             producer.sequence = sequence;
             let request = producer.next(true);
-            producer.client.send(ADDS, &request).await;
+            producer.session.client.send(ADDS, &request).await;
         }
         for offset in 0..5 {
-            let response = producer.client.receive::<ProduceRequest>(ADDS).await.unwrap();
+            let response = producer.session.client.receive::<ProduceRequest>(ADDS).await.unwrap();
             let partition = &response.responses[0].partition_responses[0];
             // On a very slow disk the verification times out, and then no later batch may pass.
             if offset == 0 && partition.error_code == ErrorCode::NotEnoughReplicas.code() {
@@ -309,13 +269,13 @@ fn an_operator_finds_and_aborts_a_transaction_but_cannot_commit_it() {
     run(|dir| async move {
         let (node, mut producer) = start(&dir).await;
         producer.begin(ADDS).await;
-        let Producer { client, id, epoch, .. } = &mut producer;
+        let Session { client, producer_id, epoch, .. } = &mut producer.session;
         let topic = TopicRequest::default().with_name(topic_name("t")).with_partition_indexes(vec![0]);
         let describe = DescribeProducersRequest::default().with_topics(vec![topic]);
         let topic =
             WritableTxnMarkerTopic::default().with_name(topic_name("t")).with_partition_indexes(vec![0, 9]);
         let marker = WritableTxnMarker::default()
-            .with_producer_id(*id)
+            .with_producer_id(*producer_id)
             .with_producer_epoch(*epoch)
             .with_topics(vec![topic]);
         let invalid = ErrorCode::InvalidRequest.code();

@@ -4,27 +4,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use kafka_protocol::messages::{
-    AddOffsetsToTxnRequest, EndTxnRequest, FindCoordinatorRequest, GroupId, InitProducerIdRequest,
-    OffsetFetchRequest, ProducerId, TransactionalId, TxnOffsetCommitRequest,
+    AddOffsetsToTxnRequest, FindCoordinatorRequest, GroupId, OffsetFetchRequest, TxnOffsetCommitRequest,
     offset_fetch_request::OffsetFetchRequestTopic,
     txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic},
 };
 use norn_env::clock;
 use norn_protocol::{ErrorCode, client::topic_name};
 
-use crate::support::{Client, Node, TIMEOUT, run, str_bytes};
+use crate::support::{Node, TIMEOUT, run, str_bytes};
+use crate::txn_coordinator::Session;
 
 const SETTINGS: &[(&str, &str)] = &[("transaction.state.log.num.partitions", "1")];
 
 /// The producer with the transactional id "p", which commits offsets of the group "g" for the topic "t".
 struct Producer {
-    client: Client,
-    id: ProducerId,
-    epoch: i16,
-}
-
-fn transactional_id() -> TransactionalId {
-    TransactionalId(str_bytes("p"))
+    session: Session,
 }
 
 fn group() -> GroupId {
@@ -33,34 +27,23 @@ fn group() -> GroupId {
 
 async fn start(dir: &Path) -> (Node, Producer) {
     let node = Node::start(dir, SETTINGS).await;
-    let mut producer = Producer { client: node.connect().await, id: ProducerId(-1), epoch: -1 };
-    producer.client.create_topic("t", 1, &[]).await;
-    for key_type in [0, 1] {
-        let find = FindCoordinatorRequest::default().with_key_type(key_type).with_key(str_bytes("any"));
-        assert_eq!(producer.client.ask_patiently(3, &find, |response| response.error_code).await.0, None);
-    }
-    producer.init().await;
+    let mut client = node.connect().await;
+    client.create_topic("t", 1, &[]).await;
+    let find = FindCoordinatorRequest::default().with_key(str_bytes("g"));
+    assert_eq!(client.ask_patiently(3, &find, |response| response.error_code).await.0, None);
+    let producer = Producer { session: Session::start(&node, "p").await };
     (node, producer)
 }
 
 impl Producer {
-    async fn init(&mut self) {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(transactional_id()))
-            .with_transaction_timeout_ms(600_000);
-        let (error, response) = self.client.ask_patiently(4, &request, |response| response.error_code).await;
-        assert_eq!(error, None);
-        self.id = response.producer_id;
-        self.epoch = response.producer_epoch;
-    }
-
     async fn add_offsets(&mut self) {
         let request = AddOffsetsToTxnRequest::default()
-            .with_transactional_id(transactional_id())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
+            .with_transactional_id(self.session.id.clone())
+            .with_producer_id(self.session.producer_id)
+            .with_producer_epoch(self.session.epoch)
             .with_group_id(group());
-        assert_eq!(self.client.ask_patiently(3, &request, |response| response.error_code).await.0, None);
+        let (error, _) = self.session.client.ask_patiently(3, &request, |response| response.error_code).await;
+        assert_eq!(error, None);
     }
 
     fn offsets(&self, offset: i64) -> TxnOffsetCommitRequest {
@@ -69,15 +52,16 @@ impl Producer {
         let topic =
             TxnOffsetCommitRequestTopic::default().with_name(topic_name("t")).with_partitions(partitions);
         TxnOffsetCommitRequest::default()
-            .with_transactional_id(transactional_id())
+            .with_transactional_id(self.session.id.clone())
             .with_group_id(group())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
+            .with_producer_id(self.session.producer_id)
+            .with_producer_epoch(self.session.epoch)
             .with_topics(vec![topic])
     }
 
     async fn send(&mut self, version: i16, request: TxnOffsetCommitRequest) -> Option<ErrorCode> {
         let (error, response) = self
+            .session
             .client
             .ask_patiently(version, &request, |response| response.topics[0].partitions[0].error_code)
             .await;
@@ -86,18 +70,7 @@ impl Producer {
     }
 
     async fn end(&mut self, version: i16, is_commit: bool) {
-        let request = EndTxnRequest::default()
-            .with_transactional_id(transactional_id())
-            .with_producer_id(self.id)
-            .with_producer_epoch(self.epoch)
-            .with_committed(is_commit);
-        let (error, response) =
-            self.client.ask_patiently(version, &request, |response| response.error_code).await;
-        assert_eq!(error, None);
-        if version >= 5 {
-            self.id = response.producer_id;
-            self.epoch = response.producer_epoch;
-        }
+        assert_eq!(self.session.end(version, is_commit).await, None);
     }
 
     /// The committed offset; `None` if it is unstable.
@@ -108,7 +81,8 @@ impl Producer {
             .with_group_id(group())
             .with_topics(Some(vec![topic]))
             .with_require_stable(require_stable);
-        let (_, response) = self.client.ask_patiently(7, &request, |response| response.error_code).await;
+        let (_, response) =
+            self.session.client.ask_patiently(7, &request, |response| response.error_code).await;
         let partition = &response.topics[0].partitions[0];
         (partition.error_code != ErrorCode::UnstableOffsetCommit.code()).then_some(partition.committed_offset)
     }
@@ -148,7 +122,7 @@ fn offsets_of_each_version_are_unstable_until_their_transaction_ends() {
         node.stop().await;
 
         let node = Node::start(&path, SETTINGS).await;
-        producer.client = node.connect().await;
+        producer.session.client = node.connect().await;
         assert_eq!((producer.fetch(true).await, producer.fetch(false).await), (None, Some(committed)));
         producer.end(5, true).await;
         assert_eq!(producer.stable_offset().await, 100);
@@ -172,7 +146,7 @@ fn offsets_outside_of_a_transaction_and_those_of_zombies_are_rejected() {
         assert_eq!(producer.fetch(true).await, Some(-1));
         let of_zombie = producer.offsets(3);
         assert_eq!(producer.send(3, of_zombie.clone()).await, None);
-        producer.init().await;
+        producer.session.init(600_000).await;
         assert_eq!(producer.send(3, of_zombie).await, Some(ErrorCode::InvalidProducerEpoch));
         assert_eq!(producer.stable_offset().await, -1);
         node.stop().await;

@@ -15,9 +15,9 @@ pub fn id(name: &str) -> TransactionalId {
     TransactionalId(str_bytes(name))
 }
 
-/// A transactional producer that writes no records.
+/// The requests of a transactional producer to its coordinator.
 pub struct Session {
-    client: Client,
+    pub client: Client,
     pub id: TransactionalId,
     pub producer_id: ProducerId,
     pub epoch: i16,
@@ -39,12 +39,19 @@ impl Session {
             session.client.ask_patiently(3, &find_request(name), |response| response.error_code).await.0,
             None
         );
-        let init = InitProducerIdRequest::default()
-            .with_transactional_id(Some(id(name)))
+        session.init(timeout_ms).await;
+        session
+    }
+
+    /// Begins a new epoch, which fences the previous one.
+    pub async fn init(&mut self, timeout_ms: i32) {
+        let request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(self.id.clone()))
             .with_transaction_timeout_ms(timeout_ms);
-        let (error, response) = session.client.ask_patiently(4, &init, |response| response.error_code).await;
+        let (error, response) = self.client.ask_patiently(4, &request, |response| response.error_code).await;
         assert_eq!(error, None);
-        Session { producer_id: response.producer_id, epoch: response.producer_epoch, ..session }
+        self.producer_id = response.producer_id;
+        self.epoch = response.producer_epoch;
     }
 
     pub fn add_request(&self, topic: &str, partitions: &[i32]) -> AddPartitionsToTxnRequest {
