@@ -10,9 +10,7 @@ import signal
 import subprocess
 import sys
 import termios
-import threading
 from dataclasses import replace
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from subprocess import PIPE
 
 import pytest
@@ -22,7 +20,7 @@ from commands import Commands, lines, numbers, wait_for_lines
 from confluent_kafka import Producer
 from confluent_kafka.admin import AclBindingFilter, AclOperation, AclPermissionType, ResourcePatternType, ResourceType
 from logins import Login, jaas, write_properties
-from oauth_provider import AUDIENCE, ISSUER, Key, jwks
+from oauth_provider import AUDIENCE, ISSUER, Key, jwks, token_endpoint
 from profiles import AUTO_CREATE
 from secured_broker import SecuredBroker
 from waiting import wait_for
@@ -140,16 +138,11 @@ def test_each_mistake_in_the_properties_is_explained(node, attempt, tmp_path):
 
 
 def test_a_token_comes_from_a_provider_or_a_file(node, attempt, tmp_path):
-    class Issuer(BaseHTTPRequestHandler):
-        def do_POST(self):
-            asked = self.headers["Authorization"], self.rfile.read(int(self.headers["Content-Length"]))
-            is_known = asked == (f"Basic {base64.b64encode(b'tool:right').decode()}", b"grant_type=client_credentials&scope=a%20b")
-            self.send_response(200 if is_known else 401)
-            self.end_headers()
-            self.wfile.write(json.dumps({"access_token": node.key.token("admin")} if is_known else {}).encode())
-
-        def log_message(self, *_):
-            pass
+    def respond(headers, body):
+        login = f"Basic {base64.b64encode(b'tool:right').decode()}"
+        if (headers["Authorization"], body) != (login, b"grant_type=client_credentials&scope=a%20b"):
+            return 401, {}
+        return 200, {"access_token": node.key.token("admin")}
 
     def with_url(url, **properties):
         base = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.token.endpoint.url": url}
@@ -161,11 +154,8 @@ def test_a_token_comes_from_a_provider_or_a_file(node, attempt, tmp_path):
 
     of_librdkafka = {f"sasl.oauthbearer.{name}": value
                      for name, value in {"method": "oidc", "client.id": "tool", "client.secret": "right", "scope": "a b"}.items()}
-    with ThreadingHTTPServer(("127.0.0.1", 0), Issuer) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
-        url = f"http://127.0.0.1:{server.server_port}/token"
-        results = [with_url(url, **properties) for properties in (of_java("right"), of_librdkafka, of_java("wrong"))]
-        server.shutdown()
+    with token_endpoint(respond) as url:
+        results = [with_url(f"{url}/token", **properties) for properties in (of_java("right"), of_librdkafka, of_java("wrong"))]
     assert [(result.returncode, result.stderr) for result in results[:2]] == [(0, "")] * 2
     assert "401" in results[2].stderr and "secret" in results[2].stderr
     assert with_url(f"file:{write_private(tmp_path / 'token', node.key.token('admin') + chr(10))}").returncode == 0
@@ -175,24 +165,16 @@ def test_a_token_comes_from_a_provider_or_a_file(node, attempt, tmp_path):
 
 
 def test_a_provider_gets_the_audience_and_its_reason_is_shown_without_the_secret(node, attempt):
-    class Issuer(BaseHTTPRequestHandler):
-        def do_POST(self):
-            has_audience = self.rfile.read(int(self.headers["Content-Length"])).endswith(b"&audience=urn%3Anorn")
-            refusal = {"error": "access_denied", "error_description": "No audience\nfor hunter2" + "." * 5000}
-            self.send_response(200 if has_audience else 403)
-            self.end_headers()
-            self.wfile.write(json.dumps({"access_token": node.key.token("admin")} if has_audience else refusal).encode())
+    def respond(_, body):
+        if not body.endswith(b"&audience=urn%3Anorn"):
+            return 403, {"error": "access_denied", "error_description": "No audience\nfor hunter2" + "." * 5000}
+        return 200, {"access_token": node.key.token("admin")}
 
-        def log_message(self, *_):
-            pass
-
-    with ThreadingHTTPServer(("127.0.0.1", 0), Issuer) as server:
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+    with token_endpoint(respond) as url:
         base = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER", "sasl.oauthbearer.client.id": "tool",
-                "sasl.oauthbearer.client.secret": "hunter2", "sasl.oauthbearer.token.endpoint.url": f"http://127.0.0.1:{server.server_port}"}
+                "sasl.oauthbearer.client.secret": "hunter2", "sasl.oauthbearer.token.endpoint.url": url}
         option = {"sasl.jaas.config": jaas(f"{OAUTH}.OAuthBearerLoginModule", {"audience": "urn:norn"})}
         refused, *accepted = (attempt("SASL_PLAINTEXT", base | more) for more in ({}, option, {"sasl.oauthbearer.audience": "urn:norn"}))
-        server.shutdown()
     assert [(result.returncode, result.stderr) for result in accepted] == [(0, "")] * 2
     assert "403 Forbidden: access_denied: No audience for (hidden)" in refused.stderr and len(refused.stderr) < 1000
 

@@ -1,14 +1,13 @@
 """Groups with the consumer protocol (KIP-848): real members, their errors, the settings of groups, and the tools."""
 
 import contextlib
-import os
 import re
 import subprocess
 
 import pytest
 from acl_server import DESCRIBE, GROUP, READ, SETTINGS, TOPIC, TOPIC_DENIED, Acl, Connection, Server
 from broker import Broker, partitions_of, wait_until_healthy
-from commands import Commands, numbers
+from commands import Commands, kafka_tool, numbers
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from false_source import FalseSource, framed
 from group_members import TIMEOUT_S, Group, Java, Librdkafka
@@ -307,9 +306,8 @@ def test_a_member_and_the_settings_of_its_group_outlast_a_restart(tmp_path):
 @pytest.mark.kafka_tools
 def test_kafkas_tools_list_describe_configure_reset_and_delete(node, cli, raw):
     def tool(name, *args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", name, "--bootstrap-server", node.bootstrap]
-        ran = subprocess.run([*java, *args], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-        assert ran.returncode == 0 and "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
+        ran = kafka_tool(name, node.bootstrap, *args)
+        assert "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
         return " ".join(ran.stdout.split())
 
     def consumer_groups(*args):

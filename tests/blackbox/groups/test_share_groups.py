@@ -1,7 +1,5 @@
 """The members and the offsets of share groups, request by request and with Kafka's tool."""
 
-import os
-import subprocess
 import time
 import uuid
 
@@ -10,7 +8,7 @@ import pytest
 import share_group_wire as wire
 from acl_server import Connection, codes
 from broker import Broker
-from commands import Commands, numbers
+from commands import Commands, kafka_tool, numbers
 from confluent_kafka.admin import NewPartitions
 from profiles import CLEANER
 from share_members import PROMPT, configure
@@ -274,10 +272,8 @@ def test_a_corrupt_state_skips_no_record_and_is_reported_until_its_topic_is_repl
 @pytest.mark.kafka_tools
 def test_kafkas_tool_lists_describes_resets_and_deletes(node, group):
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*",
-                "org.apache.kafka.tools.consumer.group.ShareGroupCommand", "--bootstrap-server", node.bootstrap, "--timeout", "60000"]
-        ran = subprocess.run([*java, *args], capture_output=True, text=True, timeout=120, check=False)
-        assert ran.returncode == 0 and "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
+        ran = kafka_tool("org.apache.kafka.tools.consumer.group.ShareGroupCommand", node.bootstrap, "--timeout", "60000", *args)
+        assert "Error" not in ran.stdout + ran.stderr, ran.stdout + ran.stderr
         return " ".join(ran.stdout.split())
 
     name = group.name

@@ -2,9 +2,7 @@
 
 import contextlib
 import functools
-import os
 import re
-import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -12,6 +10,7 @@ import kafka
 import pytest
 from acl_server import Connection, batch, codes
 from broker import Broker, Cluster, norn, wait_until_healthy
+from commands import kafka_tool
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from profiles import AUTO_CREATE
@@ -225,9 +224,7 @@ def test_the_mutation_rate_holds_for_the_whole_cluster_and_outlasts_its_controll
 @pytest.mark.kafka_tools
 def test_kafkas_tool_alters_and_describes_quotas(broker):
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "kafka.admin.ConfigCommand"]
-        ran = subprocess.run([*java, "--bootstrap-server", broker.bootstrap, *args], capture_output=True, text=True, timeout=TIMEOUT_S)
-        return succeeds(ran)
+        return kafka_tool("kafka.admin.ConfigCommand", broker.bootstrap, *args).stdout
 
     entity = ["--entity-type", "users", "--entity-name", "alice", "--entity-type", "clients", "--entity-default"]
     tool("--alter", "--add-config", "producer_byte_rate=1024,request_percentage=12.5", *entity)

@@ -2,18 +2,17 @@
 
 import base64
 import contextlib
-import os
 import shutil
 import socket
 import struct
-import subprocess
 import uuid
 
 import pytest
 from broker import admin_of, norn, running, start, wait_until_healthy
 from cluster import free_port
+from commands import kafka_tool
 from confluent_kafka.admin import ConfigResource
-from load import PARTITIONS, Load, Reader
+from load import PARTITIONS, Load, assert_all_delivered
 from profiles import AUTO_CREATE
 from voters import BOOTSTRAP_SERVERS, create, directory_id, founders, name_peers, node, quorum
 from waiting import wait_for
@@ -70,10 +69,7 @@ def test_newcomers_take_all_votes_under_load_and_the_cluster_restarts_without_it
         # Its list of voters names nobody who votes.
         start(three)
         assert len(create(three, "later")) == PARTITIONS
-        reader = Reader(five.bootstrap, "orders")
-        reader.catch_up()
-        assert (load.failed, reader.missing(load.acked)) == (0, [])
-        reader.assert_each_once_in_order()
+        assert_all_delivered(load, five.bootstrap)
 
 
 def test_voters_return_at_other_addresses_and_without_their_logs(tmp_path):
@@ -213,10 +209,7 @@ def test_kafkas_tool_adds_describes_and_removes_a_controller(tmp_path):
     properties.write_text("".join(f"{name}={value}\n" for name, value in added.settings.items()))
 
     def tool(*args):
-        java = ["java", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.MetadataQuorumCommand"]
-        ran = subprocess.run([*java, "--bootstrap-server", broker.bootstrap, *args], capture_output=True, text=True, timeout=120)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        return ran.stdout
+        return kafka_tool("org.apache.kafka.tools.MetadataQuorumCommand", broker.bootstrap, *args).stdout
 
     with running(controller, broker, added):
         assert controller.stop() == 0

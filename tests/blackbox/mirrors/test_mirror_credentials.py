@@ -1,9 +1,6 @@
 """How a mirror logs in at its source: changed credentials, tokens, and logins that it lacks."""
 
-import json
-import threading
 import time
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -13,7 +10,7 @@ from commands import Commands
 from logins import write_properties
 from mirrored import QUICK, Mirror
 from oauth_node import node_of
-from oauth_provider import Key, jwks
+from oauth_provider import Key, jwks, token_endpoint
 from secured_broker import SecuredBroker
 from waiting import wait_for
 
@@ -121,29 +118,20 @@ def oauth(tmp_path):
     key = Key(tmp_path, "ES256")
     state = SimpleNamespace(key=key, token=key.token(), expires_in=3600, fetches=0)
 
-    class Issuer(BaseHTTPRequestHandler):
-        def do_POST(self):
-            self.rfile.read(int(self.headers["Content-Length"]))
-            state.fetches += 1
-            self.send_response(200 if state.token else 503)
-            self.end_headers()
-            self.wfile.write(json.dumps({"access_token": state.token, "expires_in": state.expires_in}).encode())
-
-        def log_message(self, *_):
-            pass
+    def respond(*_):
+        state.fetches += 1
+        return 200 if state.token else 503, {"access_token": state.token, "expires_in": state.expires_in}
 
     keys = write_private(tmp_path / "jwks.json", jwks([key])).as_uri()
-    with node_of(tmp_path / "source", keys, **QUICK) as there, ThreadingHTTPServer(("127.0.0.1", 0), Issuer) as server:
+    with node_of(tmp_path / "source", keys, **QUICK) as there, token_endpoint(respond) as url:
         there.wait_for_log("has 1 keys for OAUTHBEARER")
         login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "OAUTHBEARER"}
         own = write_properties(tmp_path / "admin", login | {TOKEN_URL: write_private(tmp_path / "token", key.token()).as_uri()})
         state.source = with_orders(there, own)
         write_properties(tmp_path / "old.properties", login | {
-            "bootstrap.servers": there.bootstrap, TOKEN_URL: f"http://127.0.0.1:{server.server_port}",
+            "bootstrap.servers": there.bootstrap, TOKEN_URL: url,
             "sasl.oauthbearer.client.id": "mirror", "sasl.oauthbearer.client.secret": "secret"})
-        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
         yield state
-        server.shutdown()
 
 
 def test_one_token_serves_probes_rounds_and_copiers(oauth, here):

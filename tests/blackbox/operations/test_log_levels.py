@@ -1,11 +1,10 @@
 """Log levels change while a broker runs (KIP-412)."""
 
-import os
-import subprocess
 
 import pytest
 from acl_server import Connection, codes
 from broker import Broker
+from commands import kafka_tool
 
 SET, DELETE, APPEND = 0, 1, 2
 INVALID_CONFIG, INVALID_REQUEST = 40, 42
@@ -62,11 +61,8 @@ def test_a_wrong_request_changes_no_level(broker):
 @pytest.mark.kafka_tools
 def test_kafkas_tool_changes_a_logger(broker):
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "kafka.admin.ConfigCommand"]
-        entity = ["--bootstrap-server", broker.bootstrap, "--entity-type", "broker-loggers", "--entity-name", "1"]
-        ran = subprocess.run([*java, *entity, *args], capture_output=True, text=True, timeout=120)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        return ran.stdout
+        entity = ["--entity-type", "broker-loggers", "--entity-name", "1"]
+        return kafka_tool("kafka.admin.ConfigCommand", broker.bootstrap, *entity, *args).stdout
 
     tool("--alter", "--add-config", f"{SERVER}=DEBUG")
     assert f"{SERVER}=DEBUG" in tool("--describe") and logs_connections(broker)

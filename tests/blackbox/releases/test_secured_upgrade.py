@@ -5,7 +5,7 @@ import os
 import pytest
 from broker import NORN, Broker, Cluster
 from commands import Commands
-from load import PARTITIONS, Load, Reader
+from load import PARTITIONS, Load, assert_all_delivered
 from secured import Security
 from waiting import TIMEOUT_S, wait_for
 
@@ -91,7 +91,4 @@ def test_a_secured_cluster_rolls_forward_and_back_under_load_and_keeps_its_acls(
         check_access()
 
         load.stop()
-        reader = Reader(cluster.bootstrap, "orders", **app.librdkafka())
-        reader.catch_up()
-        reader.assert_each_once_in_order()
-        assert load.failed == 0 and not reader.missing(load.acked)
+        assert_all_delivered(load, cluster.bootstrap, **app.librdkafka())

@@ -9,7 +9,7 @@ import pytest
 from broker import FULL, NORN, Broker, norn, wait_until_healthy
 from confluent_kafka import ElectionType, KafkaException, TopicPartition
 from confluent_kafka.admin import AdminClient
-from load import PARTITIONS, Load, Reader, create_topics
+from load import PARTITIONS, Load, assert_all_delivered, create_topics
 from stored_data import FIXTURES, Client, Fixture
 from stored_features import Features
 from voters import bootstrap
@@ -126,10 +126,7 @@ def test_a_cluster_of_the_previous_release_rolls_forward_and_back_under_load_and
         features.check()
         features.go_on()
         load.stop()
-        reader = Reader(servers, "orders")
-        reader.catch_up()
-        reader.assert_each_once_in_order()
-        assert load.failed == 0 and not reader.missing(load.acked)
+        assert_all_delivered(load, servers)
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import os
 import pytest
 from broker import NORN, Broker, wait_until_healthy
 from bucket import KEY
-from load import Load, Reader, create_topics
+from load import Load, assert_all_delivered, create_topics
 from stored_data import Fixture, upgrade_if_awaited
 from stored_tiers import Tiers
 from tiered import KEPT_LOCALLY, TASK_INTERVAL, TieredCluster
@@ -153,10 +153,7 @@ def test_a_cluster_of_the_previous_release_rolls_forward_and_back_under_load_and
         load.await_ack()
         load.stop()
         tiers.wait_until_at_end("localStart", "orders")
-        reader = Reader(servers, "orders")
-        reader.catch_up()
-        reader.assert_each_once_in_order()
-        assert load.failed == 0 and not reader.missing(load.acked)
+        assert_all_delivered(load, servers)
         tiers.values["orders"] = tiers.commands.values("orders")
         wait_for(lambda: any(path.suffix == ".offsets" for path in stored.store.objects()))
 

@@ -11,7 +11,7 @@ from broker import NORN, Broker, norn, wait_until_healthy
 from confluent_kafka import Consumer, TopicPartition
 from kafka import errors
 from kafka.admin import KafkaAdminClient
-from load import Load, Reader, commit, create_topics
+from load import Load, assert_all_delivered, commit, create_topics
 from voters import bootstrap, three_voters
 from waiting import wait_for
 
@@ -75,10 +75,7 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         wait_for(lambda: [level(node) for node in nodes] == [9, 9, 9])
         load.await_ack()
         load.stop()
-        reader = Reader(servers, "orders")
-        reader.catch_up()
-        reader.assert_each_once_in_order()
-        assert load.failed == 0 and not reader.missing(load.acked)
+        assert_all_delivered(load, servers)
         assert group.committed([TopicPartition("orders", 0)], 30)[0].offset == 7
         group.close()
 

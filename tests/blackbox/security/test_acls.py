@@ -1,8 +1,6 @@
 """ACLs with real clients, changes of ACLs while clients run, audit mode and the audit log."""
 
 import contextlib
-import os
-import subprocess
 import time
 
 import kafka
@@ -11,6 +9,7 @@ from acl_rows import OF_BROKER, fetch, topic
 from acl_server import (ALL, ALTER, ALTER_CONFIGS, CLUSTER_DENIED, DESCRIBE, GROUP, OPEN_PEER_PORT, PASSWORD, PREFIXED, READ, SETTINGS,
                         TOPIC, TOPIC_DENIED, TRANSACTIONAL_ID, WRITE, Acl, Connection, Server, acl_filter, batch, codes)
 from broker import Cluster
+from commands import kafka_tool
 from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from logins import Login
 from secured_broker import SecuredBroker
@@ -256,11 +255,7 @@ def test_kafkas_tool_adds_lists_and_removes(server, tmp_path):
     config = Login(user="admin", password=PASSWORD, mechanism="PLAIN").write(tmp_path / "admin.properties")
 
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.AclCommand"]
-        at = ["--bootstrap-server", server.broker.bootstrap, "--command-config", str(config)]
-        ran = subprocess.run([*java, *at, *args], capture_output=True, text=True, timeout=120)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        return ran.stdout
+        return kafka_tool("org.apache.kafka.tools.AclCommand", server.broker.bootstrap, "--command-config", config, *args).stdout
 
     server.topic("tool-1")
     with server.new_user() as user:

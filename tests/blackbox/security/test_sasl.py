@@ -2,7 +2,6 @@
 
 import base64
 import json
-import os
 import stat
 import struct
 import subprocess
@@ -12,6 +11,7 @@ from dataclasses import replace
 import pytest
 from broker import JAVA_JAR, norn
 from cluster import free_port
+from commands import kafka_tool
 from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 from kafka import KafkaConsumer, KafkaProducer
@@ -266,11 +266,8 @@ def test_users_survive_a_recovery_and_are_not_in_its_reports(tmp_path):
 @pytest.mark.kafka_tools
 def test_kafkas_tool_adds_describes_and_deletes_a_user(node):
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "kafka.admin.ConfigCommand"]
-        common = ["--bootstrap-server", node.bootstrap, "--command-config", node.security.admin_config, "--entity-type", "users"]
-        ran = subprocess.run([*java, *common, *args], capture_output=True, text=True, timeout=120, check=False)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
-        return ran.stdout
+        common = ["--command-config", node.security.admin_config, "--entity-type", "users"]
+        return kafka_tool("kafka.admin.ConfigCommand", node.bootstrap, *common, *args).stdout
 
     dave = node.security.login("dave", "pw", "SCRAM-SHA-512")
     tool("--entity-name", "dave", "--alter", "--add-config", "SCRAM-SHA-256=[iterations=8192,password=pw],SCRAM-SHA-512=[password=pw]")

@@ -8,7 +8,7 @@ from batches import append
 from broker import norn, wait_until_healthy
 from bucket import KEY
 from commands import numbers
-from tiered import EARLIEST, KEPT_LOCALLY, NOT_LEADER_OR_FOLLOWER, SWITCH_OFF, TASK_INTERVAL, TieredCluster
+from tiered import EARLIEST, KEPT_LOCALLY, NOT_LEADER_OR_FOLLOWER, SWITCH_OFF, TASK_INTERVAL, TieredCluster, fetch_error
 from waiting import wait_for
 
 # The store falls to a clone after a second of silence, and its leaders look for garbage several times a second.
@@ -383,13 +383,6 @@ def test_a_snapshot_rejects_trims_before_it_has_noticed_its_original(original, c
 def write_at_noon(cluster, value):
     """Equal timestamps tell no records apart, and let all objects be merged."""
     append(cluster.nodes[0], "t", [(None, value.encode())], timestamp=1_700_049_600_000)
-
-
-def fetch_error(cluster, offset):
-    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}]
-    with Connection(cluster.nodes[0].port) as connection:
-        response = connection.ask("Fetch", 11, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, topics=topics)
-    return response["responses"][0]["partitions"][0]["error_code"]
 
 
 def diverge(bucket, original, clone, is_kept_locally=False):

@@ -1,14 +1,12 @@
 """What an operator sees of tiered storage: `norn tier`, Kafka's tools, and the errors of a store that is wrong or down."""
 
 import http.server
-import os
-import subprocess
 import threading
 from types import SimpleNamespace
 
 import pytest
 from broker import wait_until_healthy
-from commands import numbers
+from commands import kafka_tool, numbers
 from tiered import EARLIEST_LOCAL, KEPT_LOCALLY, Directory, TieredCluster
 from waiting import wait_for
 
@@ -153,8 +151,7 @@ def test_a_wrong_bucket_credential_or_address_is_named_before_a_topic_depends_on
 @pytest.mark.kafka_tools
 def test_kafkas_tools_show_the_settings_and_the_offsets(cluster):
     def tool(name, *words):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", name, "--bootstrap-server", cluster.bootstrap]
-        return subprocess.run([*java, "--topic", "tools", *words], capture_output=True, text=True, check=True, timeout=120).stdout
+        return kafka_tool(name, cluster.bootstrap, "--topic", "tools", *words).stdout
 
     tool("org.apache.kafka.tools.TopicCommand", "--create", "--config", "remote.storage.enable=true", "--config", "local.retention.ms=1")
     cluster.cli.write("tools", numbers(10))

@@ -3,10 +3,9 @@
 import threading
 
 import pytest
-from acl_server import Connection
 from batches import append
 from commands import numbers
-from tiered import KEPT_LOCALLY, TieredCluster
+from tiered import KEPT_LOCALLY, TieredCluster, fetch_error
 from waiting import wait_for
 
 STORAGE_ERROR = 56
@@ -48,13 +47,6 @@ def merge(store, original):
     assert len(sources) == 3
     upload(original, "defghij", NOON_MS + 100)
     wait_for(lambda: not any(path.exists() for path in sources))
-
-
-def fetch_error(cluster, offset):
-    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}]
-    with Connection(cluster.nodes[0].port) as connection:
-        response = connection.ask("Fetch", 11, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, topics=topics)
-    return response["responses"][0]["partitions"][0]["error_code"]
 
 
 def test_a_reader_with_an_old_manifest_follows_a_merge(store, original):

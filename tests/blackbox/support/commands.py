@@ -1,6 +1,7 @@
 """Runs the commands of `norn` against a cluster, and checks their effect with librdkafka."""
 
 import json
+import os
 import subprocess
 import time
 from contextlib import contextmanager
@@ -8,7 +9,7 @@ from contextlib import contextmanager
 from broker import NORN, norn
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
-from waiting import wait_for
+from waiting import TIMEOUT_S, wait_for
 
 
 class Commands:
@@ -87,6 +88,14 @@ class Commands:
         offsets = consumer.committed([TopicPartition(topic, index) for index in range(partitions)], 60)
         consumer.close()
         return [max(partition.offset, -1) for partition in offsets]
+
+
+def kafka_tool(main_class, bootstrap, *args):
+    """Runs one of Kafka's tools, which must succeed. The test needs the marker `kafka_tools`."""
+    java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", main_class]
+    ran = subprocess.run([*java, "--bootstrap-server", bootstrap, *args], capture_output=True, text=True, timeout=TIMEOUT_S)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    return ran
 
 
 def lines(values):

@@ -148,6 +148,14 @@ class Reader:
             assert all(a < b for a, b in zip(values, values[1:])), f"{self.topic}-{p}: not in order"
 
 
+def assert_all_delivered(load, bootstrap, **config):
+    """No write of the stopped load has failed, and its topic has each record once and in order."""
+    reader = Reader(bootstrap, load.topic, **config)
+    reader.catch_up()
+    reader.assert_each_once_in_order()
+    assert (load.failed, reader.missing(load.acked)) == (0, [])
+
+
 def producers(bootstrap, queue=1000):
     """The settings of two producers: an idempotent one with `acks=all`, and one with `acks=1` without retries."""
     return [

@@ -1,6 +1,7 @@
 """An OAuth provider on the loopback interface: it publishes keys, and signs tokens with `openssl`."""
 
 import base64
+import contextlib
 import json
 import re
 import ssl
@@ -87,3 +88,25 @@ class Handler(BaseHTTPRequestHandler):
 
     def log_message(self, *_):
         pass
+
+
+@contextlib.contextmanager
+def token_endpoint(respond):
+    """Yields the URL of an endpoint without TLS. `respond` gets a request's headers and body, and returns a status and a JSON value."""
+
+    class TokenHandler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            status, response = respond(self.headers, self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(status)
+            self.end_headers()
+            self.wfile.write(json.dumps(response).encode())
+
+        def log_message(self, *_):
+            pass
+
+    with ThreadingHTTPServer(("127.0.0.1", 0), TokenHandler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.05,), daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()

@@ -54,6 +54,14 @@ class Directory:
             exchange(self.path, away)
 
 
+def fetch_error(cluster, offset):
+    """The error code of a Fetch of the topic `t` from the first node."""
+    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": offset, "partition_max_bytes": 1 << 20}]}]
+    with Connection(cluster.nodes[0].port) as connection:
+        response = connection.ask("Fetch", 11, replica_id=-1, max_wait_ms=60_000, min_bytes=1, max_bytes=1 << 20, topics=topics)
+    return response["responses"][0]["partitions"][0]["error_code"]
+
+
 def exchange(one, other):
     """Swaps two paths in one step. Between two steps a broker's put could create the directory again."""
     at_fdcwd, rename_exchange = -100, 2

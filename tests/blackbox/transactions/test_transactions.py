@@ -1,14 +1,13 @@
 """Transactions of real clients on a single node, and the commands that show them."""
 
 import contextlib
-import os
 import re
-import subprocess
 import time
 
 import kafka
 import pytest
 from broker import Broker, norn
+from commands import kafka_tool
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException, Producer, TopicPartition
 from transactional import TIMEOUT_S, begin, command, consumer_of, create, producer_of, read, states
 from waiting import wait_for
@@ -129,9 +128,7 @@ def test_the_commands_show_open_and_ended_transactions(node):
 @pytest.mark.kafka_tools
 def test_kafkas_tool_lists_describes_and_aborts(node):
     def tool(*args):
-        java = ["java", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['KAFKA_LIBS']}/*", "org.apache.kafka.tools.TransactionsCommand"]
-        ran = subprocess.run([*java, "--bootstrap-server", node.bootstrap, *args], capture_output=True, text=True, timeout=120)
-        assert ran.returncode == 0, ran.stdout + ran.stderr
+        ran = kafka_tool("org.apache.kafka.tools.TransactionsCommand", node.bootstrap, *args)
         heading, *rows = [line.split() for line in ran.stdout.splitlines() if "\t" in line] or [[]]
         return [dict(zip(heading, row)) for row in rows]
 
