@@ -7,13 +7,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
-use kafka_protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
-use kafka_protocol::messages::{BrokerId, CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use norn_clients::check::{Event, History};
-use norn_clients::client::{
-    ClientOptions, Cluster, ProduceResult, VersionChoice, produce_request, topic_name,
-};
+use norn_clients::client::{Cluster, produce_request};
+use norn_clients::workload::requests::{self, TOPIC};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::net::NetConfig;
 use norn_env::sim::{DiskCtl, NetCtl, Options, Stream, simulate, world};
@@ -28,8 +24,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time from one request of a client to its next, and the clients that take turns in it.
 const PERIOD_MS: u64 = 100;
 const TURNS: u64 = 4;
-/// Kafka's resource type of topics.
-const TOPIC: i8 = 2;
 
 /// Three brokers, with the indexes of the controller and of the two others.
 struct World {
@@ -97,23 +91,18 @@ async fn await_turn(turn: u64) {
 
 impl World {
     fn client(&self) -> Cluster {
-        let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: 5_000 };
         let controller = addresses([&self.brokers[self.controller]]);
-        Cluster::new(0, "client", controller, &options, History::new(), Stream::detached(1, "client"))
+        Cluster::unrecorded("client", &controller, 5_000, Stream::detached(1, "client"))
     }
 
     /// Creates a topic with one partition, which the first of these brokers leads.
     async fn create(&self, name: &str, replicas: &[usize]) {
-        let ids = replicas.iter().map(|index| BrokerId(*index as i32 + 1)).collect();
-        let topic = CreatableTopic::default()
-            .with_name(topic_name(name))
-            .with_num_partitions(-1)
-            .with_replication_factor(-1)
-            .with_assignments(vec![CreatableReplicaAssignment::default().with_broker_ids(ids)]);
+        let ids: Vec<_> = replicas.iter().map(|index| *index as i32 + 1).collect();
+        let topic = requests::assigned(name, &[&ids[..]]);
         let mut client = self.client();
-        let request = |_| CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(5_000);
+        let request = |_| requests::create(topic).with_timeout_ms(5_000);
         let connection = client.any().await;
-        assert_eq!(client.call(&connection, 2, request).await.unwrap().0.topics[0].error_code, 0);
+        assert_eq!(client.error_of(&connection, 2, request).await, Some(0));
         clock::sleep(Duration::from_secs(1)).await;
     }
 
@@ -131,8 +120,7 @@ impl World {
                 let (connection, id) = client.leader(topic, 0).await;
                 let request =
                     |version| produce_request(version, acks, 2_000, (topic, id), vec![(0, batch.clone())]);
-                let answered = client.call(&connection, 7, request).await;
-                if answered.is_ok_and(|(response, _)| ProduceResult::all(&response)[0].error == 0) {
+                if client.error_of(&connection, 7, request).await == Some(0) {
                     break;
                 }
                 assert!(clock::now() < until + LAG_TIME_MAX, "{topic} takes no records");
@@ -151,15 +139,10 @@ impl World {
         let connection = client.any().await;
         while clock::now() < until {
             let value = (1_000_000_000 + responses.len()).to_string();
-            let config =
-                AlterableConfig::default().with_name("retention.ms".into()).with_value(Some(value.into()));
-            let resource =
-                AlterConfigsResource::default().with_resource_type(TOPIC).with_resource_name(topic.into());
-            let resources = vec![resource.with_configs(vec![config])];
-            let request = |_| IncrementalAlterConfigsRequest::default().with_resources(resources);
+            let request = |_| requests::set((TOPIC, topic), "retention.ms", Some(&value));
             await_turn(turn).await;
             let sent = clock::now();
-            assert_eq!(client.call(&connection, 0, request).await.unwrap().0.responses[0].error_code, 0);
+            assert_eq!(client.error_of(&connection, 0, request).await, Some(0));
             responses.push((clock::now(), clock::now() - sent));
         }
         ResponseTimes(responses)

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::{FindCoordinatorRequest, MetadataRequest, ProduceResponse};
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream as Rng;
 use norn_env::sync::Mutex;
 use norn_env::{clock, task};
@@ -17,7 +17,7 @@ use uuid::Uuid;
 use super::identity::Identity;
 use super::misbehaving::{Habits, Misbehaviour};
 use super::sasl::Login;
-use super::{CallError, Connection, ProduceResult, Release};
+use super::{CallError, Connection, ErrorCodes, ProduceResult, Release, text, topic_name};
 use crate::check::{History, Span};
 
 /// The `floor` of a call that may use any version of its API.
@@ -107,6 +107,12 @@ impl Cluster {
             epochs: BTreeMap::new(),
             backoff: BACKOFF_MIN,
         }
+    }
+
+    /// Creates a client whose events stay out of the run's history. It uses the newest API versions.
+    pub fn unrecorded(name: &str, bootstrap: &[SocketAddr], request_timeout_ms: u64, rng: Rng) -> Self {
+        let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
+        Self::new(0, name, bootstrap.to_vec(), &options, History::new(), rng)
     }
 
     /// Creates another client in this process, with its own login and no connections yet. It uses random API versions.
@@ -201,8 +207,29 @@ impl Cluster {
         build: impl FnOnce(i16) -> R,
     ) -> Result<(R::Response, Span), CallError> {
         let version = self.version::<R>(connection, floor)?;
-        let pending = connection.send_at(version, &build(version)).await?;
+        self.call_at(connection, version, &build(version)).await
+    }
+
+    /// Sends a request in this version, and waits for the response.
+    pub async fn call_at<R: Request + 'static>(
+        &self,
+        connection: &Connection,
+        version: i16,
+        request: &R,
+    ) -> Result<(R::Response, Span), CallError> {
+        let pending = connection.send_at(version, request).await?;
         pending.response(self.deadline()).await
+    }
+
+    /// Calls with a request about one item, and returns that item's error code. `None` without a response.
+    pub async fn error_of<R: Request<Response: ErrorCodes> + 'static>(
+        &mut self,
+        connection: &Connection,
+        floor: i16,
+        build: impl FnOnce(i16) -> R,
+    ) -> Option<i16> {
+        let (response, _) = self.call(connection, floor, build).await.ok()?;
+        response.error_codes().first().copied()
     }
 
     /// A connection to any broker. Retries until one succeeds.
@@ -273,7 +300,7 @@ impl Cluster {
         topic: &str,
         create: bool,
     ) -> Result<i16, CallError> {
-        let name = crate::client::topic_name(topic);
+        let name = topic_name(topic);
         let request = |version: i16| {
             let of_topic = MetadataRequestTopic::default().with_name(Some(name.clone()));
             let request = MetadataRequest::default().with_topics(Some(vec![of_topic]));
@@ -420,7 +447,7 @@ impl Cluster {
         floor: i16,
     ) -> Result<Option<SocketAddr>, i16> {
         let connection = self.any().await;
-        let key = StrBytes::from_string(key.to_owned());
+        let key = text(key);
         let request = FindCoordinatorRequest::default().with_key_type(key_type);
         let request = |version: i16| match version {
             ..=3 => request.with_key(key),

@@ -6,7 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::*;
+use kafka_protocol::protocol::Request;
 
+use super::ErrorCodes;
 use super::wire::decode_response;
 
 /// The latest response per client and API, with its version and time. The responses are decoded only for a report.
@@ -42,58 +44,48 @@ fn first_code(key: ApiKey, version: i16, frame: &Bytes) -> Option<i16> {
 }
 
 pub(super) fn codes(key: ApiKey, version: i16, frame: &Bytes) -> Option<Vec<i16>> {
-    // Collects the top-level error code, or the codes of the items in one list or of their partitions. `+` collects both.
-    macro_rules! codes {
-        ($request:ty) => {
-            vec![decode_response::<$request>(version, frame.clone()).ok()?.error_code]
-        };
-        ($request:ty, + $items:ident $(, $partitions:ident)?) => {{
-            let response = decode_response::<$request>(version, frame.clone()).ok()?;
-            let items = response.$items.iter()$(.flat_map(|item| &item.$partitions))?;
-            std::iter::once(response.error_code).chain(items.map(|item| item.error_code)).collect::<Vec<i16>>()
-        }};
-        ($request:ty, $items:ident $(, $partitions:ident)?) => {
-            decode_response::<$request>(version, frame.clone()).ok()?.$items.iter()
-                $(.flat_map(|item| &item.$partitions))?
-                .map(|item| item.error_code)
-                .collect::<Vec<i16>>()
-        };
-    }
-    Some(match key {
-        ApiKey::Produce => codes!(ProduceRequest, responses, partition_responses),
-        ApiKey::Fetch => codes!(FetchRequest, + responses, partitions),
-        ApiKey::ListOffsets => codes!(ListOffsetsRequest, topics, partitions),
-        ApiKey::Metadata => codes!(MetadataRequest, topics),
-        ApiKey::OffsetCommit => codes!(OffsetCommitRequest, topics, partitions),
-        ApiKey::OffsetFetch => codes!(OffsetFetchRequest, + groups),
-        ApiKey::FindCoordinator => codes!(FindCoordinatorRequest, + coordinators),
-        ApiKey::JoinGroup => codes!(JoinGroupRequest),
-        ApiKey::SyncGroup => codes!(SyncGroupRequest),
-        ApiKey::Heartbeat => codes!(HeartbeatRequest),
-        ApiKey::LeaveGroup => codes!(LeaveGroupRequest),
-        ApiKey::ConsumerGroupHeartbeat => codes!(ConsumerGroupHeartbeatRequest),
-        ApiKey::InitProducerId => codes!(InitProducerIdRequest),
-        ApiKey::AddPartitionsToTxn => {
-            let response = decode_response::<AddPartitionsToTxnRequest>(version, frame.clone()).ok()?;
-            let parts =
-                response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
-            parts.map(|part| part.partition_error_code).collect()
-        }
-        ApiKey::AddOffsetsToTxn => codes!(AddOffsetsToTxnRequest),
-        ApiKey::TxnOffsetCommit => codes!(TxnOffsetCommitRequest, topics, partitions),
-        ApiKey::EndTxn => codes!(EndTxnRequest),
-        ApiKey::DescribeTransactions => codes!(DescribeTransactionsRequest, transaction_states),
-        ApiKey::ShareGroupHeartbeat => codes!(ShareGroupHeartbeatRequest),
-        ApiKey::ShareFetch => codes!(ShareFetchRequest, + responses, partitions),
-        ApiKey::ShareAcknowledge => codes!(ShareAcknowledgeRequest, + responses, partitions),
-        ApiKey::CreateTopics => codes!(CreateTopicsRequest, topics),
-        ApiKey::DeleteTopics => codes!(DeleteTopicsRequest, responses),
-        ApiKey::CreatePartitions => codes!(CreatePartitionsRequest, results),
-        ApiKey::DeleteRecords => codes!(DeleteRecordsRequest, topics, partitions),
-        ApiKey::DescribeConfigs => codes!(DescribeConfigsRequest, results),
-        ApiKey::IncrementalAlterConfigs => codes!(IncrementalAlterConfigsRequest, responses),
+    let read: fn(i16, &Bytes) -> Option<Vec<i16>> = match key {
+        ApiKey::Produce => codes_of::<ProduceRequest>,
+        ApiKey::Fetch => codes_of::<FetchRequest>,
+        ApiKey::ListOffsets => codes_of::<ListOffsetsRequest>,
+        ApiKey::Metadata => codes_of::<MetadataRequest>,
+        ApiKey::OffsetCommit => codes_of::<OffsetCommitRequest>,
+        ApiKey::OffsetFetch => codes_of_groups,
+        ApiKey::FindCoordinator => codes_of::<FindCoordinatorRequest>,
+        ApiKey::JoinGroup => codes_of::<JoinGroupRequest>,
+        ApiKey::SyncGroup => codes_of::<SyncGroupRequest>,
+        ApiKey::Heartbeat => codes_of::<HeartbeatRequest>,
+        ApiKey::LeaveGroup => codes_of::<LeaveGroupRequest>,
+        ApiKey::ConsumerGroupHeartbeat => codes_of::<ConsumerGroupHeartbeatRequest>,
+        ApiKey::InitProducerId => codes_of::<InitProducerIdRequest>,
+        ApiKey::AddPartitionsToTxn => codes_of::<AddPartitionsToTxnRequest>,
+        ApiKey::AddOffsetsToTxn => codes_of::<AddOffsetsToTxnRequest>,
+        ApiKey::TxnOffsetCommit => codes_of::<TxnOffsetCommitRequest>,
+        ApiKey::EndTxn => codes_of::<EndTxnRequest>,
+        ApiKey::DescribeTransactions => codes_of::<DescribeTransactionsRequest>,
+        ApiKey::ShareGroupHeartbeat => codes_of::<ShareGroupHeartbeatRequest>,
+        ApiKey::ShareFetch => codes_of::<ShareFetchRequest>,
+        ApiKey::ShareAcknowledge => codes_of::<ShareAcknowledgeRequest>,
+        ApiKey::CreateTopics => codes_of::<CreateTopicsRequest>,
+        ApiKey::DeleteTopics => codes_of::<DeleteTopicsRequest>,
+        ApiKey::CreatePartitions => codes_of::<CreatePartitionsRequest>,
+        ApiKey::DeleteRecords => codes_of::<DeleteRecordsRequest>,
+        ApiKey::DescribeConfigs => codes_of::<DescribeConfigsRequest>,
+        ApiKey::IncrementalAlterConfigs => codes_of::<IncrementalAlterConfigsRequest>,
         _ => return None,
-    })
+    };
+    read(version, frame)
+}
+
+fn codes_of<R: Request<Response: ErrorCodes>>(version: i16, frame: &Bytes) -> Option<Vec<i16>> {
+    Some(decode_response::<R>(version, frame.clone()).ok()?.error_codes())
+}
+
+/// The codes of an OffsetFetch response without those of its partitions, which may only say that offsets are pending.
+fn codes_of_groups(version: i16, frame: &Bytes) -> Option<Vec<i16>> {
+    let response = decode_response::<OffsetFetchRequest>(version, frame.clone()).ok()?;
+    let of_groups = response.groups.iter().map(|group| group.error_code);
+    Some([response.error_code].into_iter().chain(of_groups).collect())
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Frames of requests and responses. `kafka-protocol` encodes their headers and bodies.
 
 use bytes::{Buf, Bytes, BytesMut};
-use kafka_protocol::messages::{RequestHeader, ResponseHeader, TopicName};
+use kafka_protocol::messages::{GroupId, RequestHeader, ResponseHeader, TopicName};
 use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Request, StrBytes};
 
 use super::legacy;
@@ -13,9 +13,17 @@ const RESPONSE_BYTES_MAX: usize = 64 << 20;
 /// The initial capacity of a frame buffer. Most frames are smaller.
 const FRAME_BYTES: usize = 512;
 
-/// Converts a topic's name to the type that `kafka-protocol` uses.
+/// Converts a string to the type that `kafka-protocol` uses.
+pub fn text(text: &str) -> StrBytes {
+    StrBytes::from_string(text.to_owned())
+}
+
 pub fn topic_name(name: &str) -> TopicName {
-    StrBytes::from_string(name.to_owned()).into()
+    text(name).into()
+}
+
+pub fn group_id(name: &str) -> GroupId {
+    text(name).into()
 }
 
 /// Encodes a request with its size.
@@ -29,7 +37,7 @@ pub fn encode_request<R: Request>(
         .with_request_api_key(R::KEY)
         .with_request_api_version(version)
         .with_correlation_id(correlation)
-        .with_client_id(Some(StrBytes::from_string(client.to_owned())));
+        .with_client_id(Some(text(client)));
     let mut frame = BytesMut::with_capacity(FRAME_BYTES);
     frame.resize(INT_LEN, 0);
     header.encode(&mut frame, R::header_version(version)).map_err(|error| error.to_string())?;

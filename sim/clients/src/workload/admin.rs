@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
 
 use super::errors::*;
@@ -12,7 +11,7 @@ use super::reading::{EARLIEST, LATEST, list_offset};
 use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
 use super::{Actor, Role, TrimPlan, inspection, limits, short_lived};
 use crate::check::{Event, ListedTopic, TopicPartition};
-use crate::client::{ANY_VERSION, CallError, Connection};
+use crate::client::{ANY_VERSION, CallError, Connection, group_id};
 
 /// The DescribeConfigs source of a topic-level override.
 const SET_FOR_THE_TOPIC: i8 = 1;
@@ -224,8 +223,7 @@ async fn elect_preferred(actor: &mut Actor, connection: &Connection) -> Result<(
 pub async fn set_config(actor: &mut Actor, topic: &str, name: &'static str, value: Option<i64>) -> bool {
     let connection = actor.cluster.any().await;
     let request = requests::set((TOPIC, topic), name, value.map(|value| value.to_string()).as_deref());
-    let altered = actor.cluster.call(&connection, ANY_VERSION, |_| request).await;
-    altered.is_ok_and(|(response, _)| response.responses.iter().all(|result| result.error_code == 0))
+    actor.cluster.error_of(&connection, ANY_VERSION, |_| request).await == Some(0)
 }
 
 /// Lists all groups, describes some, and tries to delete one that does not exist.
@@ -241,8 +239,7 @@ async fn groups(actor: &mut Actor, connection: &Connection) -> Result<(), CallEr
             groups.len()
         ));
     }
-    let nobody = StrBytes::from_static_str("nobody");
-    let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![nobody.into()]);
+    let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![group_id("nobody")]);
     actor.cluster.call(connection, ANY_VERSION, request).await.map(drop)
 }
 

@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::actor::Actor;
 use crate::check::{Event, Span, TopicPartition};
-use crate::client::{CallError, Connection, Pending, topic_name};
+use crate::client::{CallError, Connection, ErrorCodes, Pending, group_id, text, topic_name};
 
 /// The first version of OffsetFetch with several groups.
 const GROUPS: i16 = 8;
@@ -108,9 +108,9 @@ pub async fn send_commit_from<'a>(
     };
     let ids = topic_ids(actor, version, &topics);
     let mut request = OffsetCommitRequest::default()
-        .with_group_id(StrBytes::from_string(by.group.to_string()).into())
+        .with_group_id(group_id(&by.group))
         .with_generation_id_or_member_epoch(by.generation)
-        .with_member_id(StrBytes::from_string(by.member.clone()))
+        .with_member_id(text(&by.member))
         .with_group_instance_id(by.instance.clone().map(StrBytes::from_string))
         .with_topics(topics.into_iter().map(of_topic).collect());
     for (topic, (id, _)) in request.topics.iter_mut().zip(ids.iter().flatten()) {
@@ -173,14 +173,13 @@ pub fn fetch_request(
     topics: Option<&BTreeMap<&str, Vec<i32>>>,
     stable: bool,
 ) -> OffsetFetchRequest {
-    let id = || StrBytes::from_string(group.to_owned());
     match version {
         GROUPS.. => {
             let of_topic = |(topic, parts): (&&str, &Vec<i32>)| {
                 let of_topic = OffsetFetchRequestTopics::default().with_name(topic_name(topic));
                 of_topic.with_partition_indexes(parts.clone())
             };
-            let of_group = OffsetFetchRequestGroup::default().with_group_id(id().into());
+            let of_group = OffsetFetchRequestGroup::default().with_group_id(group_id(group));
             let of_group = of_group.with_topics(topics.map(|topics| topics.iter().map(of_topic).collect()));
             OffsetFetchRequest::default().with_groups(vec![of_group]).with_require_stable(stable)
         }
@@ -189,7 +188,7 @@ pub fn fetch_request(
                 let of_topic = OffsetFetchRequestTopic::default().with_name(topic_name(topic));
                 of_topic.with_partition_indexes(parts.clone())
             };
-            let request = OffsetFetchRequest::default().with_group_id(id().into());
+            let request = OffsetFetchRequest::default().with_group_id(group_id(group));
             let request = request.with_topics(topics.map(|topics| topics.iter().map(of_topic).collect()));
             request.with_require_stable(stable && version >= 7)
         }
@@ -198,17 +197,6 @@ pub fn fetch_request(
 
 /// The topic, partition, offset and metadata of a commit.
 pub type FetchedCommit<'a> = (String, i32, i64, &'a Option<StrBytes>);
-
-/// All error codes in a response of any version.
-pub fn errors_in(response: &OffsetFetchResponse) -> Vec<i16> {
-    let mut errors = vec![response.error_code];
-    errors.extend(response.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code));
-    for of_group in &response.groups {
-        errors.push(of_group.error_code);
-        errors.extend(of_group.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code));
-    }
-    errors
-}
 
 /// The commits in a response of any version. `None` if it has an error.
 pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<FetchedCommit<'_>>> {
@@ -223,7 +211,7 @@ pub fn offsets_in(response: &OffsetFetchResponse) -> Option<Vec<FetchedCommit<'_
             found.push((topic.name.to_string(), part.partition_index, part.committed_offset, &part.metadata));
         }
     }
-    errors_in(response).iter().all(|error| *error == 0).then_some(found)
+    (response.first_error() == 0).then_some(found)
 }
 
 /// Groups the partition indexes by topic name.
@@ -256,8 +244,7 @@ pub async fn fetch_committed(
         topic.topic_id = *id;
     }
 
-    let pending = connection.send_at(version, &request).await?;
-    let (mut response, span) = pending.response(actor.cluster.deadline()).await?;
+    let (mut response, span) = actor.cluster.call_at(connection, version, &request).await?;
     let answered = response.groups.iter_mut().flat_map(|group| &mut group.topics);
     for topic in answered {
         topic.name = name_of(&ids, topic.topic_id, &topic.name);

@@ -85,25 +85,19 @@ pub(super) async fn send(
     let value = |entry: u64| format!("{entry}:1");
     let error = match op {
         TopicOp::Create => {
-            let request = |_| requests::create(requests::topic(topic, 1));
-            let (response, _) = cluster.call(connection, 4, request).await.ok()?;
-            response.topics.first()?.error_code
+            cluster.error_of(connection, 4, |_| requests::create(requests::topic(topic, 1))).await?
         }
         TopicOp::Delete => {
             let request = |version| requests::delete(version, &[topic]).with_timeout_ms(DELETION_TIMEOUT_MS);
-            let (response, _) = cluster.call(connection, 1, request).await.ok()?;
-            response.responses.first()?.error_code
+            cluster.error_of(connection, 1, request).await?
         }
         TopicOp::Grow(count) => {
-            let request = |_| requests::grow(topic, count as i32);
-            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
-            response.results.first()?.error_code
+            cluster.error_of(connection, ANY_VERSION, |_| requests::grow(topic, count as i32)).await?
         }
         TopicOp::Append(entry) | TopicOp::Subtract(entry) => {
             let operation = if op == TopicOp::Append(entry) { APPEND } else { SUBTRACT };
             let request = |_| requests::alter((TOPIC, topic), &[(operation, LIST, Some(&value(entry)))]);
-            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
-            response.responses.first()?.error_code
+            cluster.error_of(connection, ANY_VERSION, request).await?
         }
         TopicOp::Replace(entry) => {
             let config = |entry| {
@@ -114,8 +108,7 @@ pub(super) async fn send(
                 .with_resource_name(topic_name(topic).0)
                 .with_configs(entry.map(config).into_iter().collect::<Vec<_>>());
             let request = |_| AlterConfigsRequest::default().with_resources(vec![resource]);
-            let (response, _) = cluster.call(connection, ANY_VERSION, request).await.ok()?;
-            response.responses.first()?.error_code
+            cluster.error_of(connection, ANY_VERSION, request).await?
         }
         TopicOp::DescribeList => {
             let request = |_| requests::describe((TOPIC, topic), LIST);

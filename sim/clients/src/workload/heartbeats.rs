@@ -13,10 +13,10 @@ use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
-use super::membership::{REBALANCE_MS, text};
+use super::membership::REBALANCE_MS;
 use super::subscription::{Subscription, TopicIds};
 use crate::check::{Event, GroupEvent, MemberStep, Span, TopicPartition};
-use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
+use crate::client::{ANY_VERSION, CallError, Connection, text, topic_name};
 
 /// The special member epochs: for joining, for leaving, and for a static member that leaves temporarily.
 pub const JOINS: i32 = 0;
@@ -135,10 +135,7 @@ impl ConsumerMember {
         let is_full = self.now.claimed.take().is_none();
         self.subscribed = None;
         self.now.revoking_since.get_or_insert(sent);
-        let answered = match connection.send_at(version, &request).await {
-            Ok(pending) => pending.response(actor.cluster.deadline()).await,
-            Err(error) => Err(error),
-        };
+        let answered = actor.cluster.call_at(connection, version, &request).await;
         let (response, span) = answered.inspect_err(|_| {
             if !connection.has_lost_response() {
                 self.has_strays = true;

@@ -87,10 +87,7 @@ async fn share_groups(actor: &mut Actor, connection: &Connection) -> Result<(), 
 
 /// Checks that each producer of a partition is listed once.
 async fn producers(actor: &mut Actor, connection: &Connection, topic: &TopicPlan) -> Result<(), CallError> {
-    let requested = describe_producers_request::TopicRequest::default()
-        .with_name(topic_name(&topic.name))
-        .with_partition_indexes((0..topic.partitions).collect());
-    let request = DescribeProducersRequest::default().with_topics(vec![requested]);
+    let request = requests::describe_producers(&topic.name, (0..topic.partitions).collect());
     let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     for part in response.topics.iter().flat_map(|topic| &topic.partitions) {
         if has_duplicates(part.active_producers.iter().map(|producer| producer.producer_id)) {

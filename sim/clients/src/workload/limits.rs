@@ -6,8 +6,7 @@ use bytes::Bytes;
 use super::actor::Actor;
 use super::errors::*;
 use super::idempotent::compression;
-use super::requests::{self, TIMEOUT_MS};
-use super::scenarios::common::{assigned, config};
+use super::requests::{self, TIMEOUT_MS, assigned, configs};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
     ACKS_ALL, BatchSpec, CallError, Connection, Defect, ProduceResult, encode_batch, produce_request,
@@ -94,8 +93,8 @@ pub async fn create_nothing(actor: &mut Actor, connection: &Connection) -> Resul
         0 => (valid.with_name(topic_name("never/ever")), INVALID_TOPIC),
         1 => (valid.with_num_partitions(0), INVALID_PARTITIONS),
         2 => (valid.with_replication_factor(99), INVALID_REPLICATION_FACTOR),
-        3 => (valid.with_configs(config("retention.ms", Some("soon"))), INVALID_CONFIG),
-        4 => (valid.with_configs(config("no.such.setting", Some("soon"))), INVALID_CONFIG),
+        3 => (valid.with_configs(configs(&[("retention.ms", "soon")])), INVALID_CONFIG),
+        4 => (valid.with_configs(configs(&[("no.such.setting", "soon")])), INVALID_CONFIG),
         5 => (assigned("never", &[&[1, 1]]), INVALID_REPLICA_ASSIGNMENT),
         6 => (assigned("never", &[&[99]]), INVALID_REPLICA_ASSIGNMENT),
         _ => (valid, 0),

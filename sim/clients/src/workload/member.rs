@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kafka_protocol::messages::DeleteGroupsRequest;
-use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::{self, Duration};
 
 use super::commits::{fetch_committed, send_commit};
@@ -17,7 +16,7 @@ use super::membership::{JoinError, Membership, partitions_of};
 use super::reading::{Polled, Reading, latest};
 use super::{Actor, Role};
 use crate::check::{Event, TopicPartition};
-use crate::client::{ANY_VERSION, AUTO_CREATE, CallError, Connection, FetchLimits, NO_AUTO_CREATE};
+use crate::client::{ANY_VERSION, AUTO_CREATE, CallError, Connection, FetchLimits, NO_AUTO_CREATE, group_id};
 
 /// A member in one generation, with its assignment and the committed offsets.
 struct Generation<'a> {
@@ -218,8 +217,7 @@ impl<'a> Generation<'a> {
             return Ok(());
         }
         let group = &self.membership.group;
-        let names = vec![StrBytes::from_string(group.to_string()).into()];
-        let request = |_| DeleteGroupsRequest::default().with_groups_names(names);
+        let request = |_| DeleteGroupsRequest::default().with_groups_names(vec![group_id(group)]);
         let (response, _) = actor.cluster.call(self.connection, ANY_VERSION, request).await?;
         if response.results.iter().any(|result| result.error_code == 0) {
             actor.unexpected(format!("{group} was deleted although it had a member"));

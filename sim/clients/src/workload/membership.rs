@@ -8,14 +8,13 @@ use kafka_protocol::messages::join_group_response::JoinGroupResponseMember;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use kafka_protocol::messages::{HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest};
-use kafka_protocol::protocol::StrBytes;
 use norn_env::clock::Duration;
 
 use super::actor::Actor;
 use super::commits::Committer;
 use super::errors::*;
 use crate::check::{Event, MemberStep, Span, TopicPartition};
-use crate::client::{CallError, Connection};
+use crate::client::{CallError, Connection, text};
 
 /// The rebalance timeout.
 pub const REBALANCE_MS: i32 = 4_000;
@@ -47,10 +46,6 @@ impl From<CallError> for JoinError {
     fn from(_: CallError) -> Self {
         JoinError::Call
     }
-}
-
-pub fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 impl Membership {

@@ -7,35 +7,19 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kafka_protocol::messages::alter_share_group_offsets_request::{
-    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
-};
-use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
-use kafka_protocol::messages::offset_commit_request::{
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-};
-use kafka_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use kafka_protocol::messages::{
-    AlterShareGroupOffsetsRequest, BrokerId, DescribeShareGroupOffsetsRequest, OffsetCommitRequest,
-    OffsetForLeaderEpochRequest,
-};
 use kafka_protocol::protocol::Request;
 use norn_env::seeded::Stream;
 use uuid::Uuid;
 
 use super::access::{acl_creation, acl_deletion};
-use super::commits::{WITH_NAMES, errors_in, fetch_request};
-use super::membership::text;
+use super::commits::{WITH_NAMES, fetch_request};
 use super::reading::{EARLIEST, LATEST};
-use super::requests;
-use super::scenarios::common;
+use super::requests::{self, OF_GROUP, OF_TRANSACTION, READ_COMMITTED};
 use super::txn::Identity;
 use crate::check::{Acl, Content, TopicPartition};
 use crate::client::{
-    BatchSpec, Cluster, Compression, Connection, FetchFrom, FetchLimits, Fetched, Fetcher, NO_AUTO_CREATE,
-    ProduceResult, Sequenced, encode_batch, encode_keyed, in_transaction, topic_name,
+    BatchSpec, Cluster, Compression, Connection, ErrorCodes, FetchFrom, FetchLimits, Fetched, Fetcher,
+    NO_AUTO_CREATE, ProduceResult, Sequenced, encode_batch, encode_keyed, group_id, in_transaction,
 };
 
 /// The name prefix of mirrored topics, their groups and their ACLs. No other client uses such a name.
@@ -45,10 +29,6 @@ const REQUEST_TIMEOUT_MS: u64 = 3_500;
 const TRANSACTION_TIMEOUT_MS: u64 = 3_000;
 /// The first version of Produce and of Fetch with topic ids.
 const BY_ID: i16 = 13;
-const READ_COMMITTED: i8 = 1;
-/// The types of coordinators.
-const OF_GROUP: i8 = 0;
-const OF_TRANSACTION: i8 = 1;
 
 /// An idempotent producer. It resets after each failure.
 pub struct Producer {
@@ -96,7 +76,7 @@ impl TopicClient {
     /// Creates a client whose records name `client` as their writer.
     pub fn new(topic: &super::TopicPlan, client: u32, bootstrap: &[SocketAddr], rng: Stream) -> Self {
         let next = Content { client, stream: rng.below(1 << 20) as u32, counter: 0 };
-        let cluster = common::client(&topic.name, bootstrap, REQUEST_TIMEOUT_MS, rng);
+        let cluster = Cluster::unrecorded(&topic.name, bootstrap, REQUEST_TIMEOUT_MS, rng);
         Self { cluster, topic: topic.name.as_str().into(), has_keys: topic.is_compacted(), next }
     }
 
@@ -124,9 +104,8 @@ impl TopicClient {
         let batch = if producer.is_transactional() { in_transaction(&batch) } else { batch };
         let mut request = producer.identity.produce(BY_ID, &self.partition(partition), topic_id, &batch);
         request.transactional_id.take_if(|id| id.is_empty());
-        let response = self.call(&connection, BY_ID, request).await;
+        let response = self.succeed(&connection, BY_ID, request).await;
         let reply = response.and_then(|response| ProduceResult::all(&response).pop());
-        let reply = reply.filter(|reply| reply.error == 0);
         if reply.is_none() {
             producer.begin_epoch(-1, -1);
         }
@@ -141,8 +120,7 @@ impl TopicClient {
         };
         let mut request = producer.identity.init(TRANSACTION_TIMEOUT_MS);
         request.transactional_id.take_if(|id| id.is_empty());
-        let response = self.call(&connection, 4, request).await.filter(|response| response.error_code == 0);
-        let response = self.or_forget(response)?;
+        let response = self.succeed(&connection, 4, request).await?;
         producer.begin_epoch(response.producer_id.0, response.producer_epoch);
         Some(())
     }
@@ -151,8 +129,7 @@ impl TopicClient {
         let request = producer.identity.end(commits);
         producer.begin_epoch(-1, -1);
         let connection = self.coordinator(OF_TRANSACTION, &producer.identity.id).await?;
-        let response = self.call(&connection, 5, request).await.filter(|response| response.error_code == 0);
-        let response = self.or_forget(response)?;
+        let response = self.succeed(&connection, 5, request).await?;
         producer.begin_epoch(response.producer_id.0, response.producer_epoch);
         Some(())
     }
@@ -189,14 +166,8 @@ impl TopicClient {
     /// The offset at which a leader epoch ends for a consumer, or -1 if the leader does not know the epoch.
     pub async fn end_of_epoch(&mut self, partition: i32, epoch: i32) -> Option<i64> {
         let (connection, _) = self.leader(partition).await?;
-        let part = OffsetForLeaderPartition::default()
-            .with_partition(partition)
-            .with_current_leader_epoch(self.cluster.leader_epoch(&self.topic, partition))
-            .with_leader_epoch(epoch);
-        let topic =
-            OffsetForLeaderTopic::default().with_topic(topic_name(&self.topic)).with_partitions(vec![part]);
-        let request =
-            OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
+        let current = self.cluster.leader_epoch(&self.topic, partition);
+        let request = requests::epoch_end(&self.partition(partition), current, epoch);
         let response = self.call(&connection, 4, request).await?;
         let reply = response.topics.first()?.partitions.first().filter(|reply| reply.error_code == 0);
         self.or_forget(reply.map(|reply| reply.end_offset))
@@ -212,32 +183,21 @@ impl TopicClient {
 
     /// Commits an offset without being a group member.
     pub async fn commit(&mut self, group: &str, partition: i32, commit: Commit) -> Option<()> {
-        let part = OffsetCommitRequestPartition::default()
-            .with_partition_index(partition)
-            .with_committed_offset(commit.offset)
-            .with_committed_leader_epoch(commit.leader_epoch)
-            .with_committed_metadata(Some(commit.metadata.into()));
-        let topic = OffsetCommitRequestTopic::default()
-            .with_name(topic_name(&self.topic))
-            .with_partitions(vec![part]);
-        let request =
-            OffsetCommitRequest::default().with_group_id(text(group).into()).with_topics(vec![topic]);
+        let mut request = requests::commit(&self.topic, partition).with_group_id(group_id(group));
+        let part = &mut request.topics[0].partitions[0];
+        part.committed_offset = commit.offset;
+        part.committed_leader_epoch = commit.leader_epoch;
+        part.committed_metadata = Some(commit.metadata.into());
+
         let connection = self.coordinator(OF_GROUP, group).await?;
-        let response = self.call(&connection, WITH_NAMES, request).await?;
-        let topic = response.topics.first()?;
-        if topic.partitions.first()?.error_code != 0 {
-            return self.or_forget(None);
-        }
-        Some(())
+        self.succeed(&connection, WITH_NAMES, request).await.map(drop)
     }
 
     /// The group's offsets in those partitions that have one.
     pub async fn committed(&mut self, group: &str) -> Option<BTreeMap<i32, Commit>> {
         let connection = self.coordinator(OF_GROUP, group).await?;
-        let response =
-            self.call(&connection, WITH_NAMES, fetch_request(WITH_NAMES, group, None, false)).await;
-        let response =
-            self.or_forget(response.filter(|response| errors_in(response).iter().all(|error| *error == 0)))?;
+        let request = fetch_request(WITH_NAMES, group, None, false);
+        let response = self.succeed(&connection, WITH_NAMES, request).await?;
         let topics = response
             .groups
             .iter()
@@ -259,33 +219,16 @@ impl TopicClient {
 
     /// Sets the start offset of a share group without members.
     pub async fn set_share_start(&mut self, group: &str, partition: i32, offset: i64) -> Option<()> {
-        let part = AlterShareGroupOffsetsRequestPartition::default()
-            .with_partition_index(partition)
-            .with_start_offset(offset);
-        let topic = AlterShareGroupOffsetsRequestTopic::default()
-            .with_topic_name(topic_name(&self.topic))
-            .with_partitions(vec![part]);
-        let request = AlterShareGroupOffsetsRequest::default()
-            .with_group_id(text(group).into())
-            .with_topics(vec![topic]);
+        let request = requests::set_share_starts(group, &self.topic, &[(partition, offset)]);
         let connection = self.coordinator(OF_GROUP, group).await?;
-        let response = self.call(&connection, 0, request).await?;
-        if response.error_code != 0 || response.responses.first()?.partitions.first()?.error_code != 0 {
-            return self.or_forget(None);
-        }
-        Some(())
+        self.succeed(&connection, 0, request).await.map(drop)
     }
 
     /// The start offsets of a share group in those partitions that have a state.
     pub async fn share_starts(&mut self, group: &str) -> Option<BTreeMap<i32, i64>> {
-        let requested = DescribeShareGroupOffsetsRequestGroup::default()
-            .with_group_id(text(group).into())
-            .with_topics(None);
-        let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![requested]);
         let connection = self.coordinator(OF_GROUP, group).await?;
-        let response = self.call(&connection, 0, request).await?;
-        let described =
-            self.or_forget(response.groups.first().filter(|described| described.error_code == 0))?;
+        let response = self.succeed(&connection, 0, requests::share_starts(group)).await?;
+        let described = response.groups.first()?;
         let topics = described.topics.iter().filter(|topic| topic.topic_name.as_str() == &*self.topic);
         let mut starts = BTreeMap::new();
         for partition in topics.flat_map(|topic| &topic.partitions) {
@@ -335,9 +278,20 @@ impl TopicClient {
         version: i16,
         request: R,
     ) -> Option<R::Response> {
-        let answered =
-            connection.send_at(version, &request).await.ok()?.response(self.cluster.deadline()).await;
+        let answered = self.cluster.call_at(connection, version, &request).await;
         self.or_forget(answered.ok().map(|(response, _)| response))
+    }
+
+    /// Like [`Self::call`], but a response with an error is a failure too.
+    async fn succeed<R: Request<Response: ErrorCodes> + 'static>(
+        &mut self,
+        connection: &Connection,
+        version: i16,
+        request: R,
+    ) -> Option<R::Response> {
+        let response = self.call(connection, version, request).await?;
+        let is_success = response.first_error() == 0;
+        self.or_forget(is_success.then_some(response))
     }
 
     /// Passes `result` through. After a failure, it discards the metadata and connections, so the next request usually asks

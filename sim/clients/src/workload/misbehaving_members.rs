@@ -11,11 +11,10 @@
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, GroupId, HeartbeatRequest, JoinGroupRequest,
+    ConsumerGroupHeartbeatRequest, DeleteGroupsRequest, HeartbeatRequest, JoinGroupRequest,
     LeaveGroupRequest, SyncGroupRequest,
 };
 use kafka_protocol::protocol::{Request, StrBytes};
@@ -25,10 +24,8 @@ use norn_env::seeded::Stream;
 use super::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
 use super::group_plan::LASTING;
 use super::heartbeats::{JOINS, LEAVES, WILL_RETURN};
-use super::membership::text;
-use super::scenarios::common;
-use super::{ClientPlan, Plan, Role, Workload};
-use crate::client::{Cluster, Connection, topic_name};
+use super::{ClientPlan, Plan, Role, Workload, requests};
+use crate::client::{Cluster, Connection, group_id, text, topic_name};
 
 const GROUP: &str = "fickle";
 const MEMBERS: usize = 3;
@@ -68,7 +65,7 @@ pub async fn run(workload: Workload, rng: Stream, until: Duration) {
     let left = until.saturating_sub(workload.history.now() + Duration::from_millis(TIMEOUT_MS_MAX));
     // The consumer protocol has short session timeouts only in simulations with consumer groups.
     let classic_share = if workload.plan.groups.is_some() { *rng.pick(&[0.0, 0.5]) } else { 1.0 };
-    let cluster = common::client(GROUP, &workload.bootstrap, TIMEOUT_MS_MAX, rng);
+    let cluster = Cluster::unrecorded(GROUP, &workload.bootstrap, TIMEOUT_MS_MAX, rng);
     let _ = clock::timeout_at(clock::now() + left, take_turns(cluster, classic_share)).await;
 }
 
@@ -108,7 +105,7 @@ impl Member {
 impl Turn<'_> {
     /// Sends one request. `None` without a response.
     async fn step(&mut self) -> Option<()> {
-        let group = GroupId(text(GROUP));
+        let group = group_id(GROUP);
         let id = self.member.id.clone();
         let instance = self.member.instance.clone();
         let drawn = self.cluster.rng().below(20);
@@ -141,10 +138,10 @@ impl Turn<'_> {
     }
 
     async fn join(&mut self) -> Option<()> {
-        let metadata = subscription(self.draw_topic());
+        let metadata = requests::subscription(self.draw_topic());
         let protocol = JoinGroupRequestProtocol::default().with_name(text("range")).with_metadata(metadata);
         let request = JoinGroupRequest::default()
-            .with_group_id(GroupId(text(GROUP)))
+            .with_group_id(group_id(GROUP))
             .with_session_timeout_ms(self.draw_timeout_ms())
             .with_rebalance_timeout_ms(self.draw_timeout_ms())
             .with_member_id(self.member.id.clone())
@@ -166,7 +163,7 @@ impl Turn<'_> {
         let leaves = if self.member.instance.is_some() { WILL_RETURN } else { LEAVES };
         let epoch = *self.cluster.rng().pick(&[JOINS, self.member.epoch, leaves]);
         let mut request = ConsumerGroupHeartbeatRequest::default()
-            .with_group_id(GroupId(text(GROUP)))
+            .with_group_id(group_id(GROUP))
             .with_member_id(self.member.id.clone())
             .with_instance_id(self.member.instance.clone())
             .with_member_epoch(epoch);
@@ -202,15 +199,4 @@ impl Turn<'_> {
     fn draw_timeout_ms(&self) -> i32 {
         self.cluster.rng().range(1_000..TIMEOUT_MS_MAX) as i32
     }
-}
-
-/// A classic consumer's subscription: version 0, one topic, and no user data.
-fn subscription(topic: &str) -> Bytes {
-    let mut bytes = BytesMut::new();
-    bytes.put_i16(0);
-    bytes.put_i32(1);
-    bytes.put_i16(topic.len() as i16);
-    bytes.put_slice(topic.as_bytes());
-    bytes.put_i32(-1);
-    bytes.freeze()
 }

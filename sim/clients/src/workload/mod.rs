@@ -32,7 +32,7 @@ mod position;
 pub mod racks;
 mod read_back;
 mod reading;
-mod requests;
+pub mod requests;
 pub mod scenarios;
 mod setup;
 mod shape;

@@ -3,15 +3,12 @@
 
 use std::slice;
 
-use kafka_protocol::messages::offset_delete_request::{
-    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
-use kafka_protocol::messages::{DeleteGroupsRequest, GroupId, OffsetDeleteRequest};
+use kafka_protocol::messages::DeleteGroupsRequest;
 
-use super::actor::Actor;
 use super::commits::{Committer, fetch_committed, send_commit};
+use super::{Actor, requests};
 use crate::check::{Event, TopicPartition};
-use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
+use crate::client::{ANY_VERSION, CallError, Connection, group_id};
 
 /// Commits an offset, sometimes deletes it again, and fetches it before and after. The history records a deletion as a
 /// commit of -1.
@@ -40,16 +37,12 @@ pub async fn commit(actor: &mut Actor, tp: &TopicPartition) -> Result<(), CallEr
 
 /// Deletes the group or its offset. Returns whether that was acknowledged.
 async fn delete(actor: &mut Actor, connection: &Connection, tp: &TopicPartition) -> Result<bool, CallError> {
-    let group = GroupId(tp.topic.to_string().into());
     if actor.cluster.rng().chance(0.5) {
-        let request = DeleteGroupsRequest::default().with_groups_names(vec![group]);
+        let request = DeleteGroupsRequest::default().with_groups_names(vec![group_id(&tp.topic)]);
         let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
         return Ok(response.results.iter().all(|result| result.error_code == 0));
     }
-    let partition = OffsetDeleteRequestPartition::default().with_partition_index(tp.partition);
-    let topic =
-        OffsetDeleteRequestTopic::default().with_name(topic_name(&tp.topic)).with_partitions(vec![partition]);
-    let request = OffsetDeleteRequest::default().with_group_id(group).with_topics(vec![topic]);
+    let request = requests::delete_offsets(&tp.topic, &tp.topic, &[tp.partition]);
     let (response, _) = actor.cluster.call(connection, ANY_VERSION, |_| request).await?;
     let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     Ok(response.error_code == 0 && partitions.all(|part| part.error_code == 0))

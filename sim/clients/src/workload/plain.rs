@@ -13,7 +13,7 @@ use super::idempotent::{compression, scatter_ms};
 use super::{Actor, Role};
 use crate::check::{Content, Event, TopicPartition};
 use crate::client::{
-    BatchSpec, Connection, Pending, ProduceResult, encode_batch, encode_keyed, encode_messages,
+    BatchSpec, Cluster, Connection, Pending, ProduceResult, encode_batch, encode_keyed, encode_messages,
     produce_request,
 };
 
@@ -167,5 +167,22 @@ async fn record_response(actor: &mut Actor, oldest: Option<(Pending<'_, ProduceR
             actor.unexpected(format!("a produce to {tp} was answered with {responses:?}"));
             false
         }
+    }
+}
+
+/// Sends one record with this padding until the partition's leader acknowledges it. The history gets no event.
+pub async fn produce_one(cluster: &mut Cluster, to: (&str, i32), acks: i16, timeout_ms: i32, padding: usize) {
+    let (topic, partition) = to;
+    let record = BatchSpec::single(Content { client: cluster.client(), stream: 0, counter: 0 });
+    let batch = BatchSpec { padding, ..record };
+    loop {
+        let (connection, id) = cluster.leader(topic, partition).await;
+        let batches = vec![(partition, encode_batch(&batch))];
+        let request = |version| produce_request(version, acks, timeout_ms, (topic, id), batches);
+        if cluster.error_of(&connection, 7, request).await == Some(0) {
+            return;
+        }
+        cluster.forget(topic);
+        cluster.pause().await;
     }
 }

@@ -4,10 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_protocol::messages::offset_for_leader_epoch_request::{
-    OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use kafka_protocol::messages::{BrokerId, FetchRequest, FetchResponse, OffsetForLeaderEpochRequest};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use norn_env::clock::{self, Duration};
 
 use super::errors::{CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE, passes};
@@ -17,7 +14,7 @@ use super::{Actor, requests};
 use crate::check::{Event, Reader, RequestedTime, Span, TopicPartition};
 use crate::client::{
     CallError, Connection, Decoded, FetchFrom, FetchLimits, Fetched, Fetcher, NO_AUTO_CREATE, decode_batches,
-    decode_messages, topic_name,
+    decode_messages,
 };
 
 /// Special timestamps of ListOffsets for the ends of a partition.
@@ -97,8 +94,7 @@ impl Reading {
     pub async fn close_sessions(&mut self, actor: &mut Actor) -> Result<(), CallError> {
         for (connection, fetcher) in std::mem::take(&mut self.fetchers).into_values() {
             let Some(request) = fetcher.close(CLOSING_WAIT_MS) else { continue };
-            let pending = connection.send_at(fetcher.version(), &request).await?;
-            pending.response(actor.cluster.deadline()).await?;
+            actor.cluster.call_at(&connection, fetcher.version(), &request).await?;
         }
         Ok(())
     }
@@ -375,14 +371,7 @@ pub async fn epoch_end(
     epoch: i32,
 ) -> Result<(), CallError> {
     let current = actor.cluster.leader_epoch(&tp.topic, tp.partition);
-    let part = OffsetForLeaderPartition::default()
-        .with_partition(tp.partition)
-        .with_current_leader_epoch(current)
-        .with_leader_epoch(epoch);
-    let of_topic =
-        OffsetForLeaderTopic::default().with_topic(topic_name(&tp.topic)).with_partitions(vec![part]);
-    let request =
-        OffsetForLeaderEpochRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![of_topic]);
+    let request = requests::epoch_end(tp, current, epoch);
     let (response, span) = actor.cluster.call(connection, 2, |_| request).await?;
     for reply in response.topics.iter().flat_map(|topic| &topic.partitions) {
         match reply.error_code {

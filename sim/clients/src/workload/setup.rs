@@ -1,11 +1,12 @@
 //! Creates the plan's topics before the clients use them.
 
 use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use uuid::Uuid;
 
 use super::errors::{INVALID_REPLICATION_FACTOR, TOPIC_ALREADY_EXISTS};
 use super::plan::{Plan, TopicPlan};
+use super::requests;
 use crate::check::Event;
 use crate::client::{CallError, Cluster};
 
@@ -33,11 +34,9 @@ pub async fn create_topics(cluster: &mut Cluster, plan: &Plan) {
 }
 
 pub(super) fn creatable(topic: &TopicPlan, replication_factor: i16) -> CreatableTopic {
-    let config = |(name, value): (&String, &String)| {
-        CreatableTopicConfig::default().with_name(name.clone().into()).with_value(Some(value.clone().into()))
-    };
-    let configs = topic.configs.iter().map(config).collect();
-    super::requests::topic(&topic.name, topic.partitions)
+    let configs =
+        topic.configs.iter().map(|(name, value)| requests::config(name, Some(value.as_str()))).collect();
+    requests::topic(&topic.name, topic.partitions)
         .with_replication_factor(replication_factor)
         .with_configs(configs)
 }

@@ -13,7 +13,6 @@ use super::admin::set_config;
 use super::errors::*;
 use super::reading::{Reading, TRANSFERRED_IN_TIME, latest, read_to, wait_until_new};
 use super::requests::{self, TIMEOUT_MS};
-use super::scenarios::common;
 use super::{Actor, limits, own_group};
 use crate::check::{Content, Event, TopicFacts, TopicPartition, Trim};
 use crate::client::{
@@ -118,7 +117,7 @@ async fn read_all(actor: &mut Actor, tp: &TopicPartition) {
 /// Creates a topic with one partition. Returns its id if this request created it.
 async fn create(actor: &mut Actor, name: &Arc<str>) -> Option<Uuid> {
     let connection = actor.cluster.any().await;
-    let limit = common::config("max.message.bytes", Some(&limits::BATCH_BYTES_MAX.to_string()));
+    let limit = requests::configs(&[("max.message.bytes", limits::BATCH_BYTES_MAX.to_string().as_str())]);
     let request = |_| requests::create(requests::topic(name, 1).with_configs(limit));
     // From version 7 on, the response contains the id.
     let (response, span) = actor.cluster.call(&connection, 7, request).await.ok()?;

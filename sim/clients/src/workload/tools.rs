@@ -6,11 +6,7 @@ use std::net::SocketAddr;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kafka_protocol::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::Request;
@@ -18,14 +14,12 @@ use norn_env::seeded::Stream;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
-use super::TopicPlan;
 use super::errors::{NOT_CONTROLLER, REQUEST_TIMED_OUT, TOPIC_ALREADY_EXISTS};
-use super::requests::{self, BROKER, TIMEOUT_MS, TOPIC};
-use super::scenarios::common;
+use super::requests::{self, BROKER, Move, TIMEOUT_MS, TOPIC, UNCLEAN};
+use super::{TopicPlan, plain};
 use crate::check::{Content, TopicPartition};
 use crate::client::{
-    ANY_VERSION, BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher, call_private, encode_batch,
-    produce_request, topic_name,
+    ANY_VERSION, BatchSpec, Cluster, FetchLimits, Fetcher, call_private, encode_batch, produce_request,
 };
 
 /// The topic settings that apply Kafka's replication throttle to all out-of-sync replicas.
@@ -43,11 +37,6 @@ const REQUEST_TIMEOUT_MS: u64 = 6_000;
 const FETCH_BY_NAME: i16 = 12;
 /// The type of an update of a feature that raises its level.
 const UPGRADE: i8 = 1;
-/// The type of an election that may lose records.
-const UNCLEAN: i8 = 1;
-
-/// A partition and its target replicas. `None` cancels its reassignment.
-pub type Move = (i32, Option<Vec<i32>>);
 
 /// One operator's tools.
 pub struct Tools {
@@ -59,23 +48,13 @@ pub struct Tools {
 impl Tools {
     pub fn new(seed: u64, name: &str, brokers: Vec<SocketAddr>) -> Self {
         // This client's errors and timeouts are kept out of the clients' history.
-        let cluster = common::client(name, &brokers, REQUEST_TIMEOUT_MS, Stream::detached(seed, name));
+        let cluster = Cluster::unrecorded(name, &brokers, REQUEST_TIMEOUT_MS, Stream::detached(seed, name));
         Self { cluster, brokers }
     }
 
     /// Starts, changes or cancels moves of a topic's partitions. The result is the first error.
     pub async fn reassign(&mut self, topic: &str, moves: &[Move]) -> Option<i16> {
-        let partition = |(index, target): &Move| {
-            let replicas = target.as_ref().map(|target| target.iter().copied().map(BrokerId).collect());
-            ReassignablePartition::default().with_partition_index(*index).with_replicas(replicas)
-        };
-        let topic = ReassignableTopic::default()
-            .with_name(topic_name(topic))
-            .with_partitions(moves.iter().map(partition).collect());
-        let request = AlterPartitionReassignmentsRequest::default()
-            .with_topics(vec![topic])
-            .with_timeout_ms(TIMEOUT_MS);
-        let response = self.call(request).await?;
+        let response = self.call(requests::reassign(topic, moves).with_timeout_ms(TIMEOUT_MS)).await?;
         let of_partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let mut errors = of_partitions.map(|partition| partition.error_code).chain([response.error_code]);
         certain(errors.find(|error| *error != 0).unwrap_or_default())
@@ -139,23 +118,15 @@ impl Tools {
     }
 
     /// Creates a topic with one partition on these brokers. Returns whether it exists.
-    pub async fn create(
-        &mut self,
-        name: &str,
-        replicas: &[i32],
-        configs: &[(&'static str, &'static str)],
-    ) -> bool {
-        let configs = configs.iter().flat_map(|&(name, value)| common::config(name, Some(value))).collect();
-        let topic = common::assigned(name, &[replicas]).with_configs(configs);
+    pub async fn create(&mut self, name: &str, replicas: &[i32], configs: &[(&str, &str)]) -> bool {
+        let topic = requests::assigned(name, &[replicas]).with_configs(requests::configs(configs));
         let Some(response) = self.call(requests::create(topic)).await else { return false };
         response.topics.iter().any(|topic| matches!(topic.error_code, 0 | TOPIC_ALREADY_EXISTS))
     }
 
     /// Returns when a batch of about this size is acknowledged in that partition, with `acks=all`.
     pub async fn produce(&mut self, topic: &str, bytes: usize) {
-        let record = BatchSpec::single(Content { client: self.cluster.client(), stream: 0, counter: 0 });
-        let batch = BatchSpec { padding: bytes, ..record };
-        common::produce(&mut self.cluster, (topic, 0), -1, TIMEOUT_MS, batch).await;
+        plain::produce_one(&mut self.cluster, (topic, 0), -1, TIMEOUT_MS, bytes).await;
     }
 
     /// Sends a record for each partition to a random broker, and ignores any redirect to the leader.
@@ -167,16 +138,11 @@ impl Tools {
         let version = 7;
         let acks = 1;
         let request = produce_request(version, acks, TIMEOUT_MS, (topic, Uuid::nil()), batches);
-        let Ok(pending) = connection.send_at(version, &request).await else { return };
-        let _ = pending.response(self.cluster.deadline()).await;
+        let _ = self.cluster.call_at(&connection, version, &request).await;
     }
 
     pub async fn elect_uncleanly(&mut self, topic: &str, partitions: &[i32]) {
-        let topic =
-            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(partitions.to_vec());
-        let request = ElectLeadersRequest::default()
-            .with_election_type(UNCLEAN)
-            .with_topic_partitions(Some(vec![topic]));
+        let request = requests::elect(UNCLEAN, topic, partitions.to_vec());
         self.call(request.with_timeout_ms(TIMEOUT_MS)).await;
     }
 
@@ -216,14 +182,11 @@ impl Tools {
         offset: i64,
     ) -> Option<(Range<i64>, Bytes)> {
         let connection = self.cluster.connect(leader).await.ok()?;
-        let mut fetcher = Fetcher::without_sessions(FETCH_BY_NAME);
-        let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
         let limits =
             FetchLimits { max_wait_ms: 100, min_bytes: 1, max_bytes: 1 << 16, partition_max_bytes: 1 << 16 };
-        let request = fetcher.request(&[((tp.topic.to_string(), tp.partition), from)].into(), limits);
-        let pending = connection.send_at(FETCH_BY_NAME, &request).await.ok()?;
-        let (response, _) = pending.response(self.cluster.deadline()).await.ok()?;
-        let mut parts = fetcher.take(response).ok()?;
+        let request = requests::fetch(FETCH_BY_NAME, (&tp.topic, tp.partition), Uuid::nil(), offset, limits);
+        let (response, _) = self.cluster.call_at(&connection, FETCH_BY_NAME, &request).await.ok()?;
+        let mut parts = Fetcher::without_sessions(FETCH_BY_NAME).take(response).ok()?;
         let part = parts.pop().filter(|part| part.error == 0)?;
         Some((part.log_start..part.high_watermark, part.records))
     }

@@ -1,6 +1,7 @@
 //! Operator actions on replicas: reassignments, throttles and balancing.
 
-use norn_clients::workload::tools::{KAFKA_RATES, MOVE_RATE, Move};
+use norn_clients::workload::requests::Move;
+use norn_clients::workload::tools::{KAFKA_RATES, MOVE_RATE};
 use norn_core::metadata::{Image, Partition};
 use norn_env::sim::Stream;
 

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::{Request, StrBytes};
 use norn_clients::client::ObservedResponse;
+use norn_clients::workload::requests::DELETE;
 use norn_core::metadata::{TOPIC_CONFIGS, mentions_secret};
 use norn_node::observation::AuditedChange;
 
@@ -19,8 +20,6 @@ use norn_node::observation::AuditedChange;
 const WORD_BYTES_MAX: usize = 100;
 /// Marks a change of security whose outcome is unknown.
 const UNCERTAIN: &str = "may have";
-/// The operation of IncrementalAlterConfigs that removes a setting.
-const DELETE: i8 = 1;
 const BROKER_LOGGER: i8 = 8;
 /// Clients send late duplicates of these requests, whose lines may come between those of another request.
 const REPEATED: [i16; 2] = [ApiKey::DeleteTopics as i16, ApiKey::DeleteRecords as i16];
@@ -228,17 +227,14 @@ fn altered_users(
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
-    use norn_clients::client::topic_name;
+    use norn_clients::workload::requests;
 
     use super::*;
 
     #[test]
     fn a_creation_has_one_line_with_its_settings_and_a_validation_has_none() {
-        let config =
-            CreatableTopicConfig::default().with_name("retention.ms".into()).with_value(Some("5".into()));
-        let topic = CreatableTopic::default().with_name(topic_name("orders")).with_configs(vec![config]);
-        let request = CreateTopicsRequest::default().with_topics(vec![topic]);
+        let topic = requests::topic("orders", 1).with_configs(requests::configs(&[("retention.ms", "5")]));
+        let request = requests::create(topic);
         let response = CreateTopicsResponse::default().with_topics(vec![Default::default()]);
         let line = "create topic orders, set retention.ms=5";
 

@@ -10,6 +10,7 @@ use kafka_protocol::messages::{
     ShareFetchResponse,
 };
 use norn_clients::client::ObservedResponse;
+use norn_clients::workload::requests::READ_COMMITTED;
 use norn_core::metadata::{Image, Topic};
 use norn_protocol::ErrorCode;
 use norn_protocol::types::TopicId;
@@ -20,7 +21,6 @@ use super::replica::{Admission, Position};
 /// The number of a topic's partitions that are checked in a listing. An idle topic has thousands.
 const LISTED_MAX: usize = 16;
 const MAX_TIMESTAMP: i64 = -3;
-const READ_COMMITTED: i8 = 1;
 /// The first versions with these fields.
 const LOG_START_SINCE: i16 = 5;
 const LAST_STABLE_SINCE: i16 = 4;

@@ -13,8 +13,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     BrokerId, DescribeProducersRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest,
 };
-use norn_clients::check::History;
-use norn_clients::client::{CallError, ClientOptions, Cluster, VersionChoice, topic_name};
+use norn_clients::client::{CallError, Cluster, topic_name};
 use norn_core::metadata::Image;
 use norn_env::clock;
 use norn_env::sim::{Stream, world};
@@ -31,9 +30,8 @@ const CONSUMER: BrokerId = BrokerId(-1);
 
 /// Asks random brokers until the virtual time `until`.
 pub async fn run(seed: u64, hosts: Arc<Vec<BrokerHost>>, newest: Newest, until: Duration) {
-    let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms: REQUEST_TIMEOUT_MS };
     let rng = Stream::detached(seed, NAME);
-    let mut cluster = Cluster::new(0, NAME, addresses(hosts.iter()), &options, History::new(), rng.clone());
+    let mut cluster = Cluster::unrecorded(NAME, &addresses(hosts.iter()), REQUEST_TIMEOUT_MS, rng.clone());
     while world().elapsed() + PAUSE < until {
         clock::sleep(PAUSE).await;
         let host = rng.pick(&hosts[..]);

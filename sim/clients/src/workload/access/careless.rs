@@ -108,11 +108,14 @@ impl Attempt {
             Err(CallError::LoginRefused(_)) => false,
             Err(_) => return None,
         };
-        let client = self.client;
-        let broker = self.broker;
-        let span = self.realm.history.since(self.began);
-        self.realm.record(AccessEvent::Login { client, broker, credentials, is_accepted, span });
+        self.record_login(credentials, is_accepted);
         Some(is_accepted)
+    }
+
+    fn record_login(&self, credentials: LoginCredentials, is_accepted: bool) {
+        let Self { client, broker, began, .. } = *self;
+        let span = self.realm.history.since(began);
+        self.realm.record(AccessEvent::Login { client, broker, credentials, is_accepted, span });
     }
 
     /// Sends a request that needs a session, and records its response.
@@ -209,14 +212,7 @@ impl Attempt {
         let next = FetchRequest::default().with_session_id(id).with_session_epoch(1);
         let is_accepted = guest.call(FETCH_BY_NAME, next).await.ok()?.session_id == id;
         let credentials = LoginCredentials::Invalid("the fetch session of another user".to_owned());
-        let span = self.realm.history.since(self.began);
-        self.realm.record(AccessEvent::Login {
-            client: self.client,
-            broker: self.broker,
-            credentials,
-            is_accepted,
-            span,
-        });
+        self.record_login(credentials, is_accepted);
 
         // The default epoch closes the session. This frees its cache slot for the consumers.
         self.connection.call(FETCH_BY_NAME, FetchRequest::default().with_session_id(id)).await.ok().map(drop)
@@ -295,11 +291,7 @@ impl Attempt {
             return None;
         }
         if left_ms < 0 {
-            let client = self.client;
-            let broker = self.broker;
-            let span = self.realm.history.since(self.began);
-            let credentials = LoginCredentials::Invalid("an expired token".to_owned());
-            self.realm.record(AccessEvent::Login { client, broker, credentials, is_accepted: true, span });
+            self.record_login(LoginCredentials::Invalid("an expired token".to_owned()), true);
         }
         self.outstay(Duration::from_millis(left_ms.max(0) as u64)).await
     }

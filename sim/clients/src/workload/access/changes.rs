@@ -51,32 +51,20 @@ async fn send(
     rule: &Rule,
     value: Option<u64>,
 ) -> Option<i16> {
-    Some(match rule {
-        Rule::Acl(acl) if value.is_some() => {
-            let (response, _) = cluster.call(connection, 1, |_| creation(acl)).await.ok()?;
-            response.results.first()?.error_code
-        }
-        Rule::Acl(acl) => {
-            let (response, _) = cluster.call(connection, 1, |_| deletion(acl)).await.ok()?;
-            response.filter_results.first()?.error_code
-        }
+    match rule {
+        Rule::Acl(acl) if value.is_some() => cluster.error_of(connection, 1, |_| creation(acl)).await,
+        Rule::Acl(acl) => cluster.error_of(connection, 1, |_| deletion(acl)).await,
         Rule::Audit => {
             let mode = value.map(|value| if value == 1 { "audit" } else { "enforce" });
             let request = requests::set((BROKER, ""), "authorizer.mode", mode);
-            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
-            response.responses.first()?.error_code
+            cluster.error_of(connection, ANY_VERSION, |_| request).await
         }
         Rule::Password(user) => {
             let request = credential(realm, user, value);
-            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
-            response.results.first()?.error_code
+            cluster.error_of(connection, ANY_VERSION, |_| request).await
         }
-        Rule::Quota(quota) => {
-            let request = rate(realm, *quota, value);
-            let (response, _) = cluster.call(connection, ANY_VERSION, |_| request).await.ok()?;
-            response.entries.first()?.error_code
-        }
-    })
+        Rule::Quota(quota) => cluster.error_of(connection, ANY_VERSION, |_| rate(realm, *quota, value)).await,
+    }
 }
 
 pub fn creation(acl: &Acl) -> CreateAclsRequest {

@@ -123,8 +123,7 @@ impl<'a> Visit<'a> {
         let skips_to_end = rng.chance(0.5);
         for _ in 0..rng.range(4..20) {
             let request = fetcher.request(&want, FetchLimits { max_wait_ms: 400, ..LIMITS });
-            let pending = self.connection.send_at(version, &request).await.ok()?;
-            let (response, span) = pending.response(self.cluster.deadline()).await.ok()?;
+            let (response, span) = self.cluster.call_at(&self.connection, version, &request).await.ok()?;
             let is_in_session = request.session_epoch > 0 && response.error_code == 0;
             let parts = fetcher.take(response).ok()?;
             for ((topic, _), from) in &mut want {

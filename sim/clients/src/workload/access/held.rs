@@ -1,7 +1,6 @@
 //! Changes a security rule while a broker is delaying a request under the old rule. Each change goes through that broker, which
 //! has therefore applied it when it acknowledges it. Each function returns `None` if a step fails.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_protocol::messages::{FetchRequest, MetadataRequest};
@@ -15,10 +14,10 @@ use super::{changes, throttled};
 use crate::check::{AccessEvent, Event, History, Quota, Route, Rule, Subject};
 use crate::client::sasl::{Framing, Mechanism};
 use crate::client::{
-    ACKS_ALL, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, NO_AUTO_CREATE, ProduceResult,
-    encode_batch, produce_request,
+    ACKS_ALL, BatchSpec, Cluster, Connection, FetchLimits, NO_AUTO_CREATE, ProduceResult, encode_batch,
+    produce_request,
 };
-use crate::workload::requests::TIMEOUT_MS;
+use crate::workload::requests::{self, TIMEOUT_MS};
 
 /// The time in which a request usually reaches its broker.
 const ARRIVES_WITHIN: Duration = Duration::from_millis(100);
@@ -43,9 +42,8 @@ pub async fn revoke_during_poll(realm: &Realm, cluster: &mut Cluster) -> Option<
     let connection = guest.connect(addr).await.ok()?;
     let version = guest.version::<FetchRequest>(&connection, 4).ok()?;
     let offset = produce(realm, cluster, &admin, (topic, topic_id), 0).await? + 1;
-    let want = BTreeMap::from([((topic.to_owned(), 0), FetchFrom { topic_id, offset, leader_epoch: -1 })]);
-    let request =
-        Fetcher::without_sessions(version).request(&want, FetchLimits { max_wait_ms: POLL_MS, ..LIMITS });
+    let limits = FetchLimits { max_wait_ms: POLL_MS, ..LIMITS };
+    let request = requests::fetch(version, (topic, 0), topic_id, offset, limits);
     let poll = connection.send_at(version, &request).await.ok()?;
     clock::sleep(ARRIVES_WITHIN).await;
 

@@ -1,21 +1,17 @@
 //! Requests that need one permission each, and how their responses show whether it was granted.
 
-use std::collections::BTreeMap;
-
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::fetch_request::ReplicaState;
 use kafka_protocol::messages::*;
-use kafka_protocol::protocol::StrBytes;
 use uuid::Uuid;
 
 use crate::check::{Content, Event, History, Operation, Resource, TopicPartition};
 use crate::client::{
-    ACKS_ALL, ANY_VERSION, BatchSpec, Cluster, Connection, FetchFrom, FetchLimits, Fetcher, ProduceResult,
-    encode_batch, produce_request,
+    ACKS_ALL, ANY_VERSION, BatchSpec, Cluster, Connection, FetchLimits, ProduceResult, encode_batch,
+    group_id, produce_request,
 };
 use crate::workload::errors::*;
 use crate::workload::requests::{self, TIMEOUT_MS, TOPIC};
-use crate::workload::scenarios::common;
 
 pub const LIMITS: FetchLimits =
     FetchLimits { max_wait_ms: 0, min_bytes: 1, max_bytes: 2_000, partition_max_bytes: 300 };
@@ -99,65 +95,49 @@ impl Ask {
         name: &'static str,
         id: Uuid,
     ) -> Option<i16> {
-        let text = StrBytes::from_static_str(name);
-        Some(match self {
-            Self::Produce => produce(cluster, to, name, id).await?,
+        let group = group_id(name);
+        match self {
+            Self::Produce => produce(cluster, to, name, id).await,
             Self::Fetch(replica) => {
                 let (response, _) =
                     cluster.call(to, 4, |version| fetch(version, name, id, replica)).await.ok()?;
-                response.responses.first()?.partitions.first()?.error_code
+                Some(response.responses.first()?.partitions.first()?.error_code)
             }
-            Self::Metadata => {
-                let request = common::metadata(name);
-                let (response, _) = cluster.call(to, 4, |_| request).await.ok()?;
-                response.topics.first()?.error_code
-            }
+            Self::Metadata => cluster.error_of(to, 4, |_| requests::metadata(name)).await,
             Self::ListOffsets => {
-                let request = common::list_offset(name, -1);
-                let (response, _) = cluster.call(to, 1, |_| request).await.ok()?;
-                response.topics.first()?.partitions.first()?.error_code
+                let tp = TopicPartition::new(&name.into(), 0);
+                cluster.error_of(to, 1, |_| requests::list_offset(&tp, -1)).await
             }
             Self::DescribeConfigs => {
-                let request = requests::describe((TOPIC, name), "retention.ms");
-                let (response, _) = cluster.call(to, 1, |_| request).await.ok()?;
-                response.results.first()?.error_code
+                cluster.error_of(to, 1, |_| requests::describe((TOPIC, name), "retention.ms")).await
             }
             Self::Heartbeat => {
                 let request =
-                    HeartbeatRequest::default().with_group_id(GroupId(text)).with_member_id("nobody".into());
-                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
-                response.error_code
+                    HeartbeatRequest::default().with_group_id(group).with_member_id("nobody".into());
+                cluster.error_of(to, ANY_VERSION, |_| request).await
             }
             Self::DescribeGroups => {
-                let request = DescribeGroupsRequest::default().with_groups(vec![GroupId(text)]);
-                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
-                response.groups.first()?.error_code
+                let request = DescribeGroupsRequest::default().with_groups(vec![group]);
+                cluster.error_of(to, ANY_VERSION, |_| request).await
             }
             Self::ConsumerHeartbeat => {
-                let request = ConsumerGroupHeartbeatRequest::default().with_group_id(GroupId(text));
+                let request = ConsumerGroupHeartbeatRequest::default().with_group_id(group);
                 let request = request.with_member_id("nobody".into()).with_member_epoch(1);
-                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
-                response.error_code
+                cluster.error_of(to, ANY_VERSION, |_| request).await
             }
             Self::DescribeConsumers => {
-                let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![GroupId(text)]);
-                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
-                response.groups.first()?.error_code
+                let request = ConsumerGroupDescribeRequest::default().with_group_ids(vec![group]);
+                cluster.error_of(to, ANY_VERSION, |_| request).await
             }
             Self::DescribeTransactions => {
-                let request = DescribeTransactionsRequest::default()
-                    .with_transactional_ids(vec![TransactionalId(text)]);
-                let (response, _) = cluster.call(to, ANY_VERSION, |_| request).await.ok()?;
-                response.transaction_states.first()?.error_code
+                let ids = vec![TransactionalId(name.into())];
+                let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
+                cluster.error_of(to, ANY_VERSION, |_| request).await
             }
             Self::ListReassignments => {
-                let (response, _) = cluster
-                    .call(to, ANY_VERSION, |_| ListPartitionReassignmentsRequest::default())
-                    .await
-                    .ok()?;
-                response.error_code
+                cluster.error_of(to, ANY_VERSION, |_| ListPartitionReassignmentsRequest::default()).await
             }
-        })
+        }
     }
 }
 
@@ -181,8 +161,7 @@ pub fn unique_content(client: u32, history: &History) -> Content {
 }
 
 fn fetch(version: i16, topic: &str, topic_id: Uuid, replica: i32) -> FetchRequest {
-    let want = BTreeMap::from([((topic.to_owned(), 0), FetchFrom { topic_id, offset: 0, leader_epoch: -1 })]);
-    let request = Fetcher::without_sessions(version).request(&want, LIMITS);
+    let request = requests::fetch(version, (topic, 0), topic_id, 0, LIMITS);
     match version {
         REPLICA_STATE.. => {
             request.with_replica_state(ReplicaState::default().with_replica_id(BrokerId(replica)))

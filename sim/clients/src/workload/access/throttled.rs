@@ -145,8 +145,7 @@ impl<'a> Meter<'a> {
         while unread.start < unread.end && empty < EMPTY_FETCHES_MAX {
             let from = FetchFrom { topic_id, offset: unread.start, leader_epoch: -1 };
             let request = fetcher.request(&BTreeMap::from([((TOPIC.to_owned(), 0), from)]), APPETITE);
-            let pending = self.connection.send_at(version, &request).await.ok()?;
-            let (response, _) = pending.response(self.cluster.deadline()).await.ok()?;
+            let (response, _) = self.cluster.call_at(&self.connection, version, &request).await.ok()?;
             let part = fetcher.take(response).ok()?.pop();
             self.count(part.as_ref().map_or(0, |part| part.records.len()));
             match part {
@@ -182,12 +181,10 @@ impl<'a> Meter<'a> {
         while self.goes_on(actor) {
             let error = if exists {
                 let request = |version| requests::delete(version, &[SHORT_LIVED]);
-                let (response, _) = self.cluster.call(&self.connection, 1, request).await.ok()?;
-                response.responses.first()?.error_code
+                self.cluster.error_of(&self.connection, 1, request).await?
             } else {
                 let request = |_| requests::create(requests::topic(SHORT_LIVED, 1));
-                let (response, _) = self.cluster.call(&self.connection, 4, request).await.ok()?;
-                response.topics.first()?.error_code
+                self.cluster.error_of(&self.connection, 4, request).await?
             };
             exists ^= matches!(error, 0 | TOPIC_ALREADY_EXISTS);
             match error {

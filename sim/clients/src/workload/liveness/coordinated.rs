@@ -1,13 +1,12 @@
 //! The rounds of the liveness clients that need a coordinator.
 
-use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::share_acknowledge_request::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch,
 };
 use kafka_protocol::messages::share_fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::{
-    ConsumerGroupHeartbeatRequest, JoinGroupRequest, JoinGroupResponse, OffsetCommitRequest,
-    ShareAcknowledgeRequest, ShareFetchRequest, ShareGroupHeartbeatRequest, SyncGroupRequest,
+    ConsumerGroupHeartbeatRequest, JoinGroupResponse, OffsetCommitRequest, ShareAcknowledgeRequest,
+    ShareFetchRequest, ShareGroupHeartbeatRequest,
 };
 use norn_env::clock;
 
@@ -15,21 +14,14 @@ use super::failure::{Cause, Failure};
 use super::session::{FETCH_WAIT_MS, Session};
 use super::{REBALANCE_TIMEOUT, RETRY_PAUSE, SHARE_GROUP};
 use crate::check::{AckType, TopicPartition};
-use crate::client::{Compression, Connection, ProduceResult, Sequenced, TxnBatch, topic_name};
+use crate::client::{Compression, Connection, ProduceResult, Sequenced, TxnBatch, group_id, topic_name};
 use crate::workload::errors::{MEMBER_ID_REQUIRED, UNKNOWN_MEMBER_ID};
 use crate::workload::heartbeats::{JOINS, LEAVES};
-use crate::workload::scenarios::groups::{commit_request, group_id};
+use crate::workload::requests::{self, OF_GROUP, OF_TRANSACTION};
 use crate::workload::txn::requests::Identity;
 use crate::workload::txn_plan::TIMEOUT_MS_MAX;
 
-/// The key types of FindCoordinator.
-const OF_GROUP: i8 = 0;
-const OF_TRANSACTION: i8 = 1;
 const TRANSACTIONAL_ID: &str = "liveness";
-/// The member sends no heartbeats, so its session must outlast the pause between two rounds.
-const SESSION_TIMEOUT_MS: i32 = 20_000;
-const PROTOCOL_TYPE: &str = "connect";
-const PROTOCOL: &str = "default";
 const CONSUMER_GROUP: &str = "liveness-consumers";
 /// The member id in the protocols in which the client chooses it.
 const MEMBER: &str = "bGl2ZW5lc3MtbWVtYmVyLQ";
@@ -43,15 +35,9 @@ pub(super) async fn rebalance_and_commit(session: &mut Session, tp: &TopicPartit
         joined = join(session, &coordinator, group).await?;
     }
 
-    let sync = SyncGroupRequest::default()
-        .with_group_id(group_id(group))
-        .with_member_id(joined.member_id.clone())
-        .with_generation_id(joined.generation_id)
-        .with_protocol_type(Some(PROTOCOL_TYPE.into()))
-        .with_protocol_name(Some(PROTOCOL.into()));
-    session.call(&coordinator, |_| sync, |response| response.error_code).await?;
+    session.call(&coordinator, |_| requests::sync(group, &joined)).await?;
 
-    let request = commit_request(group, tp.partition)
+    let request = requests::commit(group, tp.partition)
         .with_member_id(joined.member_id)
         .with_generation_id_or_member_epoch(joined.generation_id);
     commit_offset(session, &coordinator, tp, request).await
@@ -70,19 +56,19 @@ pub(super) async fn join_commit_and_leave(session: &mut Session, tp: &TopicParti
         .with_rebalance_timeout_ms(REBALANCE_TIMEOUT.as_millis() as i32)
         .with_subscribed_topic_names(Some(vec![topic_name(&tp.topic)]))
         .with_topic_partitions(Some(vec![]));
-    let mut joined = session.call(&coordinator, |_| join, |response| response.error_code).await?;
+    let mut joined = session.call(&coordinator, |_| join).await?;
     while joined.assignment.as_ref().is_none_or(|assignment| assignment.topic_partitions.is_empty()) {
         clock::sleep(RETRY_PAUSE).await;
         let request = heartbeat(joined.member_epoch);
-        joined = session.call(&coordinator, |_| request, |response| response.error_code).await?;
+        joined = session.call(&coordinator, |_| request).await?;
     }
 
-    let request = commit_request(&tp.topic, tp.partition)
+    let request = requests::commit(&tp.topic, tp.partition)
         .with_group_id(group_id(CONSUMER_GROUP))
         .with_member_id(MEMBER.into())
         .with_generation_id_or_member_epoch(joined.member_epoch);
     commit_offset(session, &coordinator, tp, request).await?;
-    session.call(&coordinator, |_| heartbeat(LEAVES), |response| response.error_code).await?;
+    session.call(&coordinator, |_| heartbeat(LEAVES)).await?;
     Ok(())
 }
 
@@ -101,7 +87,7 @@ async fn commit_offset(
         }
         commit
     };
-    session.call(coordinator, request, |response| response.topics[0].partitions[0].error_code).await?;
+    session.call(coordinator, request).await?;
     Ok(())
 }
 
@@ -111,28 +97,19 @@ async fn join(
     coordinator: &Connection,
     group: &str,
 ) -> Result<JoinGroupResponse, Failure> {
-    let metadata = session.next_number().to_string();
-    let protocol =
-        JoinGroupRequestProtocol::default().with_name(PROTOCOL.into()).with_metadata(metadata.into());
-    let request = JoinGroupRequest::default()
-        .with_group_id(group_id(group))
-        .with_member_id(session.member_id.clone())
-        .with_session_timeout_ms(SESSION_TIMEOUT_MS)
-        .with_rebalance_timeout_ms(REBALANCE_TIMEOUT.as_millis() as i32)
-        .with_protocol_type(PROTOCOL_TYPE.into())
-        .with_protocols(vec![protocol]);
-    let error_of = |response: &JoinGroupResponse| match response.error_code {
-        MEMBER_ID_REQUIRED => 0,
-        error => error,
-    };
+    let mut request = requests::join(group).with_member_id(session.member_id.clone());
+    request.rebalance_timeout_ms = REBALANCE_TIMEOUT.as_millis() as i32;
+    request.protocols[0].metadata = session.next_number().to_string().into();
 
-    let joined = session.call(coordinator, |_| request, error_of).await;
-    match &joined {
-        Ok(response) => session.member_id = response.member_id.clone(),
-        Err(failure) if failure.error_code() == Some(UNKNOWN_MEMBER_ID) => session.member_id = "".into(),
-        Err(_) => {}
+    let joined = session.send(coordinator, |_| request).await?;
+    if matches!(joined.error_code, 0 | MEMBER_ID_REQUIRED) {
+        session.member_id = joined.member_id.clone();
+        return Ok(joined);
     }
-    joined
+    if joined.error_code == UNKNOWN_MEMBER_ID {
+        session.member_id = "".into();
+    }
+    Err(session.failure(Cause::ErrorCode(joined.error_code)))
 }
 
 /// Commits a transaction of one record with transaction version 2, and reads the record with `read_committed`.
@@ -141,7 +118,7 @@ pub(super) async fn transact(session: &mut Session, tp: &TopicPartition) -> Resu
     // A new epoch aborts the transaction that a failed round has left open.
     let unknown = Identity::unknown(TRANSACTIONAL_ID.into());
     let init = unknown.init(TIMEOUT_MS_MAX);
-    let granted = session.call(&coordinator, |_| init, |response| response.error_code).await?;
+    let granted = session.call(&coordinator, |_| init).await?;
     let producer = Identity { producer_id: granted.producer_id.0, epoch: granted.producer_epoch, ..unknown };
 
     let txn = session.next_number();
@@ -149,10 +126,10 @@ pub(super) async fn transact(session: &mut Session, tp: &TopicPartition) -> Resu
     let batch = batch.encode(Sequenced { id: producer.producer_id, epoch: producer.epoch, base: 0 });
     let (leader, topic_id) = session.leader(tp).await?;
     let produce = |version| producer.produce(version, tp, topic_id, &batch);
-    let produced = session.call(&leader, produce, |response| ProduceResult::all(response)[0].error).await?;
+    let produced = session.call(&leader, produce).await?;
 
     let commits = true;
-    session.call(&coordinator, |_| producer.end(commits), |response| response.error_code).await?;
+    session.call(&coordinator, |_| producer.end(commits)).await?;
     session.fetch_committed(tp, ProduceResult::all(&produced)[0].base_offset).await
 }
 
@@ -163,7 +140,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
         .with_group_id(group_id(SHARE_GROUP))
         .with_member_id(MEMBER.into())
         .with_subscribed_topic_names(Some(vec![topic_name(&tp.topic)]));
-    session.call(&coordinator, |_| join, |response| response.error_code).await?;
+    session.call(&coordinator, |_| join).await?;
 
     session.produce(tp).await?;
     let (leader, topic_id) = session.leader(tp).await?;
@@ -177,16 +154,7 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
         .with_max_records(100)
         .with_batch_size(100)
         .with_topics(vec![FetchTopic::default().with_topic_id(topic_id).with_partitions(vec![partition])]);
-    let fetched = session
-        .call(
-            &leader,
-            |_| fetch,
-            |response| {
-                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-                partitions.next().map_or(response.error_code, |partition| partition.error_code)
-            },
-        )
-        .await?;
+    let fetched = session.call(&leader, |_| fetch).await?;
 
     let partitions = fetched.responses.iter().flat_map(|topic| &topic.partitions);
     let mut batches = vec![];
@@ -209,15 +177,6 @@ pub(super) async fn acquire_and_accept(session: &mut Session, tp: &TopicPartitio
         .with_member_id(Some(MEMBER.into()))
         .with_share_session_epoch(1)
         .with_topics(vec![topic]);
-    session
-        .call(
-            &leader,
-            |_| accept,
-            |response| {
-                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-                partitions.next().map_or(response.error_code, |partition| partition.error_code)
-            },
-        )
-        .await?;
+    session.call(&leader, |_| accept).await?;
     Ok(())
 }

@@ -35,7 +35,6 @@ use tokio::sync::watch;
 pub use self::failure::{Failure, SentRequest};
 use self::session::Session;
 use super::requests;
-use super::scenarios::common;
 use crate::check::TopicPartition;
 
 /// The name of the share group.
@@ -75,24 +74,15 @@ impl Settings {
 }
 
 /// A topic whose replicas the controller places.
-pub fn new_topic(
-    name: &str,
-    partitions: i32,
-    replicas: i16,
-    settings: &[(&'static str, &str)],
-) -> CreatableTopic {
-    let configs = settings.iter().flat_map(|(name, value)| common::config(name, Some(value)));
-    requests::topic(name, partitions).with_replication_factor(replicas).with_configs(configs.collect())
+pub fn new_topic(name: &str, partitions: i32, replicas: i16, settings: &[(&str, &str)]) -> CreatableTopic {
+    let topic = requests::topic(name, partitions).with_replication_factor(replicas);
+    topic.with_configs(requests::configs(settings))
 }
 
 /// A topic whose partitions have these replicas.
-pub fn assigned_topic(
-    name: &str,
-    replicas: &[Vec<i32>],
-    settings: &[(&'static str, &str)],
-) -> CreatableTopic {
+pub fn assigned_topic(name: &str, replicas: &[Vec<i32>], settings: &[(&str, &str)]) -> CreatableTopic {
     let replicas: Vec<&[i32]> = replicas.iter().map(Vec::as_slice).collect();
-    new_topic(name, -1, -1, settings).with_assignments(common::assigned(name, &replicas).assignments)
+    requests::assigned(name, &replicas).with_configs(requests::configs(settings))
 }
 
 /// What one client does in each round.

@@ -6,17 +6,16 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kafka_protocol::messages::{CreatePartitionsResponse, MetadataResponse};
+use kafka_protocol::messages::MetadataResponse;
 use norn_env::seeded::Stream;
 
 use super::session::Session;
 use super::{Failure, Settings, new_topic};
-use crate::check::Content;
-use crate::client::{BatchSpec, Cluster, FetchFrom, FetchLimits, Fetcher};
+use crate::client::{Cluster, FetchLimits};
 use crate::workload::errors::{INVALID_PARTITIONS, passes};
+use crate::workload::plain;
 use crate::workload::racks::RACKS;
 use crate::workload::requests::{self, TIMEOUT_MS};
-use crate::workload::scenarios::common;
 
 pub const TOPIC: &str = "node-down";
 /// The partitions of the topic when it is created, and when it has grown.
@@ -54,35 +53,33 @@ pub async fn administer(seed: u64, others: Vec<(i32, SocketAddr)>, down: Down) -
     }
     check_placement(&metadata, &up)?;
     for partition in 0..PARTITIONS[1] {
-        let batch = BatchSpec::single(Content { client: cluster.client(), stream: 0, counter: 0 });
-        common::produce(&mut cluster, (TOPIC, partition), -1, TIMEOUT_MS, batch).await;
+        plain::produce_one(&mut cluster, (TOPIC, partition), -1, TIMEOUT_MS, 0).await;
     }
     check_read_replicas(&mut cluster, absent).await
 }
 
 /// Returns the metadata of the grown topic. An earlier attempt may have completed any step.
 async fn create_and_grow(session: &mut Session, up: &[i32]) -> Result<MetadataResponse, Failure> {
-    session.create(common::assigned("skewed", &[&up[..1]; SKEW])).await?;
+    session.create(requests::assigned("skewed", &[&up[..1]; SKEW])).await?;
     session.create(new_topic(TOPIC, PARTITIONS[0], up.len() as i16 + 1, &[])).await?;
 
     let broker = session.any_broker().await?;
-    let error_of = |response: &CreatePartitionsResponse| match response.results[0].error_code {
-        INVALID_PARTITIONS => 0,
-        error => error,
-    };
-    session.call(&broker, |_| requests::grow(TOPIC, PARTITIONS[1]), error_of).await?;
-    session.call(&broker, |_| common::metadata(TOPIC), |response| response.error_code).await
+    let grown = session.send(&broker, |_| requests::grow(TOPIC, PARTITIONS[1])).await?;
+    if grown.results[0].error_code != INVALID_PARTITIONS {
+        session.check(grown.results[0].error_code)?;
+    }
+    let metadata = session.send(&broker, |_| requests::metadata(TOPIC)).await?;
+    session.check(metadata.error_code)?;
+    Ok(metadata)
 }
 
 /// Checks that no consumer, in any rack, is redirected to the broker that is down.
 async fn check_read_replicas(cluster: &mut Cluster, absent: i32) -> Result<(), String> {
     let (connection, topic_id) = cluster.leader(TOPIC, 0).await;
-    let wanted =
-        BTreeMap::from([((TOPIC.to_owned(), 0), FetchFrom { topic_id, offset: 0, leader_epoch: -1 })]);
     let limits = FetchLimits { max_wait_ms: 0, min_bytes: 0, max_bytes: 1, partition_max_bytes: 1 };
     for rack in RACKS {
         let request =
-            |version| Fetcher::without_sessions(version).request(&wanted, limits).with_rack_id(rack.into());
+            |version| requests::fetch(version, (TOPIC, 0), topic_id, 0, limits).with_rack_id(rack.into());
         let Ok((response, _)) = cluster.call(&connection, 11, request).await else { continue };
         let mut responses = response.responses.iter().flat_map(|topic| &topic.partitions);
         if responses.any(|reply| reply.preferred_read_replica.0 == absent) {

@@ -1,6 +1,6 @@
 //! The requests of a liveness client to leaders and the controller. Each is tried once, so that its caller sees every failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,12 +18,11 @@ use super::failure::{Cause, Failure, SentRequest};
 use super::{Settings, new_topic};
 use crate::check::{Content, Span, TopicPartition};
 use crate::client::{
-    ACKS_ALL, ANY_VERSION, BatchSpec, CallError, Cluster, Connection, FetchFrom, FetchLimits, Fetcher,
+    ACKS_ALL, ANY_VERSION, BatchSpec, CallError, Cluster, Connection, ErrorCodes, FetchLimits,
     NO_AUTO_CREATE, Pending, ProduceResult, encode_keyed, produce_request,
 };
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests;
-use crate::workload::scenarios::common;
 
 /// The time until a producer's next batch is ready. It is sent only if the first one has no response by then.
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
@@ -54,7 +53,12 @@ impl Session {
     pub fn new(bootstrap: Vec<SocketAddr>, settings: Settings, rng: Stream) -> Self {
         let requested = rng.below(bootstrap.len() as u64) as usize;
         Self {
-            cluster: common::client("liveness", &bootstrap, settings.request_timeout.as_millis() as u64, rng),
+            cluster: Cluster::unrecorded(
+                "liveness",
+                &bootstrap,
+                settings.request_timeout.as_millis() as u64,
+                rng,
+            ),
             settings,
             awaited: Arc::default(),
             requested,
@@ -117,7 +121,7 @@ impl Session {
         self.failure(Cause::NoResponse(error))
     }
 
-    fn check(&self, error: i16) -> Result<(), Failure> {
+    pub fn check(&self, error: i16) -> Result<(), Failure> {
         if error == 0 { Ok(()) } else { Err(self.failure(Cause::ErrorCode(error))) }
     }
 
@@ -131,17 +135,26 @@ impl Session {
         self.connect(self.requested_address()).await
     }
 
-    /// Sends a request in the newest version. `error_of` finds the error code in its response.
-    pub async fn call<R: Request + 'static>(
+    /// Sends a request in the newest version. The response may have errors.
+    pub async fn send<R: Request + 'static>(
         &mut self,
         connection: &Connection,
         build: impl FnOnce(i16) -> R,
-        error_of: impl FnOnce(&R::Response) -> i16,
     ) -> Result<R::Response, Failure> {
         self.await_response::<R>(connection, clock::now());
         let answered = self.cluster.call(connection, ANY_VERSION, build).await;
         let (response, _) = answered.map_err(|error| self.no_response(error))?;
-        self.check(error_of(&response))?;
+        Ok(response)
+    }
+
+    /// Like [`Self::send`], but fails with the first error in the response.
+    pub async fn call<R: Request<Response: ErrorCodes> + 'static>(
+        &mut self,
+        connection: &Connection,
+        build: impl FnOnce(i16) -> R,
+    ) -> Result<R::Response, Failure> {
+        let response = self.send(connection, build).await?;
+        self.check(response.first_error())?;
         Ok(response)
     }
 
@@ -277,7 +290,7 @@ impl Session {
 
     /// Fetches the batch at this offset, once it is below the last stable offset.
     pub async fn fetch_committed(&mut self, tp: &TopicPartition, offset: i64) -> Result<(), Failure> {
-        self.fetch_with_isolation(tp, offset, 1).await
+        self.fetch_with_isolation(tp, offset, requests::READ_COMMITTED).await
     }
 
     async fn fetch_with_isolation(
@@ -287,19 +300,13 @@ impl Session {
         isolation_level: i8,
     ) -> Result<(), Failure> {
         let (leader, topic_id) = self.leader(tp).await?;
-        let from = FetchFrom { topic_id, offset, leader_epoch: -1 };
-        let wanted = BTreeMap::from([((tp.topic.to_string(), tp.partition), from)]);
         let limits =
             FetchLimits { max_wait_ms: FETCH_WAIT_MS, min_bytes: 1, max_bytes: 1, partition_max_bytes: 1 };
         let request = |version| {
-            Fetcher::without_sessions(version).request(&wanted, limits).with_isolation_level(isolation_level)
+            let request = requests::fetch(version, (&tp.topic, tp.partition), topic_id, offset, limits);
+            request.with_isolation_level(isolation_level)
         };
-        let response = self
-            .call(&leader, request, |response| {
-                let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-                partitions.next().map_or(response.error_code, |partition| partition.error_code)
-            })
-            .await?;
+        let response = self.call(&leader, request).await?;
 
         let mut partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         if partitions.any(|partition| partition.records.as_ref().is_some_and(|bytes| !bytes.is_empty())) {
@@ -314,7 +321,7 @@ impl Session {
         let Some(before) = self.last_offset else { return Ok(()) };
         let (leader, _) = self.leader(tp).await?;
         let request = requests::delete_records(tp, before).with_timeout_ms(self.settings.broker_timeout_ms);
-        self.call(&leader, |_| request, |response| response.topics[0].partitions[0].error_code).await?;
+        self.call(&leader, |_| request).await?;
         Ok(())
     }
 
@@ -322,7 +329,7 @@ impl Session {
     pub async fn create(&mut self, topic: CreatableTopic) -> Result<(), Failure> {
         let broker = self.any_broker().await?;
         let request = requests::create(topic).with_timeout_ms(self.change_timeout_ms());
-        match self.call(&broker, |_| request, |response| response.topics[0].error_code).await {
+        match self.call(&broker, |_| request).await {
             Err(failure) if failure.error_code() != Some(TOPIC_ALREADY_EXISTS) => Err(failure),
             _ => Ok(()),
         }
@@ -340,7 +347,7 @@ impl Session {
         let broker = self.any_broker().await?;
         let timeout_ms = self.change_timeout_ms();
         let request = |version| requests::delete(version, &[&name]).with_timeout_ms(timeout_ms);
-        self.call(&broker, request, |response| response.responses[0].error_code).await?;
+        self.call(&broker, request).await?;
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ use norn_env::task::Tasks;
 
 use super::RETRY_PAUSE;
 use crate::check::{Event, History, TopicOp, Violation, linearizability_violation};
-use crate::workload::scenarios::common;
+use crate::client::Cluster;
 use crate::workload::{contender, requests};
 
 const TOPIC: &str = "liveness-shared";
@@ -75,7 +75,7 @@ async fn create(healthy: &[Broker], history: &History, rng: &Stream) -> bool {
 
 /// Sends the operation on a connection of its own, and records it. Returns whether it got a definite response.
 async fn send(broker: Broker, op: TopicOp, history: History, rng: Stream) -> bool {
-    let mut cluster = common::client("liveness", &[broker.address], REQUEST_TIMEOUT_MS, rng);
+    let mut cluster = Cluster::unrecorded("liveness", &[broker.address], REQUEST_TIMEOUT_MS, rng);
     let Ok(connection) = cluster.connect(broker.address).await else { return false };
 
     let call = history.next_id();

@@ -3,18 +3,15 @@
 
 use std::time::Duration;
 
-use kafka_protocol::messages::describe_producers_request::TopicRequest;
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
-use kafka_protocol::messages::{DescribeProducersRequest, OffsetFetchRequest};
 use norn_env::clock::{self, Instant};
 
-use super::common::list_offset;
-use super::groups::{commit, commit_request, group_id};
 use super::records::{plain, produce, produce_unchecked, sequenced};
 use super::session::{CLUSTER, KNOWN_WITHIN, Session, Stop, ensure};
-use crate::client::{BatchSpec, encode_batch, topic_name};
+use crate::check::TopicPartition;
+use crate::client::{BatchSpec, encode_batch};
+use crate::workload::commits::fetch_request;
 use crate::workload::reading::EARLIEST;
-use crate::workload::requests::TOPIC;
+use crate::workload::requests::{self, TOPIC};
 
 pub const CHECK_INTERVAL: &str = "offsets.retention.check.interval.ms";
 const LIFETIME: Duration = Duration::from_secs(8);
@@ -44,17 +41,14 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
     let active = 2;
     let interval = session.duration("log.retention.check.interval.ms").await?;
     session.set(CLUSTER, "producer.id.expiration.ms", Some(&LIFETIME.as_millis().to_string())).await?;
-    let requested =
-        TopicRequest::default().with_name(topic_name(&session.name)).with_partition_indexes(vec![0]);
-    let request = DescribeProducersRequest::default().with_topics(vec![requested]);
+    let request = requests::describe_producers(&session.name, vec![0]);
     produce(session, None, sequenced(idle, 0, 0)).await?;
 
     let used = clock::now();
     for sequence in 0.. {
         produce(session, None, sequenced(active, 0, sequence)).await?;
         clock::sleep(POLL_INTERVAL).await;
-        let response =
-            session.expect(None, (0, request.clone()), |r| r.topics[0].partitions[0].error_code).await?;
+        let response = session.expect(None, (0, request.clone())).await?;
         let has =
             |id| response.topics[0].partitions[0].active_producers.iter().any(|one| one.producer_id.0 == id);
         ensure(has(active), "an active producer has expired")?;
@@ -72,21 +66,17 @@ pub async fn producers(session: &mut Session) -> Result<(), Stop> {
 pub async fn offsets(session: &mut Session) -> Result<(), Stop> {
     session.use_coordinator().await;
     let interval = session.duration(CHECK_INTERVAL).await?;
-    let expiring = commit_request(&session.name, 0);
-    let staying = commit_request(&session.name, 1);
-    commit(session, None, (4, staying)).await?;
-    commit(session, None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
+    let expiring = requests::commit(&session.name, 0);
+    let staying = requests::commit(&session.name, 1);
+    session.expect(None, (4, staying)).await?;
+    session.expect(None, (4, expiring.with_retention_time_ms(LIFETIME.as_millis() as i64))).await?;
 
     let used = clock::now();
-    let requested = OffsetFetchRequestTopic::default()
-        .with_name(topic_name(&session.name))
-        .with_partition_indexes(vec![0, 1]);
-    let request = OffsetFetchRequest::default()
-        .with_group_id(group_id(&session.name))
-        .with_topics(Some(vec![requested]));
+    let partitions = [(session.name.as_str(), vec![0, 1])].into();
+    let request = fetch_request(5, &session.name, Some(&partitions), false);
     while clock::now() - used < OFFSET_WATCHED_FOR {
         clock::sleep(POLL_INTERVAL).await;
-        let response = session.expect(None, (5, request.clone()), |r| r.error_code).await?;
+        let response = session.expect(None, (5, request.clone())).await?;
         let has = |partition: usize| response.topics[0].partitions[partition].committed_offset >= 0;
         ensure(
             has(1),
@@ -112,12 +102,11 @@ pub async fn segments(session: &mut Session) -> Result<(), Stop> {
     session.set((TOPIC, &name), "retention.bytes", Some(&(kept * len).to_string())).await?;
 
     let deadline = clock::now() + session.duration("log.retention.check.interval.ms").await? + KNOWN_WITHIN;
-    let request = list_offset(&name, EARLIEST);
+    let request = requests::list_offset(&TopicPartition::new(&name.as_str().into(), 0), EARLIEST);
     let mut start = 0;
     while start == 0 && clock::now() < deadline {
         clock::sleep(POLL_INTERVAL).await;
-        let response =
-            session.expect(None, (3, request.clone()), |r| r.topics[0].partitions[0].error_code).await?;
+        let response = session.expect(None, (3, request.clone())).await?;
         start = response.topics[0].partitions[0].offset;
     }
     ensure(

@@ -26,12 +26,12 @@ async fn fetch(
     let keys = (0..).map(|partition| (session.name.clone(), partition));
     let wanted: BTreeMap<_, _> = keys.zip(positions.iter().map(from)).collect();
     let limits = FetchLimits { max_wait_ms: 500, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
-    let response = session
-        .expect(None, (VERSION, fetcher.request(&wanted, limits)), |response| {
-            let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-            partitions.map(|partition| partition.error_code).max().unwrap_or_default()
-        })
-        .await?;
+    let request = fetcher.request(&wanted, limits);
+    let response = session.call(VERSION, &request).await?;
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    let code = partitions.map(|partition| partition.error_code).max().unwrap_or_default();
+    session.expect_code(None, code, &request).await?;
+
     let has_session = response.session_id != 0;
     for part in
         fetcher.take(response).map_err(|error| Stop::Wrong(format!("a fetch fails with error {error}")))?

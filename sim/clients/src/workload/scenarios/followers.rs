@@ -1,6 +1,5 @@
 //! A consumer in the rack of a follower.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kafka_protocol::messages::BrokerId;
@@ -9,11 +8,11 @@ use kafka_protocol::protocol::StrBytes;
 use norn_env::clock;
 use uuid::Uuid;
 
-use super::common;
 use super::records::{plain, produce};
 use super::session::{KNOWN_WITHIN, Session, Stop, ensure};
-use crate::client::{FetchFrom, FetchLimits, Fetcher, decode_batches};
+use crate::client::{FetchLimits, decode_batches};
 use crate::workload::errors::OFFSET_NOT_AVAILABLE;
+use crate::workload::requests;
 
 /// The last version that names topics.
 const VERSION: i16 = 12;
@@ -36,7 +35,7 @@ pub async fn in_rack(session: &mut Session) -> Result<(), Stop> {
 }
 
 async fn read_from_follower(session: &mut Session, offset: i64) -> Result<(), Stop> {
-    let request = common::metadata(&session.name);
+    let request = requests::metadata(&session.name);
     let metadata = session.call(VERSION, &request).await?;
     let rack_of =
         |node: BrokerId| metadata.brokers.iter().find(|broker| broker.node_id == node)?.rack.clone();
@@ -69,15 +68,13 @@ async fn fetch(
     rack: &StrBytes,
     offset: i64,
 ) -> Result<PartitionData, Stop> {
-    let from = FetchFrom { topic_id: Uuid::nil(), offset, leader_epoch: -1 };
     let max_wait_ms = WAIT.as_millis() as i32;
     let max_bytes = 1 << 20;
     let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
-    let wanted = BTreeMap::from([((session.name.clone(), 0), from)]);
-    let request = Fetcher::without_sessions(VERSION).request(&wanted, limits).with_rack_id(rack.clone());
+    let request = requests::fetch(VERSION, (&session.name, 0), Uuid::nil(), offset, limits);
+    let request = request.with_rack_id(rack.clone());
     let connection = session.cluster.broker(node.0).await?;
-    let (response, span) =
-        connection.send_at(VERSION, &request).await?.response(session.cluster.deadline()).await?;
+    let (response, span) = session.cluster.call_at(&connection, VERSION, &request).await?;
     let took = span.done - span.sent;
     ensure(took < WAIT / 2, format!("node {} answers a consumer with a rack after {took:?}", node.0))?;
     let reply = response.responses.into_iter().flat_map(|topic| topic.partitions).next();

@@ -1,12 +1,11 @@
 //! `conformance`: scripted scenarios in which every step has one correct outcome. They run after the faults, against the same
 //! brokers. They cover what a random workload cannot check: invalid requests, limits, and expiry.
 
-pub(super) mod common;
 mod connections;
 mod expiry;
 mod fetches;
 mod followers;
-pub(super) mod groups;
+mod groups;
 mod records;
 mod session;
 mod settings;

@@ -40,8 +40,7 @@ pub async fn produce_to(
 ) -> Result<i64, Stop> {
     let batches = vec![(partition, encode_batch(&batch))];
     let request = produce_request(9, ACKS_ALL, TIMEOUT_MS, (&session.name, Uuid::nil()), batches);
-    let response =
-        session.expect(expected, (9, request), |r| r.responses[0].partition_responses[0].error_code).await?;
+    let response = session.expect(expected, (9, request)).await?;
     Ok(response.responses[0].partition_responses[0].base_offset)
 }
 

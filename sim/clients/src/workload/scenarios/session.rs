@@ -9,8 +9,7 @@ use kafka_protocol::protocol::Request;
 use norn_env::clock;
 use norn_env::seeded::Stream;
 
-use super::common;
-use crate::client::{CallError, Cluster};
+use crate::client::{CallError, Cluster, ErrorCodes};
 use crate::workload::errors::TOPIC_ALREADY_EXISTS;
 use crate::workload::requests::{self, BROKER, Resource};
 
@@ -49,7 +48,7 @@ pub struct Session {
 }
 
 fn client(bootstrap: &[SocketAddr], rng: Stream) -> Cluster {
-    common::client("scenario", bootstrap, 10_000, rng)
+    Cluster::unrecorded("scenario", bootstrap, 10_000, rng)
 }
 
 impl Session {
@@ -92,21 +91,31 @@ impl Session {
         request: &R,
     ) -> Result<R::Response, CallError> {
         let connection = self.cluster.connect(self.address()).await?;
-        let pending = connection.send_at(version, request).await?;
-        Ok(pending.response(self.cluster.deadline()).await?.0)
+        Ok(self.cluster.call_at(&connection, version, request).await?.0)
     }
 
-    /// Sends a request, whose response must have the `expected` error, or none. `code` finds it in the response.
-    pub async fn expect<R: Request + Debug + 'static>(
+    /// Sends a request about one item, whose response must have the `expected` error, or none.
+    pub async fn expect<R: Request<Response: ErrorCodes> + Debug + 'static>(
         &mut self,
         expected: Option<ResponseError>,
         versioned_request: (i16, R),
-        code: fn(&R::Response) -> i16,
     ) -> Result<R::Response, Stop> {
         let (version, request) = versioned_request;
         let response = self.call(version, &request).await?;
-        match ResponseError::try_from_code(code(&response)) {
-            error if error == expected => Ok(response),
+        let code = response.error_codes()[0];
+        self.expect_code(expected, code, &request).await?;
+        Ok(response)
+    }
+
+    /// Checks an error code in the response to this request.
+    pub async fn expect_code(
+        &mut self,
+        expected: Option<ResponseError>,
+        code: i16,
+        request: &impl Debug,
+    ) -> Result<(), Stop> {
+        match ResponseError::try_from_code(code) {
+            error if error == expected => Ok(()),
             Some(error) if self.has_moved(error).await => Err(Stop::LeaderMoved),
             error => Err(Stop::Wrong(format!(
                 "the error is {error:?}, not {expected:?}, for {:.600}",
@@ -139,7 +148,7 @@ impl Session {
         if resource == CLUSTER {
             self.changed.push(name);
         }
-        self.expect(None, (1, requests::set(resource, name, value)), |r| r.responses[0].error_code).await?;
+        self.expect(None, (1, requests::set(resource, name, value))).await?;
         clock::sleep(KNOWN_WITHIN).await;
         Ok(())
     }
@@ -150,8 +159,7 @@ impl Session {
         resource: Resource<'_>,
         name: &'static str,
     ) -> Result<Option<String>, Stop> {
-        let response =
-            self.expect(None, (4, requests::describe(resource, name)), |r| r.results[0].error_code).await?;
+        let response = self.expect(None, (4, requests::describe(resource, name))).await?;
         Ok(response.results[0].configs.first().and_then(|config| config.value.as_deref()).map(str::to_owned))
     }
 

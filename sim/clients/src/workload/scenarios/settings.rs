@@ -2,11 +2,9 @@
 
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::CreateTopicsRequest;
-use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use norn_env::clock;
 
 use super::session::{CLUSTER, KNOWN_WITHIN, Session, Stop, ensure};
-use crate::client::topic_name;
 use crate::workload::requests::{self, APPEND, BROKER, Edit, Resource, SET, SUBTRACT, TOPIC};
 
 /// An invalid edit gets Kafka's error, and the valid edit before it has no effect.
@@ -47,20 +45,16 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         (InvalidRequest, CLUSTER, &[(SET, "log.roll.ms", None)]),
     ];
     for (error, resource, edits) in cases {
-        session
-            .expect(Some(error), (1, requests::alter(resource, edits)), |r| r.responses[0].error_code)
-            .await?;
+        session.expect(Some(error), (1, requests::alter(resource, edits))).await?;
         // CreateTopics must reject the same invalid settings.
         if error == InvalidConfig && edits.iter().all(|edit| edit.0 == SET) {
-            session.expect(Some(error), (4, creation_with(edits)), |r| r.topics[0].error_code).await?;
+            session.expect(Some(error), (4, creation_with(edits))).await?;
         }
     }
     for (error, resource) in
         [(InvalidTopicException, (TOPIC, "never/ever")), (InvalidRequest, (BROKER, "99"))]
     {
-        session
-            .expect(Some(error), (4, requests::describe(resource, valid.1)), |r| r.results[0].error_code)
-            .await?;
+        session.expect(Some(error), (4, requests::describe(resource, valid.1))).await?;
     }
     ensure(
         session.setting(topic, valid.1).await?.as_deref() != valid.2,
@@ -70,15 +64,8 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
 
 /// Validates the creation of a topic with the values of these edits.
 fn creation_with(edits: &[Edit<'_>]) -> CreateTopicsRequest {
-    let configs = edits.iter().map(|&(_, name, value)| {
-        CreatableTopicConfig::default()
-            .with_name(name.to_owned().into())
-            .with_value(value.map(|value| value.to_owned().into()))
-    });
-    let topic = CreatableTopic::default()
-        .with_name(topic_name("never"))
-        .with_num_partitions(1)
-        .with_replication_factor(1);
+    let configs = edits.iter().map(|&(_, name, value)| requests::config(name, value));
+    let topic = requests::topic("never", 1).with_replication_factor(1);
     requests::create(topic.with_configs(configs.collect())).with_validate_only(true)
 }
 
@@ -112,7 +99,7 @@ pub async fn layered(session: &mut Session) -> Result<(), Stop> {
     }
     for (operation, effective) in [(APPEND, "delete,compact"), (SUBTRACT, "delete")] {
         let request = requests::alter(topic, &[(operation, "cleanup.policy", Some("compact"))]);
-        session.expect(None, (1, request), |r| r.responses[0].error_code).await?;
+        session.expect(None, (1, request)).await?;
         clock::sleep(KNOWN_WITHIN).await;
         let found = session.setting(topic, "cleanup.policy").await?;
         ensure(found.as_deref() == Some(effective), format!("cleanup.policy is {found:?}, not {effective}"))?;

@@ -4,17 +4,13 @@ use kafka_protocol::ResponseError::*;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsAssignment;
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::describe_topic_partitions_request::Cursor;
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
 use uuid::Uuid;
 
-use super::common::{assigned, config};
 use super::session::{Session, Stop, ensure};
 use crate::client::topic_name;
-use crate::workload::requests::{self, topic};
-
-const UNCLEAN_ELECTION: i8 = 1;
+use crate::workload::requests::{self, UNCLEAN, assigned, config, topic};
 
 /// Each invalid request gets Kafka's error, and the scenario's topic stays as it is.
 pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
@@ -27,16 +23,8 @@ pub async fn invalid(session: &mut Session) -> Result<(), Stop> {
         (UnknownTopicOrPartition, &name, 2),
         (UnknownTopicOrPartition, "never", 0),
     ] {
-        let requested =
-            TopicPartitions::default().with_topic(topic_name(topic)).with_partitions(vec![partition]);
-        let request = ElectLeadersRequest::default()
-            .with_election_type(UNCLEAN_ELECTION)
-            .with_topic_partitions(Some(vec![requested]));
-        session
-            .expect(Some(error), (2, request), |r| {
-                r.replica_election_results[0].partition_result[0].error_code
-            })
-            .await?;
+        let request = requests::elect(UNCLEAN, topic, vec![partition]);
+        session.expect(Some(error), (2, request)).await?;
     }
 
     let cursor = Cursor::default().with_topic_name(topic_name(&name));
@@ -59,9 +47,8 @@ pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
         let request = MetadataRequest::default().with_topics(Some(vec![topic]));
         (12, request.with_allow_auto_topic_creation(false))
     };
-    let named = session.expect(None, request(by_name(&name)), |r| r.topics[0].error_code).await?;
-    let found =
-        session.expect(None, request(by_id(named.topics[0].topic_id)), |r| r.topics[0].error_code).await?;
+    let named = session.expect(None, request(by_name(&name))).await?;
+    let found = session.expect(None, request(by_id(named.topics[0].topic_id))).await?;
     ensure(
         found.topics[0].name == Some(topic_name(&name)),
         format!("a lookup by the id of {name} returned {found:?}"),
@@ -71,7 +58,7 @@ pub async fn lookups(session: &mut Session) -> Result<(), Stop> {
         (InvalidTopicException, by_name("no topic")),
         (UnknownTopicId, by_id(Uuid::from_u128(7))),
     ] {
-        session.expect(Some(error), request(topic), |r| r.topics[0].error_code).await?;
+        session.expect(Some(error), request(topic)).await?;
     }
     Ok(())
 }
@@ -87,17 +74,17 @@ async fn creations(session: &mut Session, name: &str) -> Result<(), Stop> {
         (Some(InvalidRequest), topic("__cluster_metadata", 1)),
         (Some(PolicyViolation), topic("never", i32::MAX)),
         (Some(InvalidReplicationFactor), topic("never", 1).with_replication_factor(0)),
-        (Some(InvalidConfig), topic("never", 1).with_configs(config("retention.ms", None))),
+        (Some(InvalidConfig), topic("never", 1).with_configs(vec![config("retention.ms", None)])),
         (Some(InvalidRequest), assigned("never", &[&[own]]).with_num_partitions(1)),
         (Some(InvalidRequest), assigned("never", &[&[own]]).with_replication_factor(1)),
         (Some(InvalidReplicaAssignment), without_first),
         (Some(InvalidReplicaAssignment), assigned("never", &[&[]])),
         (Some(InvalidReplicaAssignment), assigned("never", &[&[own], &[own, own + 1]])),
     ] {
-        session.expect(error, (7, requests::create(topic)), |r| r.topics[0].error_code).await?;
+        session.expect(error, (7, requests::create(topic))).await?;
     }
     let twice = requests::create(topic("never", 1)).with_topics(vec![topic("never", 1); 2]);
-    session.expect(Some(InvalidRequest), (7, twice), |r| r.topics[0].error_code).await.map(drop)
+    session.expect(Some(InvalidRequest), (7, twice)).await.map(drop)
 }
 
 async fn extensions(session: &mut Session, name: &str) -> Result<(), Stop> {
@@ -116,7 +103,7 @@ async fn extensions(session: &mut Session, name: &str) -> Result<(), Stop> {
         (Some(InvalidReplicaAssignment), assigned(2, 99)),
         (None, assigned(2, own)),
     ] {
-        session.expect(error, (3, request), |r| r.results[0].error_code).await?;
+        session.expect(error, (3, request)).await?;
     }
     Ok(())
 }
@@ -135,9 +122,7 @@ async fn deletions(session: &mut Session, name: &str) -> Result<(), Stop> {
         (Some(UnknownTopicId), vec![key(None, Uuid::max())]),
         (None, vec![key(Some("by.hand"), Uuid::nil())]),
     ] {
-        session
-            .expect(error, (6, requests::delete(6, &[]).with_topics(topics)), |r| r.responses[0].error_code)
-            .await?;
+        session.expect(error, (6, requests::delete(6, &[]).with_topics(topics))).await?;
     }
     Ok(())
 }

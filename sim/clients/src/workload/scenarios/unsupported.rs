@@ -1,15 +1,13 @@
 //! Requests for features that are disabled or unsupported (security, quotas, other feature levels), and invalid reassignments.
 
 use kafka_protocol::ResponseError::*;
-use kafka_protocol::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
 use kafka_protocol::messages::describe_client_quotas_request::ComponentData;
 use kafka_protocol::messages::update_features_request::FeatureUpdateKey;
 use kafka_protocol::messages::*;
 
 use super::session::{Session, Stop, ensure};
-use crate::client::{Access, topic_name};
+use crate::client::Access;
+use crate::workload::requests;
 
 /// Checks that no such request appears to succeed. Each must get the error that Kafka returns without the feature.
 pub async fn features(session: &mut Session) -> Result<(), Stop> {
@@ -29,14 +27,12 @@ pub async fn features(session: &mut Session) -> Result<(), Stop> {
         let update = FeatureUpdateKey::default().with_feature(feature.into()).with_max_version_level(level);
         let request = UpdateFeaturesRequest::default()
             .with_feature_updates(vec![update.with_upgrade_type(upgrade_type)]);
-        session.expect(Some(InvalidUpdateVersion), (1, request), |r| r.error_code).await?;
+        session.expect(Some(InvalidUpdateVersion), (1, request)).await?;
     }
 
     let all = ListConfigResourcesRequest::default();
-    session
-        .expect(Some(UnsupportedVersion), (1, all.clone().with_resource_types(vec![99])), |r| r.error_code)
-        .await?;
-    let resources = session.expect(None, (1, all), |r| r.error_code).await?.config_resources;
+    session.expect(Some(UnsupportedVersion), (1, all.clone().with_resource_types(vec![99]))).await?;
+    let resources = session.expect(None, (1, all)).await?.config_resources;
     ensure(
         resources.iter().any(|one| *one.resource_name == session.name),
         "a topic is not listed as a resource",
@@ -49,21 +45,18 @@ pub async fn features(session: &mut Session) -> Result<(), Stop> {
 
 async fn security(session: &mut Session) -> Result<(), Stop> {
     let create = CreateAclsRequest::default().with_creations(vec![Default::default()]);
-    session.expect(Some(SecurityDisabled), (2, create), |r| r.results[0].error_code).await?;
+    session.expect(Some(SecurityDisabled), (2, create)).await?;
     let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);
-    session.expect(Some(SecurityDisabled), (2, delete), |r| r.filter_results[0].error_code).await?;
-    session.expect(Some(SecurityDisabled), (2, DescribeAclsRequest::default()), |r| r.error_code).await?;
+    session.expect(Some(SecurityDisabled), (2, delete)).await?;
+    session.expect(Some(SecurityDisabled), (2, DescribeAclsRequest::default())).await?;
     let token = session.call(3, &CreateDelegationTokenRequest::default()).await?;
     ensure(token.error_code != 0, "a delegation token is issued")?;
     for (error, times) in [(ResourceNotFound, 1), (DuplicateResource, 2)] {
         let request =
             DescribeUserScramCredentialsRequest::default().with_users(Some(vec![Default::default(); times]));
-        session.expect(Some(error), (0, request), |r| r.results[0].error_code).await?;
+        session.expect(Some(error), (0, request)).await?;
     }
-    session
-        .expect(Some(IllegalSaslState), (1, SaslHandshakeRequest::default()), |r| r.error_code)
-        .await
-        .map(drop)
+    session.expect(Some(IllegalSaslState), (1, SaslHandshakeRequest::default())).await.map(drop)
 }
 
 async fn quotas(session: &mut Session) -> Result<(), Stop> {
@@ -85,7 +78,7 @@ async fn quotas(session: &mut Session) -> Result<(), Stop> {
         (Some(InvalidRequest), vec![component("user", 9, None)]),
     ] {
         let request = DescribeClientQuotasRequest::default().with_components(components);
-        session.expect(error, (1, request), |r| r.error_code).await?;
+        session.expect(error, (1, request)).await?;
     }
     Ok(())
 }
@@ -101,14 +94,9 @@ async fn reassignments(session: &mut Session) -> Result<(), Stop> {
         (Some(InvalidReplicaAssignment), &name, 0, Some(vec![99])),
         (Some(InvalidReplicaAssignment), &name, 0, Some(vec![own, own])),
     ] {
-        let replicas = replicas.map(|replicas| replicas.into_iter().map(BrokerId).collect());
-        let partition = ReassignablePartition::default().with_partition_index(index).with_replicas(replicas);
-        let topic =
-            ReassignableTopic::default().with_name(topic_name(topic)).with_partitions(vec![partition]);
-        let request = AlterPartitionReassignmentsRequest::default().with_topics(vec![topic]);
-        session.expect(error, (0, request), |r| r.responses[0].partitions[0].error_code).await?;
+        let request = requests::reassign(topic, &[(index, replicas)]);
+        session.expect(error, (0, request)).await?;
     }
-    let moving =
-        session.expect(None, (0, ListPartitionReassignmentsRequest::default()), |r| r.error_code).await?;
+    let moving = session.expect(None, (0, ListPartitionReassignmentsRequest::default())).await?;
     ensure(moving.topics.is_empty(), "a rejected reassignment is listed")
 }

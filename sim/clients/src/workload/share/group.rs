@@ -11,17 +11,14 @@ use kafka_protocol::protocol::{Request, StrBytes};
 use uuid::Uuid;
 
 use crate::check::{Event, ShareEvent, SharePartition, TopicPartition};
-use crate::client::{ANY_VERSION, CallError, Connection, topic_name};
+use crate::client::{ANY_VERSION, CallError, Connection, ErrorCodes, topic_name};
 use crate::workload::actor::Actor;
 use crate::workload::admin::list_topics;
 use crate::workload::errors::{REQUEST_TIMED_OUT, UNSUPPORTED_VERSION, passes};
+use crate::workload::heartbeats::{JOINS, LEAVES};
 use crate::workload::share_plan::ShareGroupPlan;
+use crate::workload::subscription::WITH_IDS;
 
-/// The member epochs with which a consumer joins and leaves.
-const JOINS: i32 = 0;
-const LEAVES: i32 = -1;
-/// The first version of Metadata with the ids of topics.
-const WITH_IDS: i16 = 10;
 /// The errors after which a member joins again.
 const EVICTED: [ResponseError; 3] = [UnknownMemberId, FencedMemberEpoch, GroupIdNotFound];
 
@@ -101,25 +98,23 @@ impl Group {
         }
     }
 
-    /// Sends a request to the coordinator once. `error` extracts the error code from the response. A missing response counts as
-    /// REQUEST_TIMED_OUT.
-    pub async fn ask<R: Request + 'static>(
+    /// Sends a request to the coordinator once. A missing response counts as REQUEST_TIMED_OUT.
+    pub async fn ask<R: Request<Response: ErrorCodes> + 'static>(
         &mut self,
         actor: &mut Actor,
         request: R,
         possible: &[ResponseError],
-        error: fn(&R::Response) -> i16,
     ) -> Result<R::Response, i16> {
         let connection = match self.coordinator.take().filter(|known| known.is_open()) {
             Some(known) => known,
             None => actor.cluster.coordinator(&self.plan.name).await,
         };
         let code = match actor.cluster.call(&connection, ANY_VERSION, |_| request).await {
-            Ok((response, _)) if error(&response) == 0 => {
+            Ok((response, _)) if response.first_error() == 0 => {
                 self.coordinator = Some(connection);
                 return Ok(response);
             }
-            Ok((response, _)) => error(&response),
+            Ok((response, _)) => response.first_error(),
             Err(CallError::Unsupported) => UNSUPPORTED_VERSION,
             Err(_) => REQUEST_TIMED_OUT,
         };
@@ -137,7 +132,7 @@ impl Group {
             if self.is_in_step { None } else { Some(self.ids.keys().map(|name| topic_name(name)).collect()) };
         let request = self.heartbeat(self.epoch).with_subscribed_topic_names(topics);
         self.is_in_step = false;
-        let reply = self.ask(actor, request, &EVICTED, |response| response.error_code).await;
+        let reply = self.ask(actor, request, &EVICTED).await;
         if reply.as_ref().is_err_and(|error| EVICTED.iter().any(|evicted| evicted.code() == *error)) {
             self.forget_membership();
         }
@@ -168,7 +163,7 @@ impl Group {
     /// Tries once to leave. Otherwise the member's session times out.
     pub async fn leave(&mut self, actor: &mut Actor) {
         let request = self.heartbeat(LEAVES);
-        let _ = self.ask(actor, request, &EVICTED, |response| response.error_code).await;
+        let _ = self.ask(actor, request, &EVICTED).await;
         self.forget_membership();
     }
 

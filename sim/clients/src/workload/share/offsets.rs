@@ -3,17 +3,14 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError::{self, *};
-use kafka_protocol::messages::alter_share_group_offsets_request::{
-    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
-};
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
-use kafka_protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use kafka_protocol::messages::*;
 
 use super::group::Group;
 use crate::check::{ShareEvent, TopicPartition};
 use crate::client::topic_name;
 use crate::workload::actor::Actor;
+use crate::workload::requests;
 
 /// The errors that guarantee that nothing was changed.
 const REFUSALS: [ResponseError; 2] = [NonEmptyGroup, GroupIdNotFound];
@@ -30,14 +27,8 @@ enum ResetKind {
 
 /// The stored start offsets of the group.
 pub async fn describe(actor: &mut Actor, group: &mut Group) -> Result<BTreeMap<TopicPartition, i64>, i16> {
-    let requested =
-        DescribeShareGroupOffsetsRequestGroup::default().with_group_id(group.id()).with_topics(None);
-    let request = DescribeShareGroupOffsetsRequest::default().with_groups(vec![requested]);
-    let response = group
-        .ask(actor, request, &[GroupIdNotFound], |response| {
-            first_error(response.groups.iter().map(|group| group.error_code))
-        })
-        .await?;
+    let request = requests::share_starts(&group.plan.name);
+    let response = group.ask(actor, request, &[GroupIdNotFound]).await?;
     let mut starts = BTreeMap::new();
     for topic in response.groups.iter().flat_map(|described| &described.topics) {
         for part in topic.partitions.iter().filter(|part| part.error_code == 0) {
@@ -78,9 +69,19 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
     }
 
     let response = match kind {
-        ResetKind::DeleteGroup => delete_group(actor, group).await,
-        ResetKind::DeleteOffsets => delete(actor, group, &tp.topic).await,
-        ResetKind::AlterOffset => alter(actor, group, tp, to).await,
+        ResetKind::DeleteGroup => {
+            let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
+            group.ask(actor, request, &REFUSALS).await.map(drop)
+        }
+        ResetKind::DeleteOffsets => {
+            let topic = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(&tp.topic));
+            let request = DeleteShareGroupOffsetsRequest::default().with_group_id(group.id());
+            group.ask(actor, request.with_topics(vec![topic]), &REFUSALS).await.map(drop)
+        }
+        ResetKind::AlterOffset => {
+            let request = requests::set_share_starts(&group.plan.name, &tp.topic, &[(tp.partition, to)]);
+            group.ask(actor, request, &REFUSALS).await.map(drop)
+        }
     };
     if response.is_ok() || REFUSALS.iter().any(|refusal| response == Err(refusal.code())) {
         for tp in &partitions {
@@ -88,43 +89,4 @@ pub async fn reset(actor: &mut Actor, group: &mut Group, positions: &BTreeMap<To
             group.record(actor, tp, ShareEvent::ResetDone { reset, acked: response.is_ok(), at });
         }
     }
-}
-
-async fn alter(actor: &mut Actor, group: &mut Group, tp: &TopicPartition, to: i64) -> Result<(), i16> {
-    let partition = AlterShareGroupOffsetsRequestPartition::default()
-        .with_partition_index(tp.partition)
-        .with_start_offset(to);
-    let topic = AlterShareGroupOffsetsRequestTopic::default()
-        .with_topic_name(topic_name(&tp.topic))
-        .with_partitions(vec![partition]);
-    let request = AlterShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let reply = group.ask(actor, request, &REFUSALS, |response| {
-        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        first_error([response.error_code].into_iter().chain(partitions.map(|part| part.error_code)))
-    });
-    reply.await.map(drop)
-}
-
-async fn delete(actor: &mut Actor, group: &mut Group, topic: &str) -> Result<(), i16> {
-    let topic = DeleteShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(topic));
-    let request =
-        DeleteShareGroupOffsetsRequest::default().with_group_id(group.id()).with_topics(vec![topic]);
-    let reply = group.ask(actor, request, &REFUSALS, |response| {
-        first_error(
-            [response.error_code].into_iter().chain(response.responses.iter().map(|topic| topic.error_code)),
-        )
-    });
-    reply.await.map(drop)
-}
-
-async fn delete_group(actor: &mut Actor, group: &mut Group) -> Result<(), i16> {
-    let request = DeleteGroupsRequest::default().with_groups_names(vec![group.id()]);
-    let reply = group.ask(actor, request, &REFUSALS, |response| {
-        first_error(response.results.iter().map(|result| result.error_code))
-    });
-    reply.await.map(drop)
-}
-
-fn first_error(mut codes: impl Iterator<Item = i16>) -> i16 {
-    codes.find(|code| *code != 0).unwrap_or(0)
 }

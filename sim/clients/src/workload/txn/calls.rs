@@ -11,21 +11,17 @@ use kafka_protocol::protocol::Request;
 use uuid::Uuid;
 
 use crate::check::{Event, Span, TopicPartition};
-use crate::client::Connection;
+use crate::client::{Connection, ErrorCodes};
 use crate::workload::Role;
 use crate::workload::actor::Actor;
 use crate::workload::errors::*;
+use crate::workload::requests::{OF_GROUP, OF_TRANSACTION};
 use crate::workload::txn_plan::{TIMEOUT_MS_MAX, TxnRole};
 
 /// The attempt count for a request that is retried until it gets a final response.
 pub const ALWAYS: u32 = u32::MAX;
 /// The last version of Produce that names topics.
 const PRODUCE_BY_NAME: i16 = 12;
-
-/// A request whose response is reduced to one error code.
-pub trait Api: Request + 'static {
-    fn error(response: &Self::Response) -> i16;
-}
 
 /// The destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,7 +51,7 @@ pub struct Caller {
 impl Caller {
     /// Sends the request until it succeeds or gets a final error. After the last attempt, the error is REQUEST_TIMED_OUT. `build` gets a
     /// version in `versions`, and the topic's id.
-    pub async fn ask<R: Api>(
+    pub async fn ask<R: Request<Response: ErrorCodes> + 'static>(
         &mut self,
         actor: &mut Actor,
         to: &To,
@@ -69,11 +65,8 @@ impl Caller {
             let (connection, topic_id) = self.connect(actor, to).await?;
             let version = version::<R>(actor, &connection, &versions, topic_id)?;
             let request = build(version, topic_id);
-            let answered = match connection.send_at(version, &request).await {
-                Ok(pending) => pending.response(actor.cluster.deadline()).await.ok(),
-                Err(_) => None,
-            };
-            let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| R::error(response));
+            let answered = actor.cluster.call_at(&connection, version, &request).await.ok();
+            let error = answered.as_ref().map_or(REQUEST_TIMED_OUT, |(response, _)| response.first_error());
             if error == 0
                 && let Some((response, span)) = answered
             {
@@ -113,8 +106,8 @@ impl Caller {
     pub async fn connect(&mut self, actor: &mut Actor, to: &To) -> Result<(Arc<Connection>, Uuid), i16> {
         let key = match to {
             To::Leader(tp) => return Ok(actor.cluster.leader(&tp.topic, tp.partition).await),
-            To::Group(group) => (0, &**group),
-            To::Transactions(id) => (1, &**id),
+            To::Group(group) => (OF_GROUP, &**group),
+            To::Transactions(id) => (OF_TRANSACTION, &**id),
         };
         loop {
             let addr = match self.coordinators.remove(to) {

@@ -11,8 +11,8 @@ use super::calls::{ALWAYS, Caller, To};
 use super::offsets::{self, GROUP};
 use super::reader::Reader;
 use crate::check::{Event, TopicPartition, TxnEvent};
+use crate::client::text;
 use crate::workload::actor::Actor;
-use crate::workload::membership::text;
 use crate::workload::txn_plan::TOPICS;
 
 /// The time in which all transactions must end, either by timeout or through the partition leader if a marker was lost. Kafka

@@ -10,10 +10,9 @@ use crate::client::{Connection, FetchFrom, FetchLimits, Fetched, Fetcher, Filter
 use crate::workload::actor::Actor;
 use crate::workload::errors::{CORRUPT_MESSAGE, OFFSET_OUT_OF_RANGE, passes};
 use crate::workload::reading::{EARLIEST, LATEST, earliest};
-use crate::workload::requests::{list_offset, listed_offset};
+use crate::workload::requests::{READ_COMMITTED, list_offset, listed_offset};
 use crate::workload::txn_plan::TOPICS;
 
-const READ_COMMITTED: i8 = 1;
 /// The first versions of Fetch with an isolation level, for followers, and with topic ids.
 const ISOLATED: i16 = 4;
 const FOR_FOLLOWERS: i16 = 11;
@@ -140,8 +139,7 @@ impl Reader {
         let max_bytes = *actor.cluster.rng().pick(&BYTES_MAX);
         let limits = FetchLimits { max_wait_ms, min_bytes: 1, max_bytes, partition_max_bytes: max_bytes };
         let request = fetcher.request(&wanted, limits).with_isolation_level(READ_COMMITTED);
-        let pending = connection.send_at(fetcher.version(), &request).await.ok()?;
-        let (response, span) = pending.response(actor.cluster.deadline()).await.ok()?;
+        let (response, span) = actor.cluster.call_at(&connection, fetcher.version(), &request).await.ok()?;
         let mut is_served = true;
         for part in fetcher.take(response).ok()? {
             is_served &= self.take(actor, part, span);

@@ -4,7 +4,6 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kafka_protocol::ResponseError;
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
 use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
@@ -12,11 +11,9 @@ use kafka_protocol::messages::txn_offset_commit_request::{
 use kafka_protocol::messages::*;
 use uuid::Uuid;
 
-use super::calls::Api;
 use crate::check::TopicPartition;
-use crate::client::{ACKS_ALL, ProduceResult, produce_request, topic_name};
-use crate::workload::commits::{Committer, errors_in};
-use crate::workload::membership::text;
+use crate::client::{ACKS_ALL, produce_request, text, topic_name};
+use crate::workload::commits::Committer;
 use crate::workload::txn_plan::Protocol;
 
 const PRODUCE_TIMEOUT_MS: i32 = 3_000;
@@ -147,39 +144,4 @@ impl Identity {
             .with_producer_epoch(self.epoch)
             .with_committed(commits)
     }
-}
-
-/// The first error, or 0. OPERATION_NOT_ATTEMPTED is skipped, since it only says that another partition has failed.
-fn first_error(mut errors: impl Iterator<Item = i16>) -> i16 {
-    let not_attempted = ResponseError::OperationNotAttempted.code();
-    errors.find(|error| *error != 0 && *error != not_attempted).unwrap_or(0)
-}
-
-/// Implements [`Api`] for each request, with the error in its response.
-macro_rules! errors {
-    ($($request:ty => |$response:ident| $error:expr,)*) => {$(
-        impl Api for $request {
-            fn error($response: &Self::Response) -> i16 {
-                $error
-            }
-        }
-    )*};
-}
-
-errors! {
-    InitProducerIdRequest => |response| response.error_code,
-    AddOffsetsToTxnRequest => |response| response.error_code,
-    EndTxnRequest => |response| response.error_code,
-    ProduceRequest => |response| first_error(ProduceResult::all(response).into_iter().map(|response| response.error)),
-    OffsetFetchRequest => |response| first_error(errors_in(response).into_iter()),
-    AddPartitionsToTxnRequest => |response| {
-        let parts = response.results_by_topic_v3_and_below.iter().flat_map(|topic| &topic.results_by_partition);
-        first_error(parts.map(|part| part.partition_error_code))
-    },
-    TxnOffsetCommitRequest => |response| {
-        first_error(response.topics.iter().flat_map(|topic| &topic.partitions).map(|part| part.error_code))
-    },
-    DescribeTransactionsRequest => |response| {
-        first_error(response.transaction_states.iter().map(|state| state.error_code))
-    },
 }

@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use norn_clients::check::History;
-use norn_clients::client::{CallError, ClientOptions, Cluster, VersionChoice, call_private};
+use norn_clients::client::{CallError, Cluster, call_private};
 use norn_env::clock;
 use norn_env::sim::{Stream, world};
 use norn_env::sync::Mutex;
@@ -84,7 +83,6 @@ impl Desk {
     /// `None` in a world without a witness.
     pub fn new(injector: &FaultInjector, tape: &Tape) -> Option<Self> {
         let request_timeout_ms = timing::TIMEOUT_MS as u64 + 1_000;
-        let options = ClientOptions { versions: VersionChoice::Newest, request_timeout_ms };
         let brokers = addresses(injector.brokers.iter());
         let rng = Stream::detached(tape.seed, "requests");
         Some(Self {
@@ -94,7 +92,7 @@ impl Desk {
             disruptions: injector.log(|log| log.disruptions.clone()),
             setup: Arc::new(Setup::new(tape)),
             latency: tape.world.latency_max(),
-            cluster: Cluster::new(0, "operator", brokers, &options, History::new(), rng),
+            cluster: Cluster::unrecorded("operator", &brokers, request_timeout_ms, rng),
             connected_at: Duration::ZERO,
             generation: 0,
             facts: Facts::default(),
@@ -186,10 +184,7 @@ impl Desk {
         }
 
         let sent = self.begin(format!("{:?}", served.key), R::NEEDS, host, &draw);
-        let reply = match connection.send_at(version, &request).await {
-            Ok(pending) => pending.response(self.cluster.deadline()).await,
-            Err(error) => Err(error),
-        };
+        let reply = self.cluster.call_at(&connection, version, &request).await;
         tracing::debug!(target: "norn_sim::operator", "v{version} {request:?}: {reply:?}");
         let mut case = self.open_case(&sent, round);
         match reply {

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kafka_protocol::messages::*;
 use kafka_protocol::protocol::StrBytes;
+use norn_clients::workload::requests::subscription;
 use norn_core::assignor::Assignment;
 use norn_core::group::{GroupType, partition_for};
 use norn_core::metadata::Image;
@@ -14,7 +15,7 @@ use norn_protocol::types::{NodeId, TopicId};
 use uuid::Uuid;
 
 use super::draw::{OFFSETS_TOPIC, UNKNOWN};
-use super::membership::{PROTOCOL, subscription};
+use super::membership::{PROTOCOL, TOPIC};
 use super::witness::Group;
 use super::{Api, Case, DESCRIPTION, Draw, Expected, Needs, OwnGroup, partition_of, sorted, text};
 
@@ -242,7 +243,7 @@ impl Api for DescribeGroupsRequest {
                 case.equal(
                     "the state, protocol and subscription",
                     found,
-                    ("Stable", PROTOCOL, subscription()),
+                    ("Stable", PROTOCOL, subscription(TOPIC)),
                 );
             }
         }

@@ -6,13 +6,13 @@ use kafka_protocol::messages::describe_topic_partitions_request::{Cursor, TopicR
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
+use norn_clients::workload::requests::{BROKER, GROUP, TOPIC};
 use norn_core::metadata::{Image, Partition};
 use norn_protocol::ErrorCode::*;
 use norn_protocol::types::NodeId;
 use uuid::Uuid;
 
 use super::draw::INTERNAL_TOPICS;
-use super::settings::{BROKER, GROUP, TOPIC};
 use super::{Api, Case, Draw, Expected, is_legal_name, node_ids, sorted};
 
 const LOGGER: i8 = 8;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use kafka_protocol::messages::*;
-use norn_clients::client::topic_name;
+use norn_clients::client::{group_id, topic_name};
+use norn_clients::workload::requests::subscription;
 use norn_core::group::{GroupType, partition_for};
 use norn_env::sim::world;
 
@@ -78,7 +78,7 @@ impl OwnGroup {
     }
 
     pub fn group_id(&self) -> GroupId {
-        GroupId(text(&self.id))
+        group_id(&self.id)
     }
 
     /// The round's group, if it has one of these types. The request then goes to its coordinator.
@@ -97,17 +97,6 @@ impl OwnGroup {
     }
 }
 
-/// The subscription to [`TOPIC`], in the first version of the consumers' format.
-pub fn subscription() -> Bytes {
-    let mut bytes = BytesMut::new();
-    bytes.put_i16(0);
-    bytes.put_i32(1);
-    bytes.put_i16(TOPIC.len() as i16);
-    bytes.put_slice(TOPIC.as_bytes());
-    bytes.put_i32(-1);
-    bytes.freeze()
-}
-
 /// Records the group's member after a response. Other checks cover membership, so an error only ends the round.
 fn note_member(case: &mut Case, code: i16, member: Option<&str>) {
     case.is_uncertain |= code != 0;
@@ -124,7 +113,7 @@ impl Api for JoinGroupRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Classic])?;
         let protocol =
-            JoinGroupRequestProtocol::default().with_name(text(PROTOCOL)).with_metadata(subscription());
+            JoinGroupRequestProtocol::default().with_name(text(PROTOCOL)).with_metadata(subscription(TOPIC));
         let request = Self::default()
             .with_group_id(group.group_id())
             .with_session_timeout_ms(CLASSIC_SESSION_MS)

@@ -20,7 +20,8 @@ mod users;
 use std::fmt::Debug;
 
 use kafka_protocol::messages::BrokerId;
-use kafka_protocol::protocol::{Request, StrBytes};
+use kafka_protocol::protocol::Request;
+use norn_clients::client::text;
 use norn_core::metadata::{Image, Partition};
 use norn_protocol::types::{NodeId, PartitionIndex};
 
@@ -57,10 +58,6 @@ pub trait Api: Request<Response: Debug + Send + 'static> + Debug + Send + Sync +
 
     /// Checks the response, and records in the case what an accepted request changed.
     fn check(&self, response: &Self::Response, case: &mut Case);
-}
-
-fn text(text: &str) -> StrBytes {
-    StrBytes::from_string(text.to_owned())
 }
 
 fn sorted<T: Ord>(items: impl Iterator<Item = T>) -> Vec<T> {

@@ -2,9 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::messages::alter_share_group_offsets_request::{
-    AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
-};
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
 use kafka_protocol::messages::describe_share_group_offsets_request::{
     DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
@@ -12,12 +9,10 @@ use kafka_protocol::messages::describe_share_group_offsets_request::{
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::offset_delete_request::{
-    OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
-};
 use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestTopic;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
+use norn_clients::workload::requests;
 use norn_core::group::GroupType;
 use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
@@ -102,13 +97,7 @@ impl Api for OffsetCommitRequest {
 impl Api for OffsetDeleteRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &COMMITTING)?;
-        let partitions = draw_partitions(draw)
-            .into_iter()
-            .map(|index| OffsetDeleteRequestPartition::default().with_partition_index(index));
-        let topic = OffsetDeleteRequestTopic::default()
-            .with_name(topic_name(TOPIC))
-            .with_partitions(partitions.collect());
-        Some(Self::default().with_group_id(group.group_id()).with_topics(vec![topic]))
+        Some(requests::delete_offsets(&group.id, TOPIC, &draw_partitions(draw)))
     }
 
     fn check(&self, response: &OffsetDeleteResponse, case: &mut Case) {
@@ -196,12 +185,9 @@ impl Api for AlterShareGroupOffsetsRequest {
 
     fn draw(draw: &mut Draw) -> Option<Self> {
         let group = OwnGroup::aimed_at(draw, &[GroupType::Share])?;
-        let mut topic = AlterShareGroupOffsetsRequestTopic::default().with_topic_name(topic_name(TOPIC));
-        for index in draw_partitions(draw) {
-            let partition = AlterShareGroupOffsetsRequestPartition::default().with_partition_index(index);
-            topic.partitions.push(partition.with_start_offset(draw.mostly(&[0, 1, 2], &[-1, -2])));
-        }
-        Some(Self::default().with_group_id(group.group_id()).with_topics(vec![topic]))
+        let with_start = |index| (index, draw.mostly(&[0, 1, 2], &[-1, -2]));
+        let starts: Vec<_> = draw_partitions(draw).into_iter().map(with_start).collect();
+        Some(requests::set_share_starts(&group.id, TOPIC, &starts))
     }
 
     fn check(&self, response: &AlterShareGroupOffsetsResponse, case: &mut Case) {

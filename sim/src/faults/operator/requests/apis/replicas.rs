@@ -1,14 +1,11 @@
 //! The requests that move replicas, elect leaders, and show where replicas are.
 
-use kafka_protocol::messages::alter_partition_reassignments_request::{
-    ReassignablePartition, ReassignableTopic,
-};
 use kafka_protocol::messages::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
-use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::list_partition_reassignments_request::ListPartitionReassignmentsTopics;
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
+use norn_clients::workload::requests::{self, PREFERRED, UNCLEAN};
 use norn_core::metadata::{Image, Partition};
 use norn_protocol::ErrorCode::*;
 use norn_protocol::types::NodeId;
@@ -17,10 +14,6 @@ use super::{
     Api, Case, DESCRIPTION, Draw, EFFECT, Expected, Needs, TIMEOUT_MS, are_legal_replicas, distinct,
     node_ids, partition_of, sorted, text,
 };
-
-/// The types of elections.
-const PREFERRED: i8 = 0;
-const UNCLEAN: i8 = 1;
 
 impl Api for AlterPartitionReassignmentsRequest {
     // A late reassignment would interfere with the effect of the next one.
@@ -40,12 +33,8 @@ impl Api for AlterPartitionReassignmentsRequest {
         let mut request =
             Self::default().with_allow_replication_factor_change(!keeps_factor).with_timeout_ms(TIMEOUT_MS);
         for (name, target) in moves {
-            let partition = ReassignablePartition::default()
-                .with_partition_index(draw.partition(&name))
-                .with_replicas(target);
-            request.topics.push(
-                ReassignableTopic::default().with_name(topic_name(&name)).with_partitions(vec![partition]),
-            );
+            let target = target.map(|brokers| brokers.iter().map(|broker| broker.0).collect());
+            request.topics.extend(requests::reassign(&name, &[(draw.partition(&name), target)]).topics);
         }
         Some(request)
     }
@@ -171,13 +160,7 @@ impl Api for ElectLeadersRequest {
         let mut partitions = if kind == UNCLEAN { vec![-1] } else { draw.some(|| draw.partition(&name)) };
         partitions.sort_unstable();
         partitions.dedup();
-        let topic = TopicPartitions::default().with_topic(topic_name(&name)).with_partitions(partitions);
-        Some(
-            Self::default()
-                .with_election_type(kind)
-                .with_topic_partitions(Some(vec![topic]))
-                .with_timeout_ms(TIMEOUT_MS),
-        )
+        Some(requests::elect(kind, &name, partitions).with_timeout_ms(TIMEOUT_MS))
     }
 
     fn check(&self, response: &ElectLeadersResponse, case: &mut Case) {

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::DescribeConfigsResult;
 use kafka_protocol::messages::*;
+use norn_clients::workload::requests::{self, APPEND, BROKER, DELETE, GROUP, SET, SUBTRACT, TOPIC};
 use norn_core::metadata::{ConfigMap, Image};
 use norn_protocol::ErrorCode::*;
 use norn_protocol::types::NodeId;
@@ -11,20 +12,11 @@ use super::draw::{INTERNAL_TOPICS, UNKNOWN, UNKNOWN_NODE};
 use super::{Api, Case, Draw, Expected, Needs, Object, distinct, has_repeats, is_legal_name, sorted, text};
 use crate::faults::operator::requests::OWN_PREFIX;
 
-/// The types of resources.
-pub const TOPIC: i8 = 2;
-pub const BROKER: i8 = 4;
-pub const GROUP: i8 = 32;
 /// The sources of values.
 pub const OF_TOPIC: i8 = 1;
 const OF_BROKER: i8 = 2;
 const OF_ALL_BROKERS: i8 = 3;
 const OF_GROUP: i8 = 8;
-/// The operations of edits.
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
 
 const POLICY: &str = "cleanup.policy";
 /// A list that inherits no entries.
@@ -252,10 +244,9 @@ impl Api for IncrementalAlterConfigsRequest {
     const NEEDS: Needs = Needs::Change;
 
     fn draw(draw: &mut Draw) -> Option<Self> {
-        use incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
         let mut request = Self::default().with_validate_only(draw.rng.chance(0.4));
         for (kind, name) in draw_resources(draw, request.validate_only) {
-            let configs = draw.some(|| {
+            let edits = draw.some(|| {
                 let edits_list = kind == TOPIC && draw.rng.chance(0.25);
                 let (name, value) = if edits_list {
                     (LIST, Some(draw.one(&["0:1", "0:1,0:2"])))
@@ -267,17 +258,9 @@ impl Api for IncrementalAlterConfigsRequest {
                     POLICY => SET,
                     _ => draw.mostly(&[SET, SET, SET, DELETE], &[APPEND, SUBTRACT, -1, 4]),
                 };
-                AlterableConfig::default()
-                    .with_name(text(name))
-                    .with_config_operation(operation)
-                    .with_value(value.map(text))
+                (operation, name, value)
             });
-            request.resources.push(
-                AlterConfigsResource::default()
-                    .with_resource_type(kind)
-                    .with_resource_name(text(&name))
-                    .with_configs(configs),
-            );
+            request.resources.extend(requests::alter((kind, &name), &edits).resources);
         }
         Some(request)
     }

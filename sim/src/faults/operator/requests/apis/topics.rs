@@ -3,14 +3,13 @@
 use kafka_protocol::messages::create_partitions_request::{
     CreatePartitionsAssignment, CreatePartitionsTopic,
 };
-use kafka_protocol::messages::create_topics_request::{
-    CreatableReplicaAssignment, CreatableTopic, CreatableTopicConfig,
-};
+use kafka_protocol::messages::create_topics_request::{CreatableReplicaAssignment, CreatableTopic};
 use kafka_protocol::messages::create_topics_response::CreatableTopicResult;
-use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::*;
+use norn_clients::check::TopicPartition;
 use norn_clients::client::topic_name;
+use norn_clients::workload::requests::{self, TOPIC};
 use norn_core::metadata::Image;
 use norn_protocol::ErrorCode::*;
 use norn_protocol::types::{NodeId, TopicId};
@@ -18,10 +17,9 @@ use uuid::Uuid;
 
 use super::draw::{INTERNAL_TOPICS, UNKNOWN};
 use super::facts::PARTITIONS;
-use super::settings::{self, TOPIC};
 use super::{
     Api, Case, Draw, Expected, Needs, Object, TIMEOUT_MS, are_legal_replicas, is_legal_name, node_ids,
-    partition_of, sorted, text,
+    partition_of, settings, sorted,
 };
 
 /// Kafka's limit on the partitions that one request adds.
@@ -33,8 +31,7 @@ impl Api for CreateTopicsRequest {
     fn draw(draw: &mut Draw) -> Option<Self> {
         let request = Self::default().with_timeout_ms(TIMEOUT_MS);
         if draw.own_topics().is_empty() {
-            let first =
-                CreatableTopic::default().with_name(topic_name(&draw.own_name())).with_num_partitions(1);
+            let first = requests::topic(&draw.own_name(), 1);
             return Some(request.with_topics(vec![first.with_replication_factor(draw.setup.factor)]));
         }
         let validates = draw.rng.chance(0.6);
@@ -76,7 +73,7 @@ fn draw_topic(draw: &Draw, validates: bool) -> CreatableTopic {
         CreatableTopic::default().with_name(topic_name(&draw.mostly(&[draw.own_name()], &odd_names)));
     if draw.flag() {
         let (name, value) = settings::draw_setting(draw, TOPIC);
-        topic.configs.push(CreatableTopicConfig::default().with_name(text(name)).with_value(value.map(text)));
+        topic.configs.push(requests::config(name, value));
     }
     if draw.flag() {
         let count = draw.mostly(&counts, &[0, -2, ADDED_MAX + 1]);
@@ -330,10 +327,8 @@ impl Api for DeleteRecordsRequest {
         if !draw.is_odd() {
             draw.aim_at(&name, index);
         }
-        let partition = DeleteRecordsPartition::default().with_partition_index(index).with_offset(offset);
-        let topic =
-            DeleteRecordsTopic::default().with_name(topic_name(&name)).with_partitions(vec![partition]);
-        Some(Self::default().with_topics(vec![topic]).with_timeout_ms(TIMEOUT_MS))
+        let tp = TopicPartition::new(&name.as_str().into(), index);
+        Some(requests::delete_records(&tp, offset).with_timeout_ms(TIMEOUT_MS))
     }
 
     fn check(&self, response: &DeleteRecordsResponse, case: &mut Case) {

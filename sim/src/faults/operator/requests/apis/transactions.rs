@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::describe_producers_response::ProducerState;
 use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
 use kafka_protocol::messages::*;
 use norn_clients::client::topic_name;
-use norn_clients::workload::txn_plan;
+use norn_clients::workload::{requests, txn_plan};
 use norn_core::group::partition_for;
 use norn_core::metadata::Image;
 use norn_core::txn::Transaction;
@@ -189,9 +188,7 @@ impl Api for DescribeProducersRequest {
         if draw.aim.is_none() {
             draw.needs = Some(Needs::Partitions);
         }
-        Some(Self::default().with_topics(vec![
-            TopicRequest::default().with_name(topic_name(&name)).with_partition_indexes(vec![index]),
-        ]))
+        Some(requests::describe_producers(&name, vec![index]))
     }
 
     fn check(&self, response: &DescribeProducersResponse, case: &mut Case) {
