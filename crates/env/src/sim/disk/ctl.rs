@@ -197,14 +197,6 @@ impl DiskCtl {
         });
     }
 
-    /// Replaces the node's disks by empty ones. The node's process must be dead, or be killed at once.
-    pub fn wipe(&self, node: u64) {
-        self.0.with(node, |node| {
-            node.process_died();
-            node.volumes.clear();
-        });
-    }
-
     /// Replaces the disk with this root by an empty one. The node's process must be dead, or be killed at once.
     pub fn replace(&self, node: u64, root: &str) {
         self.0.with(node, |node| {

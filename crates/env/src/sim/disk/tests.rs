@@ -385,7 +385,7 @@ fn a_flipped_bit_reaches_a_process_only_with_a_load_of_its_page() {
 }
 
 #[test]
-fn a_wiped_disk_is_empty() {
+fn a_replaced_disk_is_empty() {
     simulate(17, || async {
         let host = Host::new();
         host.run(|disk| async move {
@@ -393,7 +393,7 @@ fn a_wiped_disk_is_empty() {
         })
         .await;
         Handle::current().kill(host.id);
-        DiskCtl::current().wipe(host.key);
+        DiskCtl::current().replace(host.key, ROOT);
         Handle::current().restart(host.id);
         assert_eq!(host.run(|disk| async move { disk.list("").await.unwrap() }).await, vec![]);
     });
