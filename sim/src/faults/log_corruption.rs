@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::bit_flip::pick;
 use super::injector::FaultInjector;
-use super::{Fault, FileKind};
+use super::{Fault, FileKind, Unclean};
 use crate::world::{BrokerHost, metadata_logs, topic_id};
 
 /// Which files of a log are corrupted, relative to one file that is chosen at random from all files of the broker.
@@ -157,6 +157,13 @@ impl FaultInjector {
         let Some((topic, partition)) = partition_of(image, self.brokers[broker].key, dir) else {
             return false;
         };
+        // An unclean election of this replica would make the others empty their compacted logs.
+        let is_compacted =
+            topic.configs.get("cleanup.policy").is_some_and(|policy| policy.contains("compact"));
+        if is_compacted && self.log(|log| log.plans_unclean_election || log.unclean == Unclean::BySetting) {
+            return false;
+        }
+
         let is_sync_by_default =
             |host: &BrokerHost| host.setting("flush.mode").is_none_or(|mode| mode == "sync");
         let is_sync = match topic.configs.get("flush.mode") {

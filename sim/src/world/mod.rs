@@ -65,7 +65,7 @@ pub use stored::segment_name;
 use tokio::sync::watch;
 
 use crate::faults::injector::FaultInjector;
-use crate::faults::{Unclean, clean_shutdown, operator};
+use crate::faults::{FaultKind, Unclean, clean_shutdown, operator};
 use crate::invariants::Invariants;
 use crate::report::{Finding, Terms};
 use crate::run::errors::check_exit;
@@ -155,6 +155,8 @@ fn start_cluster(
     if brokers.iter().any(|host| host.setting("unclean.leader.election.enable").as_deref() == Some("true")) {
         log().unclean = Unclean::BySetting;
     }
+    log().plans_unclean_election =
+        tape.faults.iter().any(|timed| timed.fault.kind() == FaultKind::UncleanElection);
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
     Ok((brokers, invariants))
 }

@@ -20,6 +20,8 @@ pub struct FaultLog {
     /// The periods in which unsynced bytes may have been lost, each with the broker's index.
     pub losses: Vec<(usize, RangeInclusive<Duration>)>,
     pub unclean: Unclean,
+    /// Whether the tape has an unclean election, which may be still to come.
+    pub plans_unclean_election: bool,
     pub declared_losses: Vec<DeclaredLoss>,
     /// The node keys in `norn_env::sim` of the hosts, and of the nodes on which clones have run.
     pub host_keys: Vec<u64>,
