@@ -50,10 +50,13 @@ pub async fn check(tape: &Tape, hosts: &[BrokerHost], injector: &FaultInjector) 
     let _running = phase.start("liveness", host_numbers::LIVENESS_CLIENTS, &load).await?;
     let fault = onset::begin(&phase).await;
     let mut checked = phase.check_progress(load, &fault).await;
-    if checked.is_ok() && phase.spec.checks_stale_responses {
-        if let Some(finding) = phase.check_stale_responses().await {
+    if phase.spec.checks_stale_responses {
+        if checked.is_ok()
+            && let Some(finding) = phase.check_stale_responses().await
+        {
             checked = fail(finding).await;
         }
+        // A leader that ignores its isolation also misses the deadline, which must not hide that it loses records.
         phase.produce_to_isolated().await;
     }
 
