@@ -24,8 +24,8 @@ use tokio::sync::{oneshot, watch};
 use super::injector::FaultInjector;
 use super::{Direction, Fault, fail_points};
 
-/// How long a hold waits for its message.
-pub const MESSAGE_WAIT_MS: u64 = 3_000;
+/// How long a hold waits for its message. Some messages, such as a mirror's claim, are sent only after another fault.
+const MESSAGE_WAIT_MS: u64 = 9_000;
 /// How long a crashed client stays down.
 const CLIENT_DOWN_MS: u64 = 20;
 /// How long a node resigns from all that it leads.

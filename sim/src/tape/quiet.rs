@@ -6,7 +6,7 @@ use std::ops::Range;
 use super::schedule::QUIET_MS;
 use super::sequence::Weather;
 use super::{Tape, Timed, World};
-use crate::faults::{Fault, effect, hold};
+use crate::faults::{Fault, effect};
 
 /// The quiet period after the last outage. Its minimum exceeds the bounds of most background jobs.
 const FINAL_QUIET_MS: Range<u64> = 10_000..22_000;
@@ -26,8 +26,7 @@ impl Timed {
             Fault::DiskRestore { age_ms, .. } => age_ms,
             Fault::DiskError { stays_ms, .. } => stays_ms,
             Fault::AtProbe { .. } | Fault::AtUnsynced { .. } | Fault::LostMajority { .. } => UNSTATED_MS,
-            Fault::PartialCopy { .. } => UNSTATED_MS,
-            Fault::Hold { message: Some(_), .. } => hold::MESSAGE_WAIT_MS / 2,
+            Fault::PartialCopy { .. } | Fault::Hold { message: Some(_), .. } => UNSTATED_MS,
             Fault::SecureCluster => 3 * UNSTATED_MS,
             _ => 0,
         };
