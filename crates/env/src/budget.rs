@@ -195,13 +195,18 @@ impl Drop for Permit {
     }
 }
 
-/// Counts a task as waiting for a permit until the returned guard is dropped.
+/// Counts a task as waiting for a permit until the returned guard is dropped. The guard must outlive the wait.
 fn count_waiter(shared: &Shared) -> impl Sized {
     shared.waits.fetch_add(1, Relaxed);
     shared.waiting.fetch_add(1, Relaxed);
     shared.contended.notify_waiters();
     DropGuard::new((), move |()| {
         shared.waiting.fetch_sub(1, Relaxed);
+        // A cancelled wait returns the amount that the semaphore had already assigned to it, without a `Permit`.
+        shared.show();
+        if shared.in_flight() == 0 {
+            crate::sometimes!("rare: cancelled wait returns the last permits of a budget");
+        }
     })
 }
 

@@ -124,4 +124,18 @@ mod tests {
             assert_eq!(used(Duration::ZERO), 0);
         });
     }
+
+    #[test]
+    fn a_wait_that_is_cancelled_after_its_turn_has_come_leaves_no_pending_work() {
+        simulate(1, Options::default(), || async {
+            let budget = Budget::of_pending_work("bytes", 10);
+            let permit = budget.acquire(8).await;
+            let mut waiter = Box::pin(budget.acquire(5));
+            assert!(futures::poll!(&mut waiter).is_pending());
+            drop(permit);
+            assert_eq!(tables().iter().map(|(_, len)| *len).sum::<usize>(), 5);
+            drop(waiter);
+            assert!(tables().is_empty());
+        });
+    }
 }
