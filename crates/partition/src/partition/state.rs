@@ -152,6 +152,7 @@ impl PartitionState {
         });
         if self.replica.leads_in() != previous {
             self.acks.reject_writing(ErrorCode::NotLeaderOrFollower, |_| true);
+            self.acks.reject_deleting(ErrorCode::NotLeaderOrFollower);
             self.appender.leader_changed(&self.context, &self.replica);
             self.reject_unverified(ErrorCode::NotLeaderOrFollower);
         }

@@ -131,6 +131,15 @@ impl PendingAcks {
         slot
     }
 
+    /// Rejects all DeleteRecords requests. The replica cannot answer one whose deletion from this log is still in progress.
+    pub fn reject_deleting(&mut self, error: ErrorCode) {
+        for reply in std::mem::take(&mut self.deleting).into_values() {
+            norn_env::sometimes!("rare: leadership ends during a deletion of records");
+            // The sender may have timed out.
+            let _ = reply.send(Err(error));
+        }
+    }
+
     /// Sends the replica's response to a request of the second phase.
     pub fn respond(
         &mut self,
