@@ -29,7 +29,7 @@ use super::{
     Call, READ_COMMITTED, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
         authorization::access::{Denied, Need},
-        partitions::{lookup::PartitionLookup, views::wait_for_view},
+        partitions::lookup::PartitionLookup,
     },
 };
 use crate::server::Reply;
@@ -274,7 +274,7 @@ impl Lookup {
         offset: Offset,
         epoch: LeaderEpoch,
     ) -> Result<(), ErrorCode> {
-        let committed = wait_for_view(partition, |view| {
+        let committed = partition.wait_for_view(|view| {
             if view.unavailable.is_some() || view.epoch != epoch {
                 return Some(Err(ErrorCode::NotLeaderOrFollower));
             }
@@ -293,7 +293,7 @@ impl Lookup {
     ) -> Result<Option<TimestampedOffset>, ErrorCode> {
         let searched = select! {
             searched = clock::timeout_at(self.deadline, search) => searched,
-            error = wait_for_view(partition, |view| view.unavailable) => return Err(error),
+            error = partition.wait_for_view(|view| view.unavailable) => return Err(error),
         };
         match searched {
             Ok(Ok(found)) => Ok(found),

@@ -6,11 +6,11 @@ use norn_env::{
 };
 
 use kafka_protocol::messages::{
-    DeleteTopicsRequest, ProduceRequest, delete_topics_request::DeleteTopicState,
+    DeleteTopicsRequest, FetchRequest, ProduceRequest, delete_topics_request::DeleteTopicState,
 };
 use norn_protocol::client::topic_name;
 
-use crate::support::{Client, Node, TIMEOUT, batch, produce_request};
+use crate::support::{Client, Node, TIMEOUT, batch, fetch_request, produce_request};
 
 const REQUEST_TIMED_OUT: i16 = 7;
 const KAFKA_STORAGE_ERROR: i16 = 56;
@@ -22,6 +22,12 @@ async fn produce(client: &mut Client, timeout_ms: i32) -> (i16, i64) {
     let response = client.ask(9, &request).await;
     let partition = &response.responses[0].partition_responses[0];
     (partition.error_code, partition.base_offset)
+}
+
+async fn delete_topic(client: &mut Client) {
+    let topic = DeleteTopicState::default().with_name(Some(topic_name("t")));
+    let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
+    assert_eq!(client.ask(6, &delete).await.responses[0].error_code, 0);
 }
 
 async fn leader_epoch(client: &mut Client) -> i32 {
@@ -71,11 +77,36 @@ fn a_topic_on_a_hanging_disk_can_be_deleted() {
         clock::sleep(Duration::from_millis(100)).await;
 
         let before = clock::now();
-        let topic = DeleteTopicState::default().with_name(Some(topic_name("t")));
-        let delete = DeleteTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
-        assert_eq!(client.ask(6, &delete).await.responses[0].error_code, 0);
+        delete_topic(&mut client).await;
         let response = producer.receive::<ProduceRequest>(9).await.unwrap();
         assert_eq!(response.responses[0].partition_responses[0].error_code, 6, "NOT_LEADER_OR_FOLLOWER");
+        assert!(clock::now() - before < Duration::from_secs(1));
+        disk.go_on();
+        node.stop().await;
+    });
+}
+
+#[test]
+fn a_fetch_whose_second_verification_hangs_ends_with_the_leadership() {
+    let root = tempfile::tempdir().unwrap();
+    let path = root.path().to_owned();
+    run_on_hanging_disk(move |disk| async move {
+        let node = Node::start(&path, &[]).await;
+        let mut client = node.connect().await;
+        client.create_topic("t", 1, &[]).await;
+        assert_eq!(produce(&mut client, 1000).await, (0, 0));
+
+        // The Fetch finds the record, waits for more, and then verifies the record again.
+        let mut consumer = node.connect().await;
+        consumer.send(12, &fetch_request("t", 0, 1000).with_min_bytes(500_000)).await;
+        clock::sleep(Duration::from_millis(500)).await;
+        disk.hang(&path.join("t-0"));
+        clock::sleep(Duration::from_secs(2)).await;
+
+        let before = clock::now();
+        delete_topic(&mut client).await;
+        let response = consumer.receive::<FetchRequest>(12).await.unwrap();
+        assert_ne!(response.responses[0].partitions[0].error_code, 0);
         assert!(clock::now() - before < Duration::from_secs(1));
         disk.go_on();
         node.stop().await;

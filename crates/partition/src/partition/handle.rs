@@ -209,36 +209,41 @@ impl Partition {
         self.published.unwatch(set, slot);
     }
 
+    /// Waits until `decide` returns a value for the current view. The caller sets the deadline.
+    pub async fn wait_for_view<T>(&self, decide: impl Fn(&View) -> Option<T>) -> T {
+        let changes = Arc::new(ReadySet::default());
+        self.watch(&changes, 0);
+        loop {
+            if let Some(decision) = decide(&self.view()) {
+                return decision;
+            }
+            changes.changed().await;
+            changes.take();
+        }
+    }
+
     /// Waits while this is a new leader whose high watermark [is stale](Bounds::is_stale_for) for `before`. That usually takes one
     /// round trip to the followers. NOT_LEADER_OR_FOLLOWER after the deadline, so that clients try again.
     pub async fn await_high_watermark(&self, before: Offset, deadline: Instant) -> Result<(), ErrorCode> {
-        let is_stale = || {
-            let view = self.view();
+        let is_stale = |view: &View| {
             let bounds =
                 Bounds { start: view.log_start, high_watermark: view.high_watermark, end: view.log_end };
             bounds.is_stale_for(before, view.epoch_start)
         };
-        if !is_stale() {
+        if !is_stale(&self.view()) {
             return Ok(());
         }
 
-        let changes = Arc::new(ReadySet::default());
-        self.watch(&changes, 0);
-        while is_stale() {
-            if let Some(error) = self.view().unavailable {
-                return Err(error);
-            }
-            let name = || format!("the high watermark of the new leader of {}-{}", self.topic, self.index);
-            let work = Work::new("learn the high watermark", awaits_partition(self.id()));
-            let changed = task::wait(name, work.timeout_at(deadline, changes.changed())).await;
-            changed.map_err(|_| ErrorCode::NotLeaderOrFollower)?;
-            changes.take();
-        }
-        // The wait also ends with the leadership.
-        match self.view().unavailable {
-            Some(error) => Err(error),
-            None => Ok(()),
-        }
+        let learned = self.wait_for_view(|view| match view.unavailable {
+            // The wait also ends with the leadership.
+            Some(error) => Some(Err(error)),
+            None if is_stale(view) => None,
+            None => Some(Ok(())),
+        });
+        let name = || format!("the high watermark of the new leader of {}-{}", self.topic, self.index);
+        let work = Work::new("learn the high watermark", awaits_partition(self.id()));
+        let learned = task::wait(name, work.timeout_at(deadline, learned)).await;
+        learned.unwrap_or(Err(ErrorCode::NotLeaderOrFollower))
     }
 
     /// Sends a batch to the partition. Waits while the queue is full; REQUEST_TIMED_OUT after the deadline.

@@ -5,18 +5,11 @@
 //! - `ReplicaManager.fetchMessages`: errors that the client must handle are returned at once.
 //! - `DelayedFetch.tryComplete`: errors that arise during the wait are also returned at once.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, pin::pin, sync::Arc};
 
 use norn_core::replica::fetch_responds_at_once;
-use norn_env::{
-    clock::{self, Duration},
-    disk::File,
-    select,
-};
-use norn_partition::{partition::Partition, remote::is_remote};
+use norn_env::{clock, disk::File};
+use norn_partition::partition::Partition;
 use norn_protocol::{
     ErrorCode,
     fetch::{FetchedPartition, Part},
@@ -26,9 +19,10 @@ use norn_protocol::{
 use super::{
     ActiveSession, Limits, READS_TIMEOUT, access,
     gaps::READ_BYTES_MIN,
+    hanging::{HangingDirs, is_local, unread},
     invariants,
     racks::send_back,
-    read::{Space, copied_bytes, read, record_bytes, until_refused},
+    read::{Space, copied_bytes, read, record_bytes},
     subscription::{PartitionKey, PartitionRequest, ReportedState, Subscription},
     tiered::Loads,
 };
@@ -36,9 +30,6 @@ use crate::api::{
     Replicas, Yielder,
     common::partitions::{lookup::missing_here, new_leader::new_leader},
 };
-
-/// The minimum timeout for each partition's read, even if earlier reads have used up the request's time.
-pub(super) const READ_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A response is complete once its records in memory reach this size. Records of compacted and tiered segments are in memory.
 const COPIED_BYTES_MAX: u64 = 4 << 20;
@@ -57,8 +48,7 @@ pub(super) struct Collector {
     /// Number of `partitions` with an error.
     pub failed: usize,
     pub has_waited: bool,
-    /// Data directories with a read that took too long, by their index.
-    hanging: BTreeSet<usize>,
+    pub hanging: HangingDirs,
     pub loads: Loads,
     yielder: Yielder,
 }
@@ -116,13 +106,15 @@ impl Collector {
     /// Verifies the file ranges after a wait, and reads a partition again if its bytes have changed meanwhile. The client then gets
     /// the valid batches or an error, and the repair begins.
     pub async fn verify_again(&mut self, replicas: &Replicas, active: &ActiveSession, limits: Limits) {
-        let until = limits.deadline + READS_TIMEOUT;
         let mut changed = vec![];
         for (slot, (_, read)) in &self.partitions {
             let Some(Part::File { file, pos, len }) = read.records.first() else { continue };
             self.yielder.tick().await;
-            let verified = clock::timeout_at(until, file.verify(*pos, *len)).await;
-            if !matches!(verified, Ok(Ok(()))) {
+            let subscription = active.session.lock().subscriptions.slots().get(slot).cloned();
+            let Some(subscription) = subscription else { continue };
+            let verify = pin!(file.verify(*pos, *len));
+            let verified = self.hanging.limit(replicas, limits, &subscription, verify).await;
+            if !matches!(verified, Some(Ok(()))) {
                 changed.push(*slot);
             }
         }
@@ -235,8 +227,7 @@ impl Collector {
         (read, available, is_redirect)
     }
 
-    /// Reads one partition like [`read_partition`], with a timeout. A hung disk must not block the records on other disks,
-    /// nor keep the client here after this replica has resigned.
+    /// Reads one partition like [`read_partition`], unless its disk hangs.
     async fn read(
         &mut self,
         replicas: &Replicas,
@@ -245,41 +236,19 @@ impl Collector {
         space: Space,
     ) -> (FetchedPartition<File>, u64) {
         let Subscription { key, request, partition, .. } = subscription;
-        let dir = partition.as_ref().ok().map(|partition| partition.dir());
-        if dir.is_none_or(|dir| !self.hanging.contains(&dir)) {
-            let read = read_partition(replicas, partition, key, *request, space, &mut self.loads);
-            let began = clock::now();
-            let refused = async {
-                // Most reads end sooner, and need not watch their partition.
-                clock::idle_until(began + READ_TIMEOUT_MIN).await;
-                // Boxed, so that the futures of all other reads stay small.
-                Box::pin(until_refused(replicas, subscription)).await
-            };
-            let until = (limits.deadline + READS_TIMEOUT).max(began + READ_TIMEOUT_MIN);
-            let is_local =
-                || partition.as_ref().is_ok_and(|partition| !is_remote(&partition.view(), request.offset));
-            let ended = select! {
-                ended = clock::timeout_at(until, read) => ended,
-                refusal = refused => {
-                    // The next read from this disk would keep the refusal from the client.
-                    if is_local() {
-                        self.hanging.extend(dir);
-                    }
-                    return (refusal, 0);
-                }
-            };
-            if let Ok(read) = ended {
-                return read;
-            }
-            self.hanging.extend(dir);
-            // A read that began late has only lacked the time that others took.
-            let has_hung = until - began >= READS_TIMEOUT / 2;
-            match partition {
-                Ok(partition) if has_hung && is_local() => partition.report_hanging_read(),
-                _ => {}
-            }
+        let began = clock::now();
+        let read = pin!(read_partition(replicas, partition, key, *request, space, &mut self.loads));
+        if let Some(read) = self.hanging.limit(replicas, limits, subscription, read).await {
+            return read;
         }
-        (FetchedPartition::failed(PartitionIndex(key.index), ErrorCode::KafkaStorageError), 0)
+
+        // A read that began late has only lacked the time that others took.
+        let has_hung = clock::now() - began >= READS_TIMEOUT / 2;
+        match partition {
+            Ok(partition) if has_hung && is_local(subscription) => partition.report_hanging_read(),
+            _ => {}
+        }
+        (unread(replicas, subscription), 0)
     }
 
     /// Removes the result of an earlier round. Returns its error.

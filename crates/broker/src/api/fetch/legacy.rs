@@ -7,7 +7,7 @@
 //! Before Fetch 3, a message that exceeds the client's limit for a partition arrives truncated. Old
 //! consumers advance only by records, so they stop before a gap at the end of a compacted log.
 
-use std::{collections::BTreeSet, io, sync::Arc};
+use std::{io, pin::pin};
 
 use bytes::Bytes;
 use norn_env::{
@@ -31,9 +31,10 @@ use norn_protocol::{
 
 use super::{
     ActiveSession, Limits, READS_TIMEOUT,
-    collect::{Collector, Partitions, READ_TIMEOUT_MIN},
+    collect::{Collector, Partitions},
+    hanging::{HangingDirs, unread},
     long_poll,
-    subscription::PartitionRequest,
+    subscription::{PartitionRequest, Subscription},
 };
 use crate::api::{Replicas, Yielder};
 
@@ -65,8 +66,6 @@ pub(super) struct Converter {
     space: usize,
     /// The number of complete messages in the response.
     count: u64,
-    /// Data directories with a read that took too long, by their index.
-    hanging: BTreeSet<usize>,
 }
 
 /// Stored batches, of which the first contains the fetch offset.
@@ -98,7 +97,6 @@ impl Converter {
             permits: vec![],
             space: 0,
             count: 0,
-            hanging: BTreeSet::new(),
         }))
     }
 
@@ -124,8 +122,9 @@ impl Converter {
             active.session.lock().subscriptions.start_after(last);
         }
         loop {
-            let found = long_poll(replicas, active, limits).await.partitions;
-            let has_skipped = self.convert_all(replicas, active, found, first, limits).await;
+            let Collector { partitions, mut hanging, .. } = long_poll(replicas, active, limits).await;
+            let has_skipped =
+                self.convert_all(replicas, active, partitions, first, limits, &mut hanging).await;
             if !has_skipped || clock::now() >= reads_until {
                 break;
             }
@@ -151,6 +150,7 @@ impl Converter {
         mut found: Partitions,
         first: u32,
         limits: Limits,
+        hanging: &mut HangingDirs,
     ) -> bool {
         let mut yielder = Yielder::default();
         let mut has_skipped = false;
@@ -162,15 +162,13 @@ impl Converter {
             }
 
             let current = active.session.lock().subscriptions.current(slot);
-            let subscribed =
-                current.and_then(|subscription| Some((subscription.partition.ok()?, subscription.request)));
-            if let (Some(part), Some((partition, request))) = (read.records.pop(), subscribed) {
+            if let (Some(part), Some(subscription)) = (read.records.pop(), current) {
                 // Yield between partitions, because short conversions run on the executor.
                 tokio::task::yield_now().await;
                 if let Some(next) =
-                    self.convert_partition(replicas, partition, request, part, &mut read, limits).await
+                    self.convert_partition(replicas, &subscription, part, &mut read, limits, hanging).await
                 {
-                    let request = PartitionRequest { offset: next, ..request };
+                    let request = PartitionRequest { offset: next, ..subscription.request };
                     active.session.lock().subscriptions.set(key.clone(), request);
                     has_skipped = true;
                 }
@@ -184,27 +182,26 @@ impl Converter {
     async fn convert_partition(
         &mut self,
         replicas: &Replicas,
-        partition: Arc<Partition>,
-        request: PartitionRequest,
+        subscription: &Subscription,
         part: Part<File>,
         read: &mut FetchedPartition<File>,
         limits: Limits,
+        hanging: &mut HangingDirs,
     ) -> Option<Offset> {
+        let Ok(partition) = &subscription.partition else { return None };
         if self.permits.is_empty() {
             self.reserve(limits.max_bytes as usize);
         }
 
-        let stored = Stored { partition: &partition, request, len: part.len() as usize, part };
-        let mut outcome = Err(ErrorCode::KafkaStorageError);
-        if !self.hanging.contains(&partition.dir()) {
-            let until = (limits.deadline + READS_TIMEOUT).max(clock::now() + READ_TIMEOUT_MIN);
-            match clock::timeout_at(until, self.messages(replicas, &stored)).await {
-                Ok(done) => outcome = done,
-                Err(_) => {
-                    self.hanging.insert(partition.dir());
-                }
-            }
-        }
+        let stored = Stored { partition, request: subscription.request, len: part.len() as usize, part };
+        let outcome = {
+            let messages = pin!(self.messages(replicas, &stored));
+            hanging.limit(replicas, limits, subscription, messages).await
+        };
+        let Some(outcome) = outcome else {
+            *read = unread(replicas, subscription);
+            return None;
+        };
         match outcome {
             Ok(Outcome::Messages(messages)) => {
                 self.response.bytes += messages.len() as u64;

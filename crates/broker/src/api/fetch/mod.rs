@@ -4,6 +4,7 @@
 mod access;
 mod collect;
 mod gaps;
+mod hanging;
 mod invariants;
 mod isolation;
 mod legacy;

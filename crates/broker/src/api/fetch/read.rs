@@ -17,13 +17,10 @@ use norn_protocol::{
 use super::{
     gaps::{Batches, GapReader, in_file},
     isolation,
-    subscription::{PartitionKey, PartitionRequest, Subscription},
+    subscription::{PartitionKey, PartitionRequest},
     tiered::{Loads, TierReader, Tiered},
 };
-use crate::api::{
-    Replicas,
-    common::partitions::{new_leader::new_leader, views::wait_for_view},
-};
+use crate::api::{Replicas, common::partitions::new_leader::new_leader};
 
 /// The space that is left in a response for one partition.
 #[derive(Clone, Copy)]
@@ -62,7 +59,7 @@ fn serves_as_follower(view: &View, request: PartitionRequest) -> bool {
 }
 
 /// The response if this replica does not serve the request.
-fn refusal(
+pub(super) fn refusal(
     replicas: &Replicas,
     view: &View,
     key: &PartitionKey,
@@ -75,15 +72,6 @@ fn refusal(
     let index = PartitionIndex(key.index);
     let current_leader = new_leader(replicas, error, key.name.as_deref(), key.id, index);
     Some(FetchedPartition { current_leader, ..FetchedPartition::failed(index, error) })
-}
-
-/// Waits until this replica no longer serves the request, and returns the response that sends the client elsewhere.
-pub(super) async fn until_refused(
-    replicas: &Replicas,
-    subscription: &Subscription,
-) -> FetchedPartition<File> {
-    let Ok(partition) = &subscription.partition else { return std::future::pending().await };
-    wait_for_view(partition, |view| refusal(replicas, view, &subscription.key, subscription.request)).await
 }
 
 /// Reads as much as the response has space for. Also returns how many bytes the partition has for the client in total.

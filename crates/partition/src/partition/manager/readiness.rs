@@ -12,7 +12,7 @@ use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::partition::{Partition, PartitionTable, ReadySet, View};
+use crate::partition::{Partition, PartitionTable, View};
 
 /// The timeout of each of the two waits. Clients reach slower partitions by retrying.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,12 +46,11 @@ pub async fn wait_until_led(image: &Image, node: NodeId, partitions: &PartitionT
 }
 
 async fn all_lead(image: &Image, node: NodeId, partitions: &PartitionTable) {
-    let changes = Arc::new(ReadySet::default());
     for topic in image.topics() {
         for (index, assigned) in topic.partitions().filter(|(_, assigned)| assigned.leader == Some(node)) {
             // A partition that is not in the table is offline, or still being opened after the timeout.
             let Ok(partition) = partitions.resolve(None, topic.id, index.0) else { continue };
-            wait_until_leads(&partition, assigned, &changes).await;
+            wait_until_leads(&partition, assigned).await;
         }
     }
 }
@@ -64,7 +63,6 @@ pub(in crate::partition) async fn wait_until_topics_led(
     topics: impl IntoIterator<Item = TopicId>,
 ) {
     let image = images.borrow().clone();
-    let changes = Arc::new(ReadySet::default());
     for topic in topics.into_iter().filter_map(|id| image.topic(id)) {
         for (index, assigned) in topic.partitions().filter(|(_, assigned)| assigned.leader == Some(node)) {
             let open = partitions.wait_for(|table| table.is_open_or_offline(topic.id, index.0));
@@ -79,20 +77,17 @@ pub(in crate::partition) async fn wait_until_topics_led(
             };
             let Some(table) = table else { break };
             if let Ok(partition) = table.resolve(None, topic.id, index.0) {
-                wait_until_leads(&partition, assigned, &changes).await;
+                wait_until_leads(&partition, assigned).await;
             }
         }
     }
 }
 
-async fn wait_until_leads(partition: &Partition, assigned: &metadata::Partition, changes: &Arc<ReadySet>) {
-    if leads_or_is_offline(&partition.view(), assigned) {
-        return;
-    }
-    partition.watch(changes, 0);
-    while !leads_or_is_offline(&partition.view(), assigned) {
-        changes.changed().await;
-        changes.take();
+async fn wait_until_leads(partition: &Partition, assigned: &metadata::Partition) {
+    // Most partitions lead already, and need not be watched.
+    if !leads_or_is_offline(&partition.view(), assigned) {
+        let leads = |view: &View| if leads_or_is_offline(view, assigned) { Some(()) } else { None };
+        partition.wait_for_view(leads).await;
     }
 }
 
