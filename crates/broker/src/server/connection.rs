@@ -42,7 +42,7 @@ use super::{
     credential::{Awaits, Credential},
     login::{self, Admitted, Incoming},
     probe,
-    replies::{QueuedReply, Reply, Response, SendEnd, send_replies},
+    replies::{QueuedReply, Reply, Response, SendEnd, may_poll_early, send_replies},
     requests::Requests,
 };
 use crate::api::{self, Client, Context, Dispatched, FrameMemory};
@@ -251,6 +251,7 @@ async fn read_requests(
         }
 
         let awaits = Awaits::from_frame(&frame);
+        let may_poll_early = may_poll_early(&frame);
         let timer = ctx.metrics.request_started(frame.get(..2));
         let (permit, frame, memory) = admit(frame, large_request, &admission, ctx).await;
         let (dispatched, end) = handle(frame, memory, sasl.as_deref_mut(), client, ctx).await;
@@ -267,7 +268,8 @@ async fn read_requests(
                 permits = Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await);
                 reply = Reply::Ready(response);
             }
-            let queued = QueuedReply { reply, timer, _in_flight: permit, charge, response: permits };
+            let queued =
+                QueuedReply { reply, may_poll_early, timer, _in_flight: permit, charge, response: permits };
             if queue.send(queued).await.is_err() {
                 return ReadEnd::SenderEnded;
             }

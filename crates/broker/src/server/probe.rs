@@ -18,7 +18,14 @@ pub(super) const ROUND_TRIP: Duration = Duration::from_millis(200);
 /// Returns the probe: the first byte of the size prefix, which is 0 for any response below 16 MiB.
 pub(super) fn first_byte(in_flight: Permit) -> QueuedReply {
     let reply = Reply::Ready(Response::bytes(Bytes::from_static(&[0])));
-    QueuedReply { reply, timer: RequestTimer::none(), _in_flight: in_flight, charge: None, response: None }
+    QueuedReply {
+        reply,
+        may_poll_early: true,
+        timer: RequestTimer::none(),
+        _in_flight: in_flight,
+        charge: None,
+        response: None,
+    }
 }
 
 /// The reply without its [`first_byte`].

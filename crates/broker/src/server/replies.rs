@@ -4,6 +4,7 @@
 use std::{io, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
+use kafka_protocol::messages::ApiKey;
 use norn_env::{
     budget::{Budget, Permit},
     clock::{self, Instant},
@@ -35,6 +36,8 @@ pub(crate) enum Reply {
 /// A reply in the queue of its connection.
 pub(super) struct QueuedReply {
     pub reply: Reply,
+    /// See [`may_poll_early`].
+    pub may_poll_early: bool,
     pub timer: RequestTimer,
     /// The permit of the request.
     pub _in_flight: Permit,
@@ -42,6 +45,16 @@ pub(super) struct QueuedReply {
     pub charge: Option<Charge>,
     /// The permits of the response, if it was ready when the reply was queued.
     pub response: Option<ResponsePermits>,
+}
+
+/// Returns whether the pending reply to this request may be polled before the earlier responses are sent.
+///
+/// A reply that turns out incomplete is not polled again until the peer has read those responses, which may take minutes. That
+/// is harmless only if the reply merely awaits the results of other tasks. A Fetch would stop in the middle of a read, keep its
+/// permits from other clients, and later mistake the delay for a hanging disk.
+pub(super) fn may_poll_early(frame: &[u8]) -> bool {
+    let Some(key) = frame.first_chunk() else { return false };
+    matches!(ApiKey::try_from(i16::from_be_bytes(*key)), Ok(ApiKey::Produce | ApiKey::OffsetCommit))
 }
 
 /// The permits for the memory of a response until it is sent.
@@ -147,7 +160,7 @@ pub(super) async fn send_replies(
             },
         };
         let mut outgoing = vec![];
-        let QueuedReply { reply, timer, _in_flight, charge, response: permits } = first;
+        let QueuedReply { reply, timer, _in_flight, charge, response: permits, .. } = first;
         let was_pending = matches!(reply, Reply::Pending(_));
         let resolved = select! {
             resolved = task::unless_named(|| "the response to a request".into(), resolve(reply)) => resolved,
@@ -296,6 +309,10 @@ fn resolve_now(mut queued: QueuedReply, holdings: &Holdings) -> Resolved {
                 Resolved::Incomplete(queued)
             }
         },
+        Reply::Pending(_) if !queued.may_poll_early => {
+            norn_env::sometimes!("rare: reply starts only after the earlier responses are sent");
+            Resolved::Incomplete(queued)
+        }
         Reply::Pending(mut pending) => match (&mut pending).now_or_never() {
             Some(mut response) => {
                 if response.try_admit(holdings) {
@@ -327,11 +344,30 @@ mod tests {
         let timer = Metrics::new(&[]).request_started(None);
         QueuedReply {
             reply: Reply::Pending(Box::pin(made)),
+            may_poll_early: true,
             timer,
             _in_flight: in_flight,
             charge: None,
             response: None,
         }
+    }
+
+    #[test]
+    fn a_fetch_does_not_start_before_the_earlier_responses_are_sent() {
+        norn_env::testing::run(|| async {
+            let memory = Budget::new("memory", 1000);
+            let (tx, mut queue) = mpsc::channel(2);
+            for key in [ApiKey::Produce, ApiKey::Fetch] {
+                let frame = (key as i16).to_be_bytes();
+                let queued = QueuedReply { may_poll_early: may_poll_early(&frame), ..pending(10) };
+                assert!(tx.try_send(queued).is_ok());
+            }
+
+            let mut outgoing = vec![];
+            let next = add_ready_replies(&mut queue, &mut outgoing, &memory, &Holdings::default());
+            assert_eq!(outgoing.len(), 1, "a single poll would have completed the Fetch too");
+            assert!(matches!(next, Some(QueuedReply { reply: Reply::Pending(_), .. })));
+        });
     }
 
     #[test]
