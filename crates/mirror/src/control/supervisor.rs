@@ -117,6 +117,13 @@ fn current_epoch(image: &Image, mirror: &Mirror, exclusions: &Exclusions) -> Opt
     is_same.then_some(current.epoch)
 }
 
+/// The number of rounds that the supervisor of `epoch` pretends to have run before its first. It is 0, except in some simulations.
+/// There each supervisor is far older than its successor, which a short run could not achieve otherwise.
+fn head_start(epoch: u64) -> u64 {
+    let first = norn_env::limit!("earlier rounds of a mirror's first supervisor", 0, 1 << 30..1 << 31);
+    first as u64 / epoch.max(1)
+}
+
 struct Supervisor {
     mirrors: Arc<Mirrors>,
     mirror: Arc<Mirror>,
@@ -234,7 +241,7 @@ impl Supervisor {
         self.rounds += 1;
         let mirrors = &*self.mirrors;
         let mirror = &*self.mirror;
-        let mark = CopyMark { epoch, round: self.rounds };
+        let mark = CopyMark { epoch, round: head_start(epoch) + self.rounds };
         let selection = &Selection::of(&mirror.name, &mirror.options)?.excluding(&self.exclusions)?;
         let mut cluster_id = mirror.source_cluster.clone();
         let mut reader = match self.reader.take() {
