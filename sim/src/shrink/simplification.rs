@@ -111,6 +111,7 @@ impl Simplification {
             step("no misbehaving group members", |tape| tape.misbehaviour.has_fickle_members = false),
             step("no buggify branches", |tape| tape.world.buggify = false),
             step("default limits", |tape| tape.world.small_limits = false),
+            step("an operator who waits", |tape| tape.world.hasty_operator = false),
             step("a reliable network", |tape| tape.world.net.heal()),
             step("no throughput limits of disks", |tape| {
                 for broker in &mut tape.world.brokers {

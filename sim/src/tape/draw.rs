@@ -104,6 +104,7 @@ impl Tape {
             splits_one_in: NonZeroU64::new(*stream("tape/splits").pick(&SPLITS_ONE_IN)),
             buggify: stream("tape/buggify").chance(0.7),
             small_limits: false,
+            hasty_operator: stream("tape/hasty-operator").chance(0.5),
             security: Default::default(),
             store: None,
             phases: phases(&stream("tape/phases"), class),

@@ -86,6 +86,7 @@ fn quiet_world(broker: BrokerNode, phases: Phases) -> World {
         splits_one_in: None,
         buggify: false,
         small_limits: false,
+        hasty_operator: false,
         security: Default::default(),
         store: None,
         phases,

@@ -128,6 +128,9 @@ pub struct World {
     /// Whether some internal limits of the brokers are small. The seed determines which.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub small_limits: bool,
+    /// Whether the operator takes risky steps without waiting for a quiet moment. Norn must then refuse them, or wait by itself.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub hasty_operator: bool,
     #[serde(default, skip_serializing_if = "Security::is_off")]
     pub security: Security,
     #[serde(default, skip_serializing_if = "Option::is_none")]

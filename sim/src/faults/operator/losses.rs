@@ -14,6 +14,8 @@ use norn_env::sim::{DiskCtl, probes};
 use norn_protocol::types::PartitionIndex;
 
 use super::{Operator, pause};
+use crate::faults::FaultKind::{self, BadStart, MetadataCorruption, Remount};
+use crate::faults::injector::FaultInjector;
 use crate::faults::{Fault, Unclean};
 use crate::world::{BrokerHost, Presence, members};
 
@@ -81,7 +83,11 @@ impl Operator {
     pub(super) async fn lost_majority(&mut self, change: &Fault) {
         let Fault::LostMajority { broker, is_wiped } = *change else { return };
         let injector = self.injector.clone();
-        let is_ready = || injector.is_quiet() && injector.log(|log| log.corrupted.is_empty());
+        let is_hasty = self.is_hasty;
+        let is_ready = || {
+            let is_due = injector.is_quiet() || (is_hasty && has_intact_files(&injector));
+            is_due && injector.log(|log| log.corrupted.is_empty())
+        };
         if !injector.comes_true(injector.end, is_ready).await || self.newest.voters().len() < 3 {
             return;
         }
@@ -132,6 +138,15 @@ impl Operator {
         }
         self.repeat_trims().await;
     }
+}
+
+/// Whether each node has completed a startup, and has recovered from all faults of its files. Even a hasty operator waits for
+/// that, because the manual requires the repair of unreadable logs before a recovery.
+fn has_intact_files(injector: &FaultInjector) -> bool {
+    let kinds = [FaultKind::CORRUPTIONS, &[BadStart, MetadataCorruption, Remount]].concat();
+    let has_started = |host: &BrokerHost| host.served_since(Duration::ZERO) < Duration::MAX;
+    members(&injector.brokers).iter().all(has_started)
+        && injector.log(|log| log.unrecovered(&kinds).next().is_none())
 }
 
 /// Runs `norn metadata recover` on a stopped node, with the reports of the other survivors. Without `others`, only creates this

@@ -83,6 +83,8 @@ struct Operator {
     brokers_min: usize,
     /// Whether the tape removes nodes, which a partition with more replicas could prevent.
     removes_nodes: bool,
+    /// Whether the operator takes risky steps without waiting for a quiet moment.
+    is_hasty: bool,
     /// The index of the current action among the periods of the fault log.
     period: Option<usize>,
     /// The state of the operation `requests`, if this operator runs it.
@@ -142,6 +144,7 @@ impl Operator {
             history: history.clone(),
             brokers_min: usize::from(tape.clients.replication_factor.unsigned_abs()),
             removes_nodes: tape.faults.iter().any(|timed| timed.fault.kind() == Remove),
+            is_hasty: tape.world.hasty_operator,
             period: None,
             desk: if name == Requests.name() { requests::Desk::new(injector, tape) } else { None },
         }

@@ -88,6 +88,11 @@ impl Operator {
             return;
         }
         self.log(|log| log.needs_all_voters = true);
+        // The quorum must refuse the change for as long as it lacks a voter that it would need.
+        if self.is_hasty {
+            return;
+        }
+
         let all_serve =
             || self.injector.brokers.iter().all(|host| !host.is_member() || host.monitor().is_some());
         while !all_serve() || self.newest.members().replacements().next().is_some() {
@@ -108,7 +113,8 @@ impl Operator {
             self.prepare_quorum_of(others).await;
         }
 
-        // A node that has lost its metadata log would rejoin after its removal.
+        // Even a hasty operator waits here. A node that has lost its metadata log would rejoin after its removal, because the
+        // manual lets an empty node reuse a removed id.
         while host.monitor().is_none() {
             pause().await;
         }

@@ -5,7 +5,7 @@
 //!   if its source has diverged.
 //! - `mirror-promote`: clients can write after a promotion. After a planned promotion, the topic has all records, and a group
 //!   resumes at its offsets. Each leader epoch of the source ends where the clients' records begin, and the topic keeps the
-//!   settings of its source topic.
+//!   settings of its source topic. A planned promotion may miss only the records and commits after a pause of the source's producers.
 //! - `mirror-offsets`: no mirrored offset has replaced a local commit.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,13 +19,14 @@ use norn_core::share_state::SHARE_STATE_TOPIC;
 use norn_protocol::types::{PartitionId, PartitionIndex};
 
 use super::reader::{COMMITTED_HERE, Contents, Reader};
-use super::writer::CHANGING;
+use super::writer::{AckedBatch, CHANGING};
 use super::{
     Cluster, MOVED_CLIENT, MOVED_GROUP, OFFSETS, OFFSETS_TOPIC, PROMOTE, Pair, SHARE_GROUP, STAYING_GROUP,
     incompatibilities,
 };
 
 const NO_COORDINATOR: &str = "the offsets of a group cannot be read";
+const STILL_WRITING: &str = "the source's clients have not finished";
 /// Epochs that a consumer may bring from the source: those that the copy has had too, and one that the mirror has never seen.
 const SOURCE_EPOCHS: [i32; 3] = [0, 2, 1_000];
 
@@ -55,7 +56,7 @@ fn was_recreated(pair: &Pair) -> bool {
 
 pub(super) async fn caught_up(pair: &Pair, reader: &mut Reader) -> Result<(), String> {
     if !pair.written.lock().has_ended || !pair.shared.is_source_healed.load(Ordering::Relaxed) {
-        return Err("the source's clients have not finished".to_owned());
+        return Err(STILL_WRITING.to_owned());
     }
     let (original, copy) =
         pair.original().zip(pair.copy()).ok_or("the topic does not exist in both clusters")?;
@@ -260,6 +261,9 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, requested_at: &[i64]
     else {
         return Ok(());
     };
+    if !pair.written.lock().has_ended {
+        return Err(STILL_WRITING.to_owned());
+    }
     for name in incompatibilities::lasting(&pair.shared, pair.name()) {
         pair.shared.note(incompatibilities::require_named(&pair.shared, &name));
     }
@@ -273,20 +277,40 @@ pub(super) async fn moved(pair: &Pair, reader: &mut Reader, requested_at: &[i64]
         pair.fail(PROMOTE, format!("after a planned promotion {detail}"));
     }
     if has_records && !was_recreated(pair) && !pair.shared.source.may_have_lost(pair.name()) {
-        let history = pair.shared.history.lock();
-        for (index, end) in (0..).zip(requested_at) {
-            let copied = history
-                .copies
-                .get(&PartitionId::new(copy.id, PartitionIndex(index)))
-                .and_then(|copy| copy.local_from)
-                .unwrap_or_default();
-            if copied < *end {
-                pair.fail(
-                    PROMOTE,
-                    format!("a planned promotion lost the offsets {copied}..{end} of partition {index}"),
-                );
-            }
-        }
+        check_copied(pair, &copy, requested_at);
+        check_copied(pair, &copy, &ends);
+        check_waited(pair, &ends);
     }
     Ok(())
+}
+
+/// Checks that a planned promotion has kept all records below `ends`.
+fn check_copied(pair: &Pair, copy: &Topic, ends: &[i64]) {
+    let history = pair.shared.history.lock();
+    for (index, end) in (0..).zip(ends) {
+        let copied = history
+            .copies
+            .get(&PartitionId::new(copy.id, PartitionIndex(index)))
+            .and_then(|copy| copy.local_from)
+            .unwrap_or_default();
+        if copied < *end {
+            pair.fail(
+                PROMOTE,
+                format!("a planned promotion lost the offsets {copied}..{end} of partition {index}"),
+            );
+        }
+    }
+}
+
+/// Checks that a planned promotion at these `ends` has waited until the source's producers stopped or paused.
+fn check_waited(pair: &Pair, ends: &[i64]) {
+    let written = pair.written.lock();
+    let is_late =
+        |batch: &&AckedBatch| ends.get(batch.partition as usize).is_none_or(|end| batch.offset >= *end);
+    let Some(first) = written.batches.iter().find(is_late) else { return };
+    if !first.follows_pause {
+        let AckedBatch { partition, offset, .. } = first;
+        let detail = format!("a planned promotion did not wait for offset {offset} of partition {partition}");
+        pair.fail(PROMOTE, detail);
+    }
 }

@@ -137,6 +137,8 @@ struct Shared {
     spec: Mirror,
     /// Whether the mirroring cluster has an authorizer from its start.
     has_acls: bool,
+    /// Whether the operator requests a planned promotion before the source's clients have stopped.
+    has_hasty_operator: bool,
     source: Cluster,
     mirror: Cluster,
     phase: watch::Receiver<Phase>,
@@ -223,6 +225,7 @@ pub fn start(
             seed: tape.seed,
             spec: spec.clone(),
             has_acls: tape.world.security.auth.is_some() && !tape.is_secured_later(),
+            has_hasty_operator: tape.world.hasty_operator,
             source: source.cluster.clone(),
             mirror: Cluster { hosts: hosts.clone(), fault_log: fault_log.clone() },
             phase: phase.clone(),

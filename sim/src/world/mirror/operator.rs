@@ -23,6 +23,10 @@ use crate::report::Finding;
 use crate::run::secrets;
 use crate::tape::mirror::{CONFIG_DIR, Dialect, LOGIN_PORT, PASSWORD, PREFIX, source_ip};
 
+/// How long before the source's clients stop a hasty operator requests a planned promotion. It exceeds the time for which Norn
+/// requires the source to be unchanged.
+const EARLY_MS: u64 = 5_000;
+
 pub(super) async fn run(shared: Arc<Shared>, pairs: Vec<Pair>) {
     shared.wait_until(shared.spec.create_ms).await;
     let options = prepare(&shared);
@@ -128,6 +132,8 @@ async fn lead(pair: Pair) {
 impl Operator {
     async fn work_during_faults(&mut self) {
         let pair = self.pair.clone();
+        let early_ms = if pair.shared.has_hasty_operator && !pair.spec.is_forced { EARLY_MS } else { 0 };
+        let promote_ms = pair.spec.promote_ms.map(|ms| ms.saturating_sub(early_ms));
         while pair.shared.has_faults() {
             self.delete_if_halted().await;
             let lacks = |(name, value): &(&String, &String)| {
@@ -136,7 +142,7 @@ impl Operator {
             for (name, value) in pair.spec.local_configs.iter().filter(lacks).collect::<Vec<_>>() {
                 self.commands.tools().configure(pair.name(), name, Some(value)).await;
             }
-            if pair.spec.promote_ms.is_some_and(has_come) {
+            if promote_ms.is_some_and(has_come) {
                 self.promote(pair.spec.is_forced).await;
             } else if self.rng.chance(0.1) {
                 self.commands.status().await;
@@ -162,7 +168,7 @@ impl Operator {
         is_due
     }
 
-    /// Asks once. A halted topic needs force, and a planned promotion begins when the source's clients have ended.
+    /// Asks once. A halted topic needs force. Only a hasty operator requests a planned promotion while the source has clients.
     async fn promote(&mut self, is_forced: bool) {
         let pair = &self.pair;
         let Some(copy) = pair.copy().filter(|copy| Some(copy.id) != self.deleted) else { return };
@@ -171,7 +177,7 @@ impl Operator {
         }
 
         let force = is_forced || copy.mirrored().is_some_and(|origin| !origin.is_copying());
-        if !force && !pair.written.lock().has_ended {
+        if !force && !pair.shared.has_hasty_operator && !pair.written.lock().has_ended {
             return;
         }
 

@@ -7,7 +7,7 @@ use norn_clients::check::{Acl, Operation, Resource, WILDCARD};
 use norn_clients::workload::TopicPlan;
 use norn_clients::workload::mirrored::{Commit, Producer, TopicClient};
 use norn_clients::workload::tools::Tools;
-use norn_env::clock;
+use norn_env::clock::{self, Instant};
 use norn_env::sim::Stream;
 use norn_protocol::types::LeaderEpoch;
 
@@ -22,14 +22,28 @@ pub(super) const CHANGING: [(&str, [&str; 2]); 3] = [
     ("message.timestamp.type", ["CreateTime", "LogAppendTime"]),
 ];
 
+/// The shortest pause after which a planned promotion takes the source's clients for stopped. Norn cannot know that they will
+/// continue, so the manual tells the operator to stop them first.
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// A batch that the source has acknowledged.
+pub(super) struct AckedBatch {
+    pub partition: i32,
+    pub offset: i64,
+    sent: Instant,
+    /// Whether a planned promotion may have read the source for the last time between the previous batch and this one.
+    pub follows_pause: bool,
+}
+
 /// The state of the writer's commits and operations.
 #[derive(Default)]
 pub(super) struct Written {
+    pub batches: Vec<AckedBatch>,
     /// The last acknowledged offset of the staying group in each partition.
     pub acked: BTreeMap<i32, i64>,
-    /// The commits that were not acknowledged, which may take effect at any time.
+    /// The commits that were not acknowledged, which may take effect at any time, and those that may follow the promotion.
     pub uncertain: BTreeSet<(i32, i64)>,
-    /// The start offsets of the share group. `None` once a change was not acknowledged, which may take effect at any time.
+    /// The start offsets of the share group. `None` once a change is uncertain in the same way.
     pub starts: BTreeMap<i32, Option<i64>>,
     pub has_ended: bool,
 }
@@ -42,7 +56,7 @@ struct Writer {
     producers: Vec<Producer>,
 }
 
-/// Writes until the faults end, or until a planned promotion. A forced promotion happens while it is still writing.
+/// Writes until the faults end, or until the time of a planned promotion. A forced promotion happens while it is still writing.
 pub(super) async fn run(pair: Pair) {
     let rng = pair.rng("writer");
     let brokers = addresses(pair.shared.source.hosts.iter());
@@ -105,12 +119,28 @@ impl Writer {
         Some(self.rng.below(self.pair.original()?.partition_count() as u64) as i32)
     }
 
+    /// Whether a planned promotion was requested, and no batch has been acknowledged that would hold it back until now.
+    fn has_paused(&self) -> bool {
+        let is_requested = self.pair.shared.results.lock().planned.contains(self.pair.name());
+        let last_sent = self.pair.written.lock().batches.last().map(|batch| batch.sent);
+        is_requested && last_sent.is_none_or(|sent| sent + PAUSE_MIN <= clock::now())
+    }
+
+    /// Whether a planned promotion may miss a change that is acknowledged now.
+    fn may_be_late(&self) -> bool {
+        self.has_paused() || self.pair.written.lock().batches.iter().any(|batch| batch.follows_pause)
+    }
+
     async fn produce(&mut self) -> Option<()> {
+        let sent = clock::now();
         let partition = self.some_partition()?;
-        let at = self.rng.below(self.producers.len() as u64);
-        let producer = &mut self.producers[at as usize];
-        let (offset, _) = self.client.produce(producer, partition).await?;
+        let at = self.rng.below(self.producers.len() as u64) as usize;
+        let (offset, _) = self.client.produce(&mut self.producers[at], partition).await?;
         self.pair.shared.results.lock().acknowledge(self.pair.name(), partition, offset);
+        let follows_pause = self.has_paused();
+        self.pair.written.lock().batches.push(AckedBatch { partition, offset, sent, follows_pause });
+
+        let producer = &mut self.producers[at];
         if producer.is_in_transaction() && self.rng.chance(0.5) {
             self.client.end_transaction(producer, self.rng.chance(0.65)).await?;
         }
@@ -126,10 +156,10 @@ impl Writer {
         let commit = Commit { offset, leader_epoch: 1_000, metadata };
         let acked = self.client.commit(group, partition, commit).await;
         match (group, acked) {
-            (STAYING_GROUP, Some(())) => {
+            (STAYING_GROUP, Some(())) if !self.may_be_late() => {
                 self.pair.written.lock().acked.insert(partition, offset);
             }
-            (STAYING_GROUP, None) => {
+            (STAYING_GROUP, _) => {
                 self.pair.written.lock().uncertain.insert((partition, offset));
             }
             _ => {}
@@ -141,9 +171,10 @@ impl Writer {
         let partition = self.some_partition()?;
         let offset = (self.client.end(partition).await? - self.rng.pick(&[0_i64, 3, 20])).max(0);
         let acked = self.client.set_share_start(SHARE_GROUP, partition, offset).await;
+        let is_in_time = acked.is_some() && !self.may_be_late();
 
         let mut written = self.pair.written.lock();
-        let is_certain = acked.is_some() && written.starts.get(&partition).is_none_or(Option::is_some);
+        let is_certain = is_in_time && written.starts.get(&partition).is_none_or(Option::is_some);
         written.starts.insert(partition, is_certain.then_some(offset));
         acked
     }
