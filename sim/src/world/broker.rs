@@ -66,11 +66,9 @@ struct State {
     /// The number of the current process, from 1.
     incarnation: u64,
     trigger: Option<ShutdownTrigger>,
-    /// Access to the process's state, once it has started.
+    /// Access to the process's state, once it has started completely.
     monitor: Option<Monitor>,
     told_to_stop: bool,
-    /// Whether the process has started completely.
-    served: bool,
     /// When processes had started completely.
     starts: Vec<Duration>,
     /// The number of active disk faults.
@@ -101,7 +99,7 @@ pub struct BrokerHost {
     pub key: u64,
     pub spec: Arc<BrokerNode>,
     state: Arc<Mutex<State>>,
-    changed: Arc<watch::Sender<u64>>,
+    changed: Arc<watch::Sender<()>>,
 }
 
 /// The broker rejects the tape's configuration.
@@ -128,7 +126,7 @@ impl BrokerHost {
         }
 
         let state = Arc::new(Mutex::new(state));
-        let changed = Arc::new(watch::Sender::new(0));
+        let changed = Arc::new(watch::Sender::new(()));
         let process = {
             let state = state.clone();
             let changed = changed.clone();
@@ -188,15 +186,14 @@ impl BrokerHost {
 
     /// Kills the process, if there is one.
     pub fn kill(&self) {
-        let incarnation = self.with(|state| {
+        self.with(|state| {
             if state.process == Process::Running {
                 state.restarts.push(world().elapsed());
             }
             state.process = Process::Dead;
-            state.incarnation
         });
         Handle::current().kill(self.id);
-        self.changed.send_replace(incarnation);
+        self.changed.send_replace(());
     }
 
     /// Starts a process, unless one is running or the host is to have none.
@@ -208,7 +205,6 @@ impl BrokerHost {
                 state.incarnation += 1;
                 state.restarts.push(world().elapsed());
                 state.told_to_stop = false;
-                state.served = false;
                 // A directory that finds no space at the start stays offline until the next one.
                 state.disk_failed = state.failing > 0 || state.full > 0;
                 state.met_full_disk = state.full > 0;
@@ -436,7 +432,7 @@ impl BrokerHost {
 
     /// Whether the current or last process has started completely.
     pub fn served(&self) -> bool {
-        self.with(|state| state.served)
+        self.with(|state| state.monitor.is_some())
     }
 
     /// The processes that have ended on their own.

@@ -10,7 +10,7 @@ use madsim::runtime::Handle;
 use norn_clients::check::{Event, History};
 use norn_clients::workload::{ClientMisbehaviour, ClientPlan, Phase, Plan, Workload, names};
 use norn_env::sim::node;
-use norn_env::sync::{Mutex, MutexGuard};
+use norn_env::sync::Mutex;
 use norn_env::{clock, task};
 
 use super::security::{Secured, auth};
@@ -30,14 +30,7 @@ pub(super) fn client_ip(client: usize) -> IpAddr {
 }
 
 /// The clients that have finished.
-#[derive(Clone, Default)]
-struct FinishedClients(Arc<Mutex<BTreeSet<usize>>>);
-
-impl FinishedClients {
-    fn lock(&self) -> MutexGuard<'_, BTreeSet<usize>> {
-        self.0.lock()
-    }
-}
+type FinishedClients = Arc<Mutex<BTreeSet<usize>>>;
 
 /// Starts the clients and waits until all have finished, which they do after the faults. After the time limit,
 /// records each operation that has not ended.

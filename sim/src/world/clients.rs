@@ -2,6 +2,7 @@
 
 use madsim::runtime::Handle;
 use madsim::task::NodeId;
+use norn_clients::workload::names;
 use norn_env::sim::node;
 
 /// Finds the clients' nodes by name (`client-0`, `client-1` …), as the workload registers them. A fault may refer to
@@ -12,13 +13,9 @@ pub struct Clients {
 }
 
 impl Clients {
-    fn name(client: usize) -> String {
-        format!("client-{client}")
-    }
-
     /// The client's node number in `norn_env::sim`.
     pub fn key(&self, client: usize) -> Option<u64> {
-        let name = Self::name(client);
+        let name = names::node(client as u32);
         // Nodes are numbered from 1, in the order of creation.
         let nodes = Handle::current().metrics().num_nodes() as u64;
         (1..=nodes).find(|key| node::name(*key) == name)
@@ -27,7 +24,7 @@ impl Clients {
     /// The client's node.
     pub fn node(&self, client: usize) -> Option<NodeId> {
         self.key(client)?;
-        Some(Handle::current().get_node(Self::name(client))?.id())
+        Some(Handle::current().get_node(names::node(client as u32))?.id())
     }
 
     /// The node numbers of all clients.

@@ -112,14 +112,10 @@ pub async fn images_of_others(brokers: &[BrokerHost], broker: usize) -> Option<V
     let others = || other_members(brokers, broker);
     let mut images = vec![];
     for other in others() {
-        let newest = |stored: StoredMetadata| {
-            let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
-            Ok(Image::clone(state.image()))
-        };
         if !other.serves() {
             return None;
         }
-        images.push(read_stored(other, newest).await.ok()?);
+        images.push(read_image(other).await.ok()?);
     }
     others().all(BrokerHost::serves).then_some(images)
 }
@@ -143,7 +139,7 @@ pub async fn others_vote(brokers: &[BrokerHost], broker: usize) -> bool {
 }
 
 /// Whether all replicas of one of the topic's partitions are in one rack, though there are several.
-pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool {
+pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &str) -> bool {
     let rack_of = |broker: &BrokerHost| broker.spec.config.get("broker.rack").cloned();
     let racks: BTreeMap<_, _> = brokers
         .iter()
@@ -156,31 +152,32 @@ pub async fn is_in_one_rack(brokers: &[BrokerHost], topic: &'static str) -> bool
     }
 
     let Some(reader) = brokers.iter().find(|broker| broker.is_running()) else { return false };
-    let inspected = read_stored(reader, move |stored| {
-        let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
-        let topic = state.image().topic_by_name(topic).ok_or("there is no such topic")?.clone();
-        let is_together = topic.partitions().any(|(_, partition)| {
-            let mut racks = partition.replicas.iter().filter_map(|node| racks.get(node));
-            racks.next().is_some_and(|first| racks.all(|rack| rack == first))
-        });
-        Ok(is_together)
-    });
-    inspected.await == Ok(true)
+    let Ok(image) = read_image(reader).await else { return false };
+    let Some(topic) = image.topic_by_name(topic) else { return false };
+    topic.partitions().any(|(_, partition)| {
+        let mut racks = partition.replicas.iter().filter_map(|node| racks.get(node));
+        racks.next().is_some_and(|first| racks.all(|rack| rack == first))
+    })
 }
 
 /// The replicas that a broker's own metadata give it: the name of each log's directory, with the topic's id.
 pub async fn replicas_of(broker: &BrokerHost) -> Result<BTreeMap<String, String>, String> {
-    let node = broker.node();
-    read_stored(broker, move |stored| {
+    let image = read_image(broker).await?;
+    let mut replicas = BTreeMap::new();
+    for topic in image.topics() {
+        let here = topic.partitions().filter(|(_, partition)| partition.replicas.contains(&broker.node()));
+        replicas.extend(here.map(|(index, _)| (format!("{}-{index}", topic.name), topic.id.to_string())));
+    }
+    Ok(replicas)
+}
+
+/// The metadata after the last entry of the broker's log.
+async fn read_image(broker: &BrokerHost) -> Result<Image, String> {
+    let newest = |stored: StoredMetadata| {
         let state = stored.state(stored.last()).map_err(|error| error.to_string())?;
-        let mut replicas = BTreeMap::new();
-        for topic in state.image().topics() {
-            let here = topic.partitions().filter(|(_, partition)| partition.replicas.contains(&node));
-            replicas.extend(here.map(|(index, _)| (format!("{}-{index}", topic.name), topic.id.to_string())));
-        }
-        Ok(replicas)
-    })
-    .await
+        Ok(Image::clone(state.image()))
+    };
+    read_stored(broker, newest).await
 }
 
 async fn read(broker: &BrokerHost) -> Result<StoredLog, String> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use norn_core::metadata::Tier;
 use norn_log::epoch_cache::EpochCache;
 use norn_node::observation::PublishedPositions;
 use norn_protocol::ErrorCode;
@@ -81,26 +82,12 @@ pub struct Replica {
     last_stable: i64,
     high_watermark: i64,
     log_end: i64,
-    tier: Option<Tiered>,
+    tier: Option<Tier>,
     epochs: Arc<EpochCache>,
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-struct Tiered {
-    start: i64,
-    end: i64,
-    end_epoch: i32,
-    is_outdated: bool,
 }
 
 impl Replica {
     pub fn new(published: &PublishedPositions) -> Self {
-        let tier = published.tier.map(|tier| Tiered {
-            start: tier.start.0,
-            end: tier.end.0,
-            end_epoch: tier.end_epoch.0,
-            is_outdated: tier.is_outdated,
-        });
         Self {
             leads_in: published.leads_in.map(|epoch| epoch.0),
             follows_in: published.follows_in.map(|epoch| epoch.0),
@@ -109,7 +96,7 @@ impl Replica {
             last_stable: published.last_stable.0,
             high_watermark: published.high_watermark.0,
             log_end: published.log_end.0,
-            tier,
+            tier: published.tier,
             epochs: published.epochs.clone(),
         }
     }
@@ -186,22 +173,22 @@ impl Replica {
         }
     }
 
-    fn tier_with_records(&self) -> Option<Tiered> {
-        self.tier.filter(|tier| tier.start < tier.end)
+    fn tier_with_records(&self) -> Option<Tier> {
+        self.tier.filter(Tier::has_records)
     }
 
     /// The first offset that the store or the local log keeps.
     fn first_kept(&self) -> i64 {
         match self.tier {
-            Some(tier) if tier.start < tier.end || tier.is_outdated => tier.start,
-            Some(tier) => tier.start.max(self.local_start),
+            Some(tier) if tier.has_records() || tier.is_outdated => tier.start.0,
+            Some(tier) => tier.start.0.max(self.local_start),
             None => self.local_start,
         }
     }
 
     /// The end of the local log, or of the store if a replica lags behind that.
     fn end(&self) -> i64 {
-        self.tier.map_or(self.log_end, |tier| tier.end.max(self.log_end))
+        self.tier.map_or(self.log_end, |tier| tier.end.0.max(self.log_end))
     }
 
     /// The offset for a special timestamp, with its epoch unless only the store knows that.
@@ -218,10 +205,10 @@ impl Replica {
             EARLIEST => with_epoch(self.log_start),
             EARLIEST_LOCAL => with_epoch(self.local_start.max(self.log_start)),
             LATEST_TIERED => {
-                self.tier_with_records().map_or(none, |tier| (tier.end - 1, Some(tier.end_epoch)))
+                self.tier_with_records().map_or(none, |tier| (tier.end.0 - 1, Some(tier.end_epoch.0)))
             }
             EARLIEST_PENDING_UPLOAD => {
-                self.tier.map_or(none, |tier| with_epoch(tier.end.max(self.log_start)))
+                self.tier.map_or(none, |tier| with_epoch(tier.end.0.max(self.log_start)))
             }
             _ => none,
         }
@@ -276,7 +263,7 @@ mod tests {
     }
 
     fn tiered() -> Replica {
-        let tier = Tiered { start: 10, end: 30, end_epoch: 2, is_outdated: false };
+        let tier = Tier { start: Offset(10), end: Offset(30), end_epoch: LeaderEpoch(2), ..Tier::default() };
         Replica { log_start: 10, tier: Some(tier), ..local() }
     }
 

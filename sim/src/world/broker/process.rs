@@ -65,7 +65,7 @@ pub(super) async fn run(
     index: usize,
     is_source: bool,
     state: Arc<Mutex<State>>,
-    changed: Arc<watch::Sender<u64>>,
+    changed: Arc<watch::Sender<()>>,
 ) {
     let (trigger, shutdown) = task::shutdown();
     // The node of a spare host begins with the others, and that of a stopped one may run a tool. It ends with this task.
@@ -98,7 +98,6 @@ pub(super) async fn run(
                 );
                 {
                     let mut state = shared.lock();
-                    state.served = true;
                     state.monitor = Some(broker.monitor());
                     state.starts.push(world().elapsed());
                 }
@@ -114,24 +113,21 @@ pub(super) async fn run(
         Ok(Err(end)) => end,
         Err(stopped) => End::without_code(stopped.to_string()),
     };
-    let incarnation = {
-        let mut state = state.lock();
-        state.process = Process::Exited;
-        state.restarts.push(world().elapsed());
+    let mut state = state.lock();
+    let at = world().elapsed();
+    state.process = Process::Exited;
+    state.restarts.push(at);
 
-        // A running broker survives a full disk by using its reserve. During startup or shutdown, it may fail for lack of space.
-        let stops = state.told_to_stop || (state.presence != Presence::Member && code == Exit::UNCLEAN);
-        let found_no_space = state.met_full_disk && (!state.served || stops);
-        let has_left = state.presence != Presence::Member && (error.is_none() || code == Exit::REMOVED);
-        let explained =
-            state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
-        let incarnation = state.incarnation;
-        let served = state.served;
-        let at = world().elapsed();
-        state.exits.push(Exit { broker: index, incarnation, served, at, error, code, file, explained });
-        incarnation
-    };
-    changed.send_replace(incarnation);
+    // A running broker survives a full disk by using its reserve. During startup or shutdown, it may fail for lack of space.
+    let served = state.monitor.is_some();
+    let stops = state.told_to_stop || (state.presence != Presence::Member && code == Exit::UNCLEAN);
+    let found_no_space = state.met_full_disk && (!served || stops);
+    let has_left = state.presence != Presence::Member && (error.is_none() || code == Exit::REMOVED);
+    let explained =
+        state.disk_failed || found_no_space || has_left || (state.told_to_stop && error.is_none());
+    let incarnation = state.incarnation;
+    state.exits.push(Exit { broker: index, incarnation, served, at, error, code, file, explained });
+    changed.send_replace(());
 }
 
 pub(super) fn config(settings: &BTreeMap<String, String>) -> Result<Config, ConfigRejected> {

@@ -105,13 +105,10 @@ impl Site {
         let local_start = site.local_start.clone();
         observe(std::slice::from_ref(&site.host), move |value| {
             newest.observe(value);
-            match value.downcast_ref() {
-                Some(Observation::Replica(log, ReplicaObservation::LogStart(start)))
-                    if &*log.topic == TOPIC =>
-                {
-                    local_start.store(start.0, Relaxed);
-                }
-                _ => {}
+            if let Some(Observation::Replica(log, ReplicaObservation::LogStart(start))) = value.downcast_ref()
+                && &*log.topic == TOPIC
+            {
+                local_start.store(start.0, Relaxed);
             }
         });
         site
