@@ -18,7 +18,7 @@ mod restarts;
 mod shares;
 mod stored;
 #[cfg(test)]
-mod tests;
+pub mod tests;
 mod tier;
 
 use std::any::Any;
@@ -52,7 +52,7 @@ use crate::faults::operator::Rebootstrapped;
 use crate::faults::{Fault, Unclean};
 use crate::report::{Finding, Terms};
 use crate::tape::STORE_URL;
-use crate::world::{BrokerHost, Exit, FaultLog, FaultPeriod};
+use crate::world::{BrokerHost, Exit, FaultLog, FaultPeriod, current_host};
 
 /// How long after its isolation a broker may still lead.
 const HEARD_WITHIN: Duration = Duration::from_secs(5);
@@ -61,9 +61,9 @@ const HEARD_WITHIN: Duration = Duration::from_secs(5);
 ///
 /// A check also updates its own model. If it must do so even after another check has failed, the caller runs all checks first,
 /// and then combines the results with `and`, which keeps the first finding.
-type Checked = Result<(), Finding>;
+pub type Checked = Result<(), Finding>;
 
-fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
+pub fn ensure(holds: bool, checker: &str, detail: impl FnOnce() -> String) -> Checked {
     if holds { Ok(()) } else { Err(Finding::new(checker, detail())) }
 }
 
@@ -123,18 +123,17 @@ impl Invariants {
         }));
         let shared = cluster.clone();
         crate::world::observe(&brokers.clone(), move |value| {
-            let key = node::current();
             let mut cluster = shared.lock();
-            let checked = cluster.check_any_world(key, value, &fault_log);
+            let checked = cluster.check_any_world(node::current(), value, &fault_log);
             cluster.note(checked);
             if let Some(tiers) = &mut cluster.tiers {
                 let checked = tiers.observe(value, &fault_log);
                 cluster.note(checked);
             }
 
-            if let Some(index) = brokers.iter().position(|host| host.key == key) {
-                cluster.observe(&brokers[index], index, value, &fault_log);
-                for finding in cluster.stored.observe(&brokers[index], value, &fault_log) {
+            if let Some(host) = current_host(&brokers) {
+                cluster.observe(host, value, &fault_log);
+                for finding in cluster.stored.observe(host, value, &fault_log) {
                     cluster.report(finding);
                 }
             }
@@ -177,7 +176,7 @@ impl Cluster {
         }
         if let Some(Observation::Derived(log, observation)) = value.downcast_ref() {
             let check = self.derived.entry(log.partition_id()).or_default();
-            check.observe(observation).map_err(|finding| in_partition(log, finding))?;
+            check.observe(observation).map_err(|finding| with_subject(log, finding))?;
         }
 
         // The check of error lines reports its findings as observations.
@@ -187,7 +186,7 @@ impl Cluster {
         }
     }
 
-    fn observe(&mut self, host: &BrokerHost, index: usize, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
+    fn observe(&mut self, host: &BrokerHost, value: &dyn Any, fault_log: &Mutex<FaultLog>) {
         if let Some(step) = value.downcast_ref::<norn_quorum::promise::ReadStep>() {
             let checked = self.quorum.check_read(host.node(), *step);
             if self.broker_count > 1 {
@@ -197,7 +196,7 @@ impl Cluster {
         if !value.is::<Observation>() && !value.is::<norn_quorum::Observation>() {
             return;
         }
-        let process = Process { node: NodeId(index as i32 + 1), incarnation: host.incarnation() };
+        let process = Process { node: host.node(), incarnation: host.incarnation() };
         let checked = match value.downcast_ref::<Observation>() {
             Some(Observation::Coordinator(..) | Observation::Derived(..)) => return,
             Some(observation) if self.broker_count == 1 => {
@@ -346,7 +345,7 @@ impl Cluster {
             let partition = image.topic(*topic).and_then(|topic| topic.partition(PartitionIndex(*index)));
             let has_replica = partition.is_none_or(|partition| partition.replicas.contains(node));
             let checked = group.follow(process, has_replica, world().elapsed());
-            checked.map_err(|finding| in_partition(format_args!("__consumer_offsets-{index}"), finding))?;
+            checked.map_err(|finding| with_subject(format_args!("__consumer_offsets-{index}"), finding))?;
         }
         Ok(())
     }
@@ -365,7 +364,7 @@ impl Cluster {
         let fault_log = &*fault_log.lock();
         let moment = Moment { now: world().elapsed(), fault_log, brokers: self.broker_count, session };
         let check = self.leader_acks.entry(log.partition_id()).or_default();
-        check.observe(process, observation, &moment).map_err(|finding| in_partition(log, finding))
+        check.observe(process, observation, &moment).map_err(|finding| with_subject(log, finding))
     }
 
     fn check_broker(
@@ -396,7 +395,7 @@ impl Cluster {
                 let committed = self.partitions.entry(id).or_default().committed();
                 let group = self.groups.entry((process.node, *topic, *index)).or_default();
                 let checked = group.observe(process, observation, committed);
-                checked.map_err(|finding| in_partition(format_args!("__consumer_offsets-{index}"), finding))
+                checked.map_err(|finding| with_subject(format_args!("__consumer_offsets-{index}"), finding))
             }
             Observation::Replica(log, observation) => {
                 let id = log.partition_id();
@@ -406,7 +405,7 @@ impl Cluster {
                 };
                 let partition = self.partitions.entry(id).or_default();
                 let replicated = partition.observe(process, observation, &self.image);
-                replicated.and(kept).map_err(|finding| in_partition(log, finding))
+                replicated.and(kept).map_err(|finding| with_subject(log, finding))
             }
         }
     }
@@ -430,7 +429,7 @@ impl Cluster {
                 let assigned = partition.assign(changed.topic.partition(*index).cloned(), &image);
                 let moved = self.follow_move(&image, id);
                 let name = format_args!("{}-{}", changed.topic.name, index.0);
-                let followed = assigned.and(moved).map_err(|finding| in_partition(name, finding));
+                let followed = assigned.and(moved).map_err(|finding| with_subject(name, finding));
                 checked = checked.and(followed);
             }
         }
@@ -456,9 +455,9 @@ impl Cluster {
     }
 }
 
-/// The finding with the name of its partition.
-fn in_partition(partition: impl std::fmt::Display, finding: Finding) -> Finding {
-    Finding { detail: format!("{partition}: {}", finding.detail), ..finding }
+/// The finding with the name of its partition or topic.
+pub fn with_subject(subject: impl std::fmt::Display, finding: Finding) -> Finding {
+    Finding { detail: format!("{subject}: {}", finding.detail), ..finding }
 }
 
 /// Returns until when the former leader may commit after an unclean election. It continues until it learns of its successor.

@@ -19,7 +19,7 @@ use norn_node::observation::{CoordinatorObservation, DerivedObservation, Observa
 use norn_protocol::batch::{DECOMPRESSED_MAX, Record, Records};
 use norn_protocol::types::TopicId;
 
-use super::{Checked, in_partition};
+use super::{Checked, with_subject};
 use crate::report::Finding;
 
 /// The number of newest records that stay as they are. Older ones are compacted for good, which bounds the cost of a load.
@@ -111,6 +111,6 @@ impl ReloadCheck {
         let range = start as usize..self.rng.range(start..log.len() as u64 + 1) as usize;
         let compared = core.compare_with_log(&compacted(log, range), clock::now());
         compared
-            .map_err(|detail| in_partition(format_args!("{topic}-{}", seat.2), Finding::new(check, detail)))
+            .map_err(|detail| with_subject(format_args!("{topic}-{}", seat.2), Finding::new(check, detail)))
     }
 }

@@ -42,7 +42,7 @@ fn show(check: &mut PartitionCheck, node: i32, state: ReplicaState) -> Option<St
 }
 
 /// A partition that node 1 leads, with this leader epoch and partition epoch.
-pub(super) fn assignment(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition {
+pub fn assignment(epoch: i32, replicas: &[i32], isr: &[i32]) -> Partition {
     Partition {
         replicas: replicas.iter().copied().map(NodeId).collect(),
         directories: vec![Uuid::nil(); replicas.len()],

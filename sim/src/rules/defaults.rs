@@ -1,13 +1,11 @@
 //! `defaults`: each default that depends on other settings is the one that the manual states.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use norn_env::clock;
-use norn_env::sync::Mutex;
 
 use crate::report::Finding;
-use crate::world::{BrokerHost, FaultLog};
+use crate::world::Cluster;
 
 /// Most nodes serve by this time.
 const CHECKED_AFTER: Duration = Duration::from_secs(3);
@@ -16,7 +14,7 @@ const TRANSACTIONS_FACTOR: &str = "transaction.state.log.replication.factor";
 const SHARES_FACTOR: &str = "share.coordinator.state.topic.replication.factor";
 
 /// Checks the settings of only one host, because parsing them is expensive.
-pub async fn check(seed: u64, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+pub async fn check(seed: u64, Cluster { hosts, fault_log }: Cluster) {
     clock::sleep(CHECKED_AFTER).await;
     let host = &hosts[seed as usize % hosts.len()];
     if !host.serves() {

@@ -19,28 +19,20 @@ mod settings;
 mod shown;
 pub mod waste;
 
-use std::sync::Arc;
-
-use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 
 use crate::tape::Tape;
-use crate::world::{BrokerHost, FaultLog};
+use crate::world::Cluster;
 
-/// Applies the rules to these hosts until `tasks` is dropped. Their findings go to `fault_log`.
-pub fn watch(
-    tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
-    tasks: &mut Tasks<()>,
-) {
-    masked_stall::watch(tape, hosts, fault_log, tasks);
-    crate::faults::operator::requests::watch(tape, hosts);
-    shown::watch(tape, hosts, fault_log, tasks);
-    lag::watch(tape, hosts, fault_log, tasks);
-    waste::watch(hosts, fault_log, tasks);
-    positions::watch(tape, hosts, fault_log, tasks);
-    tasks.spawn("check of defaults", defaults::check(tape.seed, hosts.clone(), fault_log.clone()));
-    let tallies = gauges::Tallies::watch(hosts);
-    tasks.spawn("sampler of metrics", gauges::sample(tape.seed, tallies, hosts.clone(), fault_log.clone()));
+/// Applies the rules to a cluster until `tasks` is dropped. Their findings go to its fault log.
+pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
+    masked_stall::watch(tape, cluster, tasks);
+    crate::faults::operator::requests::watch(tape, &cluster.hosts);
+    shown::watch(tape, cluster, tasks);
+    lag::watch(tape, cluster, tasks);
+    waste::watch(cluster, tasks);
+    positions::watch(tape, cluster, tasks);
+    tasks.spawn("check of defaults", defaults::check(tape.seed, cluster.clone()));
+    let tallies = gauges::Tallies::watch(&cluster.hosts);
+    tasks.spawn("sampler of metrics", gauges::sample(tape.seed, tallies, cluster.clone()));
 }

@@ -16,6 +16,7 @@ use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
 use super::stored::{self, StoredLog};
 use crate::faults::FaultKind;
+use crate::invariants::with_subject;
 use crate::report::Finding;
 use crate::tape::Tape;
 use crate::world::FaultLog;
@@ -61,8 +62,7 @@ pub async fn check(
             if finding.is_none() && keeps_markers(tape, topic, partition, fault_log) {
                 finding = lost_marker(replicas);
             }
-            let finding = finding?;
-            Some(Finding { detail: format!("{name}: {}", finding.detail), ..finding })
+            Some(with_subject(name, finding?))
         })
     };
     lasting(deadline, look).await

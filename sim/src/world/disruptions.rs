@@ -94,7 +94,7 @@ use self::delay_histories::DelayHistories;
 pub use self::fault_log::{FaultLog, FaultPeriod};
 use self::sampler::Sampler;
 use self::window::Window;
-use super::BrokerHost;
+use super::Cluster;
 use crate::faults::effect::{Effect, Part, Severity};
 use crate::tape::Tape;
 
@@ -199,11 +199,6 @@ impl DisruptionLog {
         let state = self.0.lock();
         let rough = state.windows.iter().filter(|window| window.effect.is_rough);
         rough.map(|window| window.effect.outlasts + window.limit).max().unwrap_or_default() + state.grace
-    }
-
-    /// Whether a sampler fills this log, as in each world that runs a tape.
-    pub fn is_sampled(&self) -> bool {
-        self.0.lock().host_count > 0
     }
 
     /// Describes the last disruption of the scope before this time, and its likely cause.
@@ -312,12 +307,9 @@ fn affected_parts(scope: &Scope, host_count: usize) -> Vec<Part> {
     }
 }
 
-/// Begins to watch these hosts. The future samples until it is dropped.
-pub fn watch(
-    tape: &Tape,
-    hosts: Arc<Vec<BrokerHost>>,
-    fault_log: Arc<Mutex<FaultLog>>,
-) -> impl Future<Output = ()> + Send + use<> {
+/// Begins to watch a cluster. The future samples until it is dropped.
+pub fn watch(tape: &Tape, cluster: Cluster) -> impl Future<Output = ()> + Send + use<> {
+    let Cluster { hosts, fault_log } = cluster;
     let is_source = hosts.iter().any(|host| host.spec.is_source());
     let disruptions = fault_log.lock().disruptions.clone();
     let mut sampler = Sampler::new(tape, hosts, &mut disruptions.0.lock());

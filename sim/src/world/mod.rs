@@ -46,7 +46,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use broker::presence::{Presence, addresses, brokers, members};
+pub use broker::presence::{Presence, addresses, brokers, current_host, members};
 pub use broker::{BrokerHost, ConfigRejected, Exit};
 pub use client_hosts::on_host;
 pub use clients::Clients;
@@ -90,6 +90,23 @@ pub struct Outcome {
     pub waits: Vec<String>,
 }
 
+/// The hosts of the world's cluster or of a mirror's source, and the record of their faults. Clones refer to the same.
+#[derive(Clone)]
+pub struct Cluster {
+    pub hosts: Arc<Vec<BrokerHost>>,
+    pub fault_log: Arc<Mutex<FaultLog>>,
+}
+
+/// The state that all phases of a run share.
+struct Run {
+    tape: Tape,
+    cluster: Cluster,
+    history: History,
+    /// The virtual time at which the history started.
+    began: Duration,
+    ending: Ending,
+}
+
 /// Runs the world of `tape` on the main node of the current simulation, at most until its `ending`. The clients' observations are added to
 /// `history`, which begins now, and the faults to `fault_log`.
 pub async fn execute(
@@ -106,21 +123,21 @@ pub async fn execute(
         sim::NetCtl::current().split_one_in(connections);
     }
     Secured::install(&tape);
-    let (brokers, invariants) = start_cluster(&tape, &fault_log)?;
+    let (cluster, invariants) = start_cluster(&tape, &fault_log)?;
     let log = || fault_log.lock();
-    shares::watch(&tape.clients, brokers.clone(), history.clone(), log().newest.clone());
-    tier::watch(&tape, brokers.clone(), history.clone(), log().tiers.clone());
+    shares::watch(&tape.clients, cluster.hosts.clone(), history.clone(), log().newest.clone());
+    tier::watch(&tape, cluster.hosts.clone(), history.clone(), log().tiers.clone());
 
     let mut managers = task::Tasks::new();
-    security::auth::start(&tape, &brokers, &history, &mut managers);
-    managers.spawn("sampler of troubles", disruptions::watch(&tape, brokers.clone(), fault_log.clone()));
-    crate::rules::watch(&tape, &brokers, &fault_log, &mut managers);
-    for broker in brokers.iter() {
+    security::auth::start(&tape, &cluster.hosts, &history, &mut managers);
+    managers.spawn("sampler of troubles", disruptions::watch(&tape, cluster.clone()));
+    crate::rules::watch(&tape, &cluster, &mut managers);
+    for broker in cluster.hosts.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());
     }
 
-    let run = run_phases(&tape, brokers.clone(), history, fault_log.clone(), began, ending);
-    let mut outcome = ending.run(run, &invariants, &fault_log).await;
+    let run = Run { tape, cluster, history, began, ending };
+    let mut outcome = ending.run(run_phases(&run), &invariants, &fault_log).await;
     drop(managers);
 
     // A broken invariant is closer to the cause than its effects on clients.
@@ -139,7 +156,7 @@ pub async fn execute(
 fn start_cluster(
     tape: &Tape,
     fault_log: &Arc<Mutex<FaultLog>>,
-) -> Result<(Arc<Vec<BrokerHost>>, Invariants), ConfigRejected> {
+) -> Result<(Cluster, Invariants), ConfigRejected> {
     let mut brokers = vec![];
     for (index, spec) in tape.world.brokers.iter().enumerate() {
         brokers.push(BrokerHost::build(index, spec.clone())?);
@@ -158,7 +175,7 @@ fn start_cluster(
     log().plans_unclean_election =
         tape.faults.iter().any(|timed| timed.fault.kind() == FaultKind::UncleanElection);
     let invariants = Invariants::watch(brokers.clone(), fault_log.clone());
-    Ok((brokers, invariants))
+    Ok((Cluster { hosts: brokers, fault_log: fault_log.clone() }, invariants))
 }
 
 /// Adds an observer of these hosts, and of the simulator unless the hosts are a mirror's source. Clones of nodes are not
@@ -177,15 +194,8 @@ pub fn observe(hosts: &[BrokerHost], observer: impl Fn(&dyn Any) + Send + Sync +
     });
 }
 
-/// Runs all phases. `began` is the virtual time at which the history started.
-async fn run_phases(
-    tape: &Tape,
-    brokers: Arc<Vec<BrokerHost>>,
-    history: History,
-    fault_log: Arc<Mutex<FaultLog>>,
-    began: Duration,
-    ending: Ending,
-) -> Outcome {
+async fn run_phases(run: &Run) -> Outcome {
+    let Run { tape, cluster, history, ending, .. } = run;
     let phases = &tape.world.phases;
     let ms = Duration::from_millis;
     let (phase, phases_seen) = watch::channel(Phase::Start);
@@ -193,13 +203,13 @@ async fn run_phases(
         tracing::info!(target: PHASES, "{next:?}");
         phase.send_replace(next);
     };
-    let mirror = mirror::start(tape, &brokers, &fault_log, &phases_seen);
+    let mirror = mirror::start(tape, cluster, &phases_seen);
     let plan = Arc::new(plan(tape));
-    let bootstrap = addresses(brokers.iter());
+    let bootstrap = addresses(cluster.hosts.iter());
     let workload = Workload { plan, bootstrap, history: history.clone(), phase: phases_seen };
     let mut drive = task::spawn(
         "workload",
-        client_hosts::drive(workload.clone(), tape.timed_misbehaviour(), brokers.clone()),
+        client_hosts::drive(workload.clone(), tape.timed_misbehaviour(), cluster.hosts.clone()),
     );
 
     clock::sleep(ms(phases.start_ms)).await;
@@ -208,8 +218,8 @@ async fn run_phases(
     enter(Phase::Chaos);
     let end = clock::now() + ms(phases.chaos_ms);
     let clients = Clients { count: tape.clients.client_count() };
-    let injector = FaultInjector::new(brokers.clone(), clients, end, fault_log);
-    let changes = start_operator(tape, &injector, &history);
+    let injector = FaultInjector::new(cluster.hosts.clone(), clients, end, cluster.fault_log.clone());
+    let changes = start_operator(tape, &injector, history);
     let _reclaims = operator::start_reclaims(&injector, tape, workload.phase.clone());
     injector.run(tape.faults.clone()).await;
     clock::sleep_until(end).await;
@@ -228,8 +238,7 @@ async fn run_phases(
     findings.extend(changes.await);
     findings.extend(mirror.await);
     let goes_on = |findings: &[Finding]| {
-        !ending.at_first_finding
-            || (findings.is_empty() && is_flawless(tape, &brokers, &history, &injector.fault_log(), began))
+        !ending.at_first_finding || (findings.is_empty() && is_flawless(run, &injector.fault_log()))
     };
     if goes_on(&findings) {
         enter(Phase::ReadBack);
@@ -237,12 +246,12 @@ async fn run_phases(
     }
     drop(drive);
     if goes_on(&findings) {
-        inspect(tape, &brokers, workload, &injector.fault_log(), began, &mut findings).await;
+        inspect(run, workload, &injector.fault_log(), &mut findings).await;
     }
     enter(Phase::Done);
 
     let so_far = Outcome { findings, waits, fault_log: injector.fault_log(), ..Outcome::default() };
-    conclude(tape, &brokers, &history, began, so_far, ending, &injector).await
+    conclude(run, so_far, &injector).await
 }
 
 /// Starts the operator, if the tape has operator actions. The future returns findings for the actions that did not complete.
@@ -274,28 +283,16 @@ async fn read_back(workload: &Workload, ms_max: u64, waits: &mut Vec<String>) ->
 }
 
 /// Whether neither the faults nor the checkers have a finding so far.
-fn is_flawless(
-    tape: &Tape,
-    brokers: &[BrokerHost],
-    history: &History,
-    fault_log: &FaultLog,
-    began: Duration,
-) -> bool {
-    let context = context(tape, brokers, fault_log, began);
-    fault_log.findings.is_empty() && history.with(|events| check::violations(events, &context)).is_empty()
+fn is_flawless(run: &Run, fault_log: &FaultLog) -> bool {
+    let context = context(run, fault_log);
+    fault_log.findings.is_empty() && run.history.with(|events| check::violations(events, &context)).is_empty()
 }
 
 /// Runs the checkers and the lasting faults, stops the brokers, and combines all findings.
-async fn conclude(
-    tape: &Tape,
-    brokers: &[BrokerHost],
-    history: &History,
-    began: Duration,
-    Outcome { mut findings, mut waits, mut fault_log, .. }: Outcome,
-    ending: Ending,
-    injector: &FaultInjector,
-) -> Outcome {
-    let context = context(tape, brokers, &fault_log, began);
+async fn conclude(run: &Run, so_far: Outcome, injector: &FaultInjector) -> Outcome {
+    let Run { tape, cluster: Cluster { hosts, .. }, history, ending, .. } = run;
+    let Outcome { mut findings, mut waits, mut fault_log, .. } = so_far;
+    let context = context(run, &fault_log);
     let violations = history.with(|events| check::violations(events, &context));
     let violations: Vec<Finding> = violations.into_iter().map(Finding::from_violation).collect();
     if !violations.is_empty() {
@@ -305,7 +302,7 @@ async fn conclude(
     // Lost or duplicate records are more informative than operations that did not end.
     findings = violations.into_iter().chain(findings).chain(fault_log.findings.clone()).collect();
     if findings.is_empty()
-        && let Err(failed) = liveness::check(tape, brokers, injector).await
+        && let Err(failed) = liveness::check(tape, hosts, injector).await
     {
         findings.push(failed.finding);
         waits = failed.waits;
@@ -313,13 +310,13 @@ async fn conclude(
     // A lasting fault explains errors. It does not count as a fault of the healthy nodes, whose shutdown is checked as usual.
     fault_log = injector.fault_log().with_applied_of(fault_log);
     if !ending.at_first_finding || findings.is_empty() {
-        findings.extend(stop_brokers(brokers, &fault_log).await);
+        findings.extend(stop_brokers(hosts, &fault_log).await);
     }
     if findings.is_empty() {
         findings.extend(tier::scenarios::check(tape).await);
     }
 
-    let exits = brokers.iter().flat_map(BrokerHost::exits);
+    let exits = hosts.iter().flat_map(BrokerHost::exits);
     findings.extend(exits.filter_map(|exit| check_exit(&exit, &fault_log)));
     findings.extend(Secured::current().leaks());
     Outcome {
@@ -353,14 +350,8 @@ fn plan(tape: &Tape) -> Plan {
 
 /// Examines the healed brokers once the clients have ended: their disks, their responses to the scenarios, their remaining resources,
 /// and their stability meanwhile.
-async fn inspect(
-    tape: &Tape,
-    hosts: &[BrokerHost],
-    workload: Workload,
-    fault_log: &FaultLog,
-    began: Duration,
-    findings: &mut Vec<Finding>,
-) {
+async fn inspect(run: &Run, workload: Workload, fault_log: &FaultLog, findings: &mut Vec<Finding>) {
+    let Run { tape, cluster: Cluster { hosts, .. }, began, .. } = run;
     let nodes = &members(hosts);
     let brokers = &brokers(hosts);
     findings.extend(tier::check(tape, brokers, fault_log).await);
@@ -380,7 +371,7 @@ async fn inspect(
         findings.extend(changes::check_throttle(tape.seed, hosts, fault_log).await);
     }
     findings.extend(retention::check(&tape.clients.topics, brokers, fault_log));
-    disks::record_logs(brokers, &workload.history, began).await;
+    disks::record_logs(brokers, &workload.history, *began).await;
     findings.extend(orphans::check(nodes).await);
     if findings.is_empty() {
         findings.extend(crate::rules::gauges::check_idle(tape, nodes, fault_log).await);
@@ -392,14 +383,12 @@ async fn inspect(
         findings.extend(baseline.check(nodes, &fault_log.disruptions).await);
     }
     if findings.is_empty() && runs(Experiment::Tls) {
-        findings.extend(
-            security::check::after_faults(tape.seed, nodes, hosts.len() > 1, &fault_log.disruptions).await,
-        );
+        findings.extend(security::check::after_faults(tape.seed, hosts, &fault_log.disruptions).await);
     }
     if findings.is_empty() {
         recovery::await_verdict(hosts, fault_log).await;
         findings.extend(tier::end_dead(tape, brokers, fault_log).await);
-        findings.extend(slow_network::check(tape, brokers, addresses(brokers), &fault_log.disruptions).await);
+        findings.extend(slow_network::check(tape, brokers, &fault_log.disruptions).await);
     }
     if findings.is_empty() {
         recovery::await_verdict(hosts, fault_log).await;
@@ -437,7 +426,9 @@ fn clock_max_ms(began: Duration) -> i64 {
     began_ms + ClockCtl::current().error_ms_max() + 3
 }
 
-fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Duration) -> CheckContext {
+fn context(run: &Run, fault_log: &FaultLog) -> CheckContext {
+    let Run { ref tape, began, .. } = *run;
+    let brokers = &run.cluster.hosts[..];
     let since = |at: Duration| at.saturating_sub(began);
     let during = |span: &RangeInclusive<Duration>| since(*span.start())..=since(*span.end());
     let losses = fault_log.losses.iter().map(|(broker, span)| {
@@ -468,7 +459,6 @@ fn context(tape: &Tape, brokers: &[BrokerHost], fault_log: &FaultLog, began: Dur
         healed: since(fault_log.healed),
         isolations,
         metadata_lags: fault_log.metadata_lags.iter().map(|(broker, lag)| (*broker, during(lag))).collect(),
-        has_early_high_watermark: false,
         single_broker: brokers.len() == 1,
         is_replicated: brokers.len() > 1,
         ..fault_log.disruptions.for_checks(tape, brokers, fault_log, began)

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use norn_clients::check::{Event, History, ShareEvent, SharePartition, TopicPartition};
 use norn_clients::workload::{Plan, liveness};
-use norn_env::sim::node;
 use norn_node::observation::{Observation, ShareObservation};
 
-use super::{BrokerHost, Newest};
+use super::{BrokerHost, Newest, current_host};
 
 /// Watches these brokers from now on, if the plan has share groups.
 pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History, newest: Newest) {
@@ -26,7 +25,7 @@ pub fn watch(plan: &Plan, hosts: Arc<Vec<BrokerHost>>, history: History, newest:
         if &**group == liveness::SHARE_GROUP {
             return;
         }
-        let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
+        let Some(broker) = current_host(&hosts).map(|host| host.index) else { return };
         let Some(topic) = newest.image().topic(*topic_id).map(|topic| topic.name.to_string()) else { return };
         let at = history.now();
         let event = match *observation {

@@ -4,7 +4,6 @@
 //! get one lasting slow condition after the faults: a link on which one batch takes many seconds, DNS that answers after the
 //! connection timeout, or names whose first address is dead. Their connections are reset, and a follower must replicate a batch.
 
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use norn_clients::workload::slow_network::{TOPIC, produce_batch};
 use norn_env::clock::{self, Instant};
 use norn_env::sim::{DiskCtl, NetCtl, Stream};
 
-use super::{BrokerHost, DisruptionLog, Scope, client_hosts, disks, host_numbers};
+use super::{BrokerHost, DisruptionLog, Scope, addresses, client_hosts, disks, host_numbers};
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
 
@@ -39,13 +38,7 @@ enum Slowness {
 }
 
 /// Checks some of the clusters.
-pub async fn check(
-    tape: &Tape,
-    brokers: &[BrokerHost],
-    bootstrap: Vec<SocketAddr>,
-    disruptions: &DisruptionLog,
-) -> Option<Finding> {
-    let seed = tape.seed;
+pub async fn check(tape: &Tape, brokers: &[BrokerHost], disruptions: &DisruptionLog) -> Option<Finding> {
     let rng = Stream::detached(tape.seed, "slow-network");
     if brokers.len() < 2 || !tape.lists(Experiment::SlowNetwork).unwrap_or(rng.chance(CHECKED)) {
         return None;
@@ -62,8 +55,7 @@ pub async fn check(
 
     let _disruption = disruptions.declare("the network is slow", &[Scope::Anything]);
     let deadline = clock::now() + COPIED_WITHIN;
-    let copied =
-        clock::timeout_at(deadline, copy(seed, brokers, bootstrap, replicas, slowness, deadline)).await;
+    let copied = clock::timeout_at(deadline, copy(tape.seed, brokers, replicas, slowness, deadline)).await;
     let [leader, follower] = replicas.map(|index| brokers[index].key);
     NetCtl::current().unthrottle(leader, follower);
     slow_down_names(brokers, slowness, clock::now());
@@ -77,14 +69,7 @@ pub async fn check(
 }
 
 /// Slows the network, and returns once the second replica has the batch that the first one received.
-async fn copy(
-    seed: u64,
-    brokers: &[BrokerHost],
-    bootstrap: Vec<SocketAddr>,
-    replicas: [usize; 2],
-    slowness: Slowness,
-    until: Instant,
-) {
+async fn copy(seed: u64, brokers: &[BrokerHost], replicas: [usize; 2], slowness: Slowness, until: Instant) {
     let [leader, follower] = replicas.map(|index| &brokers[index]);
     let bytes = match slowness {
         Slowness::Link { bytes_per_s, transfer_s } => {
@@ -97,8 +82,8 @@ async fn copy(
     NetCtl::current().reset_connections(leader.key, Some(follower.key));
 
     let ids = [leader, follower].map(|host| host.node().0);
-    client_hosts::on_host(TOPIC, host_numbers::SLOW_NETWORK, produce_batch(seed, bootstrap, ids, bytes))
-        .await;
+    let produce = produce_batch(seed, addresses(brokers), ids, bytes);
+    client_hosts::on_host(TOPIC, host_numbers::SLOW_NETWORK, produce).await;
     // A leader that resigns because its writes hang loses a batch that only it has.
     while has_batch(leader) && !has_batch(follower) {
         clock::sleep(POLL_PAUSE).await;

@@ -214,7 +214,7 @@ impl HostCheck {
         let disruptions = fault_log.lock().disruptions.clone();
         let until = disruptions.known_until().min(now);
         let Some(from) = until.checked_sub(SYNCED_WITHIN) else { return vec![] };
-        if !disruptions.is_sampled() || !disruptions.delay(&Scope::Node(host.index), from..=until).is_zero() {
+        if !disruptions.delay(&Scope::Node(host.index), from..=until).is_zero() {
             return vec![];
         }
 

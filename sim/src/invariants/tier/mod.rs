@@ -33,7 +33,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use self::objects::{Expected, Verified, end_of};
 use self::requests::RequestCheck;
 use self::written::Written;
-use super::{Checked, ensure, in_partition};
+use super::{Checked, ensure, with_subject};
 use crate::faults::FaultKind;
 use crate::report::Finding;
 use crate::world::tier::times::slowest_clock_ms;
@@ -94,13 +94,13 @@ impl TierCheck {
                 if let ReplicaObservation::LogStart(start) = observation {
                     checked = checked.and(partition.check_proven(*start, &faults()));
                 }
-                checked.map_err(|finding| in_partition(log, finding))
+                checked.map_err(|finding| with_subject(log, finding))
             }
             Some(Observation::Derived(log, observation)) if !log.topic.starts_with("__") => {
                 let partition = self.tier_mut(log);
                 let may_forget = || faults().is_corrupt(&log.topic, Some(log.partition));
                 let checked = partition.observe_batches(observation, may_forget);
-                checked.map_err(|finding| in_partition(log, finding))
+                checked.map_err(|finding| with_subject(log, finding))
             }
             _ => Ok(()),
         }
@@ -144,7 +144,7 @@ impl TierCheck {
                         self.requests.delays.committed(&manifest, slowest_clock_ms(&faults.host_keys));
                         stored = stored.and(partition.check_extension(topic, &manifest, faults));
                     }
-                    let with_name = |finding| in_partition(format_args!("{}-{index}", topic.name), finding);
+                    let with_name = |finding| with_subject(format_args!("{}-{index}", topic.name), finding);
                     let committed = moved.and(stored).map_err(with_name);
                     checked = checked.and(committed);
                 }
@@ -173,7 +173,7 @@ impl TierCheck {
         let partition = self.partitions.entry(PartitionId::new(topic.id, PartitionIndex(index))).or_default();
         let checked =
             partition.check_store(topic, &prefix(&self.image, topic, PartitionIndex(index)), faults);
-        checked.map_err(|finding| in_partition(format_args!("{}-{index}", topic.name), finding))
+        checked.map_err(|finding| with_subject(format_args!("{}-{index}", topic.name), finding))
     }
 }
 

@@ -21,12 +21,10 @@ mod tallies;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 use std::time::Duration;
 
 use norn_env::sim::pending::{self, Usage};
 use norn_env::sim::{DiskCtl, NetCtl, world};
-use norn_env::sync::Mutex;
 use norn_env::{clock, wait_report};
 
 use self::metrics::Counters;
@@ -34,7 +32,7 @@ use self::policy::{Implied, Policy, Waits};
 pub(super) use self::tallies::Tallies;
 use crate::report::Finding;
 use crate::tape::{Experiment, Tape};
-use crate::world::{BrokerHost, Clients, FaultLog, Scope};
+use crate::world::{BrokerHost, Clients, Cluster, FaultLog, Scope};
 
 /// Longer than any deadline of a request. The longest is that of a new member's JoinGroup, five minutes.
 const ZERO_WITHIN: Duration = Duration::from_secs(320);
@@ -55,12 +53,7 @@ struct Suspect {
 }
 
 /// Checks `metrics-valid` now and then.
-pub(super) async fn sample(
-    seed: u64,
-    tallies: Tallies,
-    hosts: Arc<Vec<BrokerHost>>,
-    fault_log: Arc<Mutex<FaultLog>>,
-) {
+pub(super) async fn sample(seed: u64, tallies: Tallies, Cluster { hosts, fault_log }: Cluster) {
     let mut reported = BTreeSet::new();
     let mut processes: BTreeMap<(usize, u64), Counters> = BTreeMap::new();
     let first = seed as usize % hosts.len();

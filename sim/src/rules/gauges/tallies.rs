@@ -12,7 +12,7 @@ use norn_node::observation::{LoginOutcome, Observation, ShareObservation};
 use self::Source::{Deliveries, Logins, Metric, Probe};
 use super::metrics;
 use crate::run::logs::Audited;
-use crate::world::{BrokerHost, observe};
+use crate::world::{BrokerHost, current_host, observe};
 
 /// The value that a sum of counters is compared with.
 #[derive(Clone, Copy, Debug)]
@@ -122,7 +122,7 @@ impl Tallies {
     fn note(&self, hosts: &[BrokerHost], value: &dyn Any) {
         // A process reports the quorum's members before it serves any partition.
         if let Some(norn_quorum::Observation::Members(_)) = value.downcast_ref() {
-            let Some(host) = hosts.iter().find(|host| host.key == node::current()) else { return };
+            let Some(host) = current_host(hosts) else { return };
             let mut all = self.0.lock();
             let tally = all.entry(host.key).or_default();
             if tally.incarnation != host.incarnation() {

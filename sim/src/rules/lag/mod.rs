@@ -26,12 +26,10 @@ mod storage;
 mod tiers;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use norn_env::clock;
 use norn_env::sim::world;
-use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_protocol::types::PartitionId;
 
@@ -40,26 +38,21 @@ use self::jobs::Policy;
 use self::scan::Scanner;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, FaultLog, Scope};
+use crate::world::{BrokerHost, Cluster, FaultLog, Scope};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Applies the rule until `tasks` is dropped.
-pub fn watch(
-    tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
-    tasks: &mut Tasks<()>,
-) {
+pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
     // Each sample reads all replicas, which would dominate the cost of such a world.
     if tape.clients.idle_partitions > 0 {
         return;
     }
-    let scanner = Scanner::new(hosts.clone());
-    tasks.spawn("watcher of background work", run(scanner, tape.clone(), hosts.clone(), fault_log.clone()));
+    let scanner = Scanner::new(cluster.hosts.clone());
+    tasks.spawn("watcher of background work", run(scanner, tape.clone(), cluster.clone()));
 }
 
-async fn run(mut scanner: Scanner, tape: Tape, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+async fn run(mut scanner: Scanner, tape: Tape, Cluster { hosts, fault_log }: Cluster) {
     let mut history = StallHistory::default();
     let mut reported = BTreeSet::new();
     loop {

@@ -53,7 +53,7 @@ use self::isr::IsrRequests;
 use self::policy::{Needs, Terms};
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, FaultLog, Scope, observe};
+use crate::world::{BrokerHost, Cluster, FaultLog, Scope, current_host, observe};
 
 const INTERVAL: Duration = Duration::from_millis(250);
 
@@ -81,15 +81,10 @@ struct Rule {
     processes: BTreeMap<Uuid, u64>,
 }
 
-/// Applies the rule to these hosts until `tasks` is dropped.
-pub fn watch(
-    tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
-    tasks: &mut Tasks<()>,
-) {
+/// Applies the rule to a cluster until `tasks` is dropped.
+pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
     let rule = Arc::new(Mutex::new(Rule {
-        hosts: hosts.clone(),
+        hosts: cluster.hosts.clone(),
         latency: tape.world.latency_max(),
         controller: None,
         isr_requests: IsrRequests::default(),
@@ -98,13 +93,13 @@ pub fn watch(
         processes: BTreeMap::new(),
     }));
     let shared = rule.clone();
-    observe(hosts, move |value| note(&shared, value));
+    observe(&cluster.hosts, move |value| note(&shared, value));
 
     // `observe` leaves out the clones.
     let shared = rule.clone();
     probes::add_observer(move |value| note_process(&shared, value));
 
-    tasks.spawn("rule on rescues", run(rule, fault_log.clone()));
+    tasks.spawn("rule on rescues", run(rule, cluster.fault_log.clone()));
 }
 
 fn note_process(rule: &Mutex<Rule>, value: &dyn Any) {
@@ -114,12 +109,8 @@ fn note_process(rule: &Mutex<Rule>, value: &dyn Any) {
 }
 
 fn note(rule: &Mutex<Rule>, value: &dyn Any) {
-    if let Some(masked_stall) = value.downcast_ref::<MaskedStall>() {
-        rule.lock().add(
-            masked_stall.work,
-            masked_stall.kind,
-            policy::recent_wait(masked_stall.waited, masked_stall.last_attempt),
-        );
+    if let Some(stall) = value.downcast_ref::<MaskedStall>() {
+        rule.lock().add(stall.work, stall.kind, stall.waited, stall.last_attempt);
     }
 
     match value.downcast_ref() {
@@ -131,11 +122,7 @@ fn note(rule: &Mutex<Rule>, value: &dyn Any) {
             let mut rule = rule.lock();
             let waited = rule.isr_requests.add(log.partition_id(), *partition_epoch, world().elapsed());
             let awaited = Awaited::Partition { topic: log.topic_id.0.into_bytes(), index: log.partition };
-            rule.add(
-                Work::new("change the ISR", awaited),
-                Kind::Paused,
-                policy::recent_wait(waited, Duration::ZERO),
-            );
+            rule.add(Work::new("change the ISR", awaited), Kind::Paused, waited, Duration::ZERO);
         }
         _ => {}
     }
@@ -154,12 +141,10 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
             }
         }
 
-        let is_sampled = log.disruptions.is_sampled();
-        let known_until = if is_sampled { log.disruptions.known_until() } else { Duration::MAX };
+        let known_until = log.disruptions.known_until();
         while let Some(suspect) = rule.suspects.pop_front_if(|suspect| *suspect.span.end() <= known_until) {
             let key = (suspect.work.site, suspect.work.name, suspect.kind);
-            let can_decide = is_sampled || suspect.kind == Kind::LostWakeup;
-            if !can_decide || reported.contains(&key) {
+            if reported.contains(&key) {
                 continue;
             }
             if let Some(finding) = rule.finding(&suspect, &log) {
@@ -172,8 +157,7 @@ async fn run(rule: Arc<Mutex<Rule>>, fault_log: Arc<Mutex<FaultLog>>) {
 
 impl Rule {
     fn running_host(&self) -> Option<usize> {
-        let key = node::current();
-        self.hosts.iter().position(|host| host.key == key)
+        current_host(&self.hosts).map(|host| host.index)
     }
 
     fn host_of(&self, node: i32) -> Option<usize> {
@@ -183,10 +167,11 @@ impl Rule {
     /// Returns whether a host is between its startup and its shutdown. Nodes join and leave without any fault.
     fn takes_part(&self, host: usize) -> bool {
         let host = &self.hosts[host];
-        host.is_member() && host.is_running() && host.served() && !host.is_stopping()
+        host.is_member() && host.serves() && !host.is_stopping()
     }
 
-    fn add(&mut self, work: Work, kind: Kind, waited: Duration) {
+    fn add(&mut self, work: Work, kind: Kind, waited: Duration, last_attempt: Duration) {
+        let waited = policy::recent_wait(waited, last_attempt);
         // Nearly all work completes within the smallest bound, which avoids looking up its limits.
         if kind == Kind::Completed && waited <= self.latency {
             return;

@@ -33,7 +33,7 @@ use kafka_protocol::messages::{ApiKey, ApiVersionsResponse};
 use norn_clients::client::{ObservedResponse, ResponseObserver};
 use norn_core::metadata::{Image, Partition};
 use norn_env::clock;
-use norn_env::sim::{node, provided, world};
+use norn_env::sim::{provided, world};
 use norn_env::sync::Mutex;
 use norn_env::task::Tasks;
 use norn_node::observation::{AuditedChange, Observation, PublishedPositions};
@@ -46,7 +46,7 @@ use self::replica::{Position, Replica};
 use self::responses::{Leadership, Statement, TopicKey};
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, FaultLog, host_numbers, observe, on_host};
+use crate::world::{BrokerHost, Cluster, current_host, host_numbers, observe, on_host};
 
 /// The states that the nodes have published recently.
 #[derive(Default)]
@@ -77,23 +77,16 @@ struct Subject<'a> {
     sent: Duration,
 }
 
-pub fn watch(
-    tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
-    tasks: &mut Tasks<()>,
-) {
+pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
+    let Cluster { hosts, fault_log } = cluster;
     let nodes = hosts.iter().map(|_| Node::default()).collect();
     let published = Arc::new(Mutex::new(Published { nodes, ..Published::default() }));
-    observe(hosts, {
-        let published = published.clone();
-        let hosts = hosts.clone();
-        let fault_log = fault_log.clone();
-        move |value: &dyn Any| {
-            let finding = published.lock().observe(&hosts, value);
-            if let Some(finding) = finding {
-                fault_log.lock().findings.push(finding);
-            }
+    let shared = published.clone();
+    let observed = cluster.clone();
+    observe(hosts, move |value| {
+        let finding = shared.lock().observe(&observed.hosts, value);
+        if let Some(finding) = finding {
+            observed.fault_log.lock().findings.push(finding);
         }
     });
 
@@ -122,10 +115,7 @@ pub fn watch(
 
 impl Published {
     fn observe(&mut self, hosts: &[BrokerHost], value: &dyn Any) -> Option<Finding> {
-        let running = || {
-            let key = node::current();
-            hosts.iter().position(|host| host.key == key)
-        };
+        let running = || current_host(hosts).map(|host| host.index);
         if let Some(Observation::Image(image)) = value.downcast_ref() {
             self.nodes[running()?].images.push(world().elapsed(), image.clone());
         }
@@ -318,23 +308,13 @@ fn has_leadership(
 mod tests {
     use kafka_protocol::messages::BrokerId;
     use norn_core::metadata::PartitionEpoch;
-    use norn_protocol::types::LeaderEpoch;
 
     use super::*;
+    use crate::invariants::tests::assignment;
 
     #[test]
     fn a_leadership_is_that_of_the_image_unless_an_isolated_leader_redirects() {
-        let partition = Partition {
-            replicas: vec![NodeId(2), NodeId(1)],
-            directories: vec![],
-            isr: [NodeId(1)].into(),
-            leader: Some(NodeId(1)),
-            leader_epoch: LeaderEpoch(4),
-            partition_epoch: PartitionEpoch(9),
-            elr: BTreeSet::new(),
-            last_unclean_epoch: LeaderEpoch::NONE,
-            reassignment: None,
-        };
+        let partition = Partition { partition_epoch: PartitionEpoch(9), ..assignment(4, &[2, 1], &[1]) };
         let nodes = [BrokerId(2), BrokerId(1)];
         let right = Leadership {
             leader: Some(1),

@@ -31,7 +31,7 @@ use self::signs::HealthIssue;
 use crate::faults::Fault;
 use crate::report::Finding;
 use crate::tape::Tape;
-use crate::world::{BrokerHost, FaultLog, Scope, observe};
+use crate::world::{BrokerHost, Cluster, FaultLog, Scope, observe};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// Rendering the metrics is expensive, so a run confirms each gauge only this many times.
@@ -55,26 +55,21 @@ struct Rule {
     confirmations: BTreeMap<&'static str, usize>,
 }
 
-/// Applies the rule to these hosts until `tasks` is dropped.
-pub fn watch(
-    tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
-    tasks: &mut Tasks<()>,
-) {
+/// Applies the rule to a cluster until `tasks` is dropped.
+pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
     // Each sample visits all partitions.
     if tape.clients.idle_partitions > 0 {
         return;
     }
 
     let rule = Arc::new(Mutex::new(Rule {
-        hosts: hosts.clone(),
+        hosts: cluster.hosts.clone(),
         grace: INTERVAL + 2 * tape.world.latency_max(),
         processes: BTreeMap::new(),
         confirmations: BTreeMap::new(),
     }));
     let shared = rule.clone();
-    observe(hosts, move |value| {
+    observe(&cluster.hosts, move |value| {
         let Some(Observation::Image(image)) = value.downcast_ref() else { return };
         let mut rule = shared.lock();
         let process = rule.processes.entry(node::current()).or_default();
@@ -82,10 +77,10 @@ pub fn watch(
         // A node may return and be fenced again between two samples.
         process.since.retain(|issue, _| !matches!(issue, HealthIssue::Fenced(node) if image.is_alive(*node)));
     });
-    tasks.spawn("rule on shown troubles", run(rule, hosts.clone(), fault_log.clone()));
+    tasks.spawn("rule on shown troubles", run(rule, cluster.clone()));
 }
 
-async fn run(rule: Arc<Mutex<Rule>>, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+async fn run(rule: Arc<Mutex<Rule>>, Cluster { hosts, fault_log }: Cluster) {
     loop {
         clock::idle_for(INTERVAL).await;
         for host in hosts.iter() {

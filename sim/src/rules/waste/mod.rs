@@ -31,7 +31,7 @@ pub use self::rest::check_rest;
 use self::traffic::{Quiet, Traffic};
 use crate::report::Finding;
 use crate::world::tier::times::Times;
-use crate::world::{BrokerHost, DisruptionLog, FaultLog, Scope, observe};
+use crate::world::{BrokerHost, Cluster, DisruptionLog, Scope, observe};
 
 const WINDOW: Duration = Duration::from_secs(3);
 
@@ -63,12 +63,12 @@ impl Figure {
     }
 }
 
-/// Applies the rule to these hosts until `tasks` is dropped.
-pub fn watch(hosts: &Arc<Vec<BrokerHost>>, fault_log: &Arc<Mutex<FaultLog>>, tasks: &mut Tasks<()>) {
+/// Applies the rule to a cluster until `tasks` is dropped.
+pub fn watch(cluster: &Cluster, tasks: &mut Tasks<()>) {
     let repeats = Arc::new(Mutex::new(Repeats::default()));
     let shared = repeats.clone();
-    observe(hosts, move |value| Repeats::observe(&shared, value));
-    tasks.spawn("rule on waste", run(repeats, hosts.clone(), fault_log.clone()));
+    observe(&cluster.hosts, move |value| Repeats::observe(&shared, value));
+    tasks.spawn("rule on waste", run(repeats, cluster.clone()));
 }
 
 /// Returns the number of the store's lease intervals that a measurement window overlaps.
@@ -77,7 +77,7 @@ fn lease_intervals(host: &BrokerHost) -> u64 {
 }
 
 /// Reports the first excess of each kind. A measurement window is checked once its disruptions are known.
-async fn run(repeats: Arc<Mutex<Repeats>>, hosts: Arc<Vec<BrokerHost>>, fault_log: Arc<Mutex<FaultLog>>) {
+async fn run(repeats: Arc<Mutex<Repeats>>, Cluster { hosts, fault_log }: Cluster) {
     let keys: Vec<u64> = hosts.iter().map(|host| host.key).collect();
     let scopes: Vec<_> = hosts.iter().map(|host| Scope::Store(host.index)).chain([Scope::Anything]).collect();
     let mut windows: VecDeque<(Duration, Traffic, Vec<Figure>)> = VecDeque::new();
@@ -89,9 +89,6 @@ async fn run(repeats: Arc<Mutex<Repeats>>, hosts: Arc<Vec<BrokerHost>>, fault_lo
         let repeated = repeats.lock().take_figures(lease_intervals(&hosts[0]));
         let traffic = Traffic::so_far(&keys);
         let mut log = fault_log.lock();
-        if !log.disruptions.is_sampled() {
-            continue;
-        }
 
         windows.push_back((world().elapsed(), traffic, repeated));
         let known_until = log.disruptions.known_until();

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use norn_clients::broker_name;
-use norn_env::sim::world;
+use norn_env::sim::{node, world};
 use norn_protocol::types::NodeId;
 
 use super::BrokerHost;
@@ -96,6 +96,12 @@ impl BrokerHost {
             self.start();
         }
     }
+}
+
+/// The host on which the calling task runs, if it is one of these.
+pub fn current_host(hosts: &[BrokerHost]) -> Option<&BrokerHost> {
+    let key = node::current();
+    hosts.iter().find(|host| host.key == key)
 }
 
 /// The hosts that belong to the cluster.

@@ -13,7 +13,6 @@ use norn_clients::check::Seen;
 use norn_clients::client::{Decoded, decode_batches};
 use norn_core::group::partition_for;
 use norn_core::metadata::{Image, Topic};
-use norn_log::LogId;
 use norn_node::observation::{DerivedObservation, Observation, ReplicaObservation};
 use norn_protocol::batch::{Batch, EndMarker};
 use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
@@ -21,6 +20,7 @@ use norn_protocol::types::{LeaderEpoch, Offset, PartitionId, PartitionIndex, Top
 use super::original::{Entry, Original};
 use super::scenarios::EXCLUDED_TOPIC;
 use super::{Checked, EQUAL, MOVED_CLIENT, OFFSETS_TOPIC, PROMOTE};
+use crate::invariants::{ensure, with_subject};
 use crate::report::Finding;
 use crate::tape::mirror::PREFIX;
 
@@ -148,7 +148,9 @@ impl MirrorHistory {
                 self.image = image.clone();
                 let topics = image.topics().filter(|topic| topic.name.starts_with(PREFIX));
                 // A finding of one topic does not keep the others from being followed.
-                let followed: Vec<_> = topics.map(|topic| self.follow(topic)).collect();
+                let followed: Vec<_> = topics
+                    .map(|topic| self.follow(topic).map_err(|finding| with_subject(&topic.name, finding)))
+                    .collect();
                 followed.into_iter().collect()
             }
             Observation::Replica(log, ReplicaObservation::State(state)) if log.topic.starts_with(PREFIX) => {
@@ -162,7 +164,8 @@ impl MirrorHistory {
             ) if log.topic.starts_with(PREFIX) => {
                 for (batch, base) in batches {
                     let decoded = decode(batch, *base, *log_append_time);
-                    self.appends(log, *epoch, batch, *base, decoded)?;
+                    let checked = self.appends(log.partition_id(), *epoch, batch, *base, decoded);
+                    checked.map_err(|finding| with_subject(log, finding))?;
                 }
                 Ok(())
             }
@@ -181,7 +184,6 @@ impl MirrorHistory {
             }
         }
 
-        let fail = |detail: String| Err(Finding::new(EQUAL, format!("{}: {detail}", topic.name)));
         let Some(origin) = topic.origin() else { return Ok(()) };
         self.origins.insert(topic.id, origin.source_id);
         let name: &str = &topic.name;
@@ -192,68 +194,51 @@ impl MirrorHistory {
             self.promoted.insert(name.to_owned());
         }
 
-        if topic.mirrored().is_some() && self.promoted.contains(name) {
-            return Err(Finding::new(
-                PROMOTE,
-                format!("{name}: the topic is mirrored again after its promotion"),
-            ));
-        }
-        if name == EXCLUDED_TOPIC {
-            return fail("the topic is mirrored although the mirror excludes it".to_owned());
-        }
-        if !self.policies.get(&origin.source_id).is_some_and(|known| known.contains(&policy(topic))) {
-            return fail(format!(
-                "the mirrored topic has cleanup.policy={}, which its source never had",
-                policy(topic)
-            ));
-        }
+        ensure(topic.mirrored().is_none() || !self.promoted.contains(name), PROMOTE, || {
+            "the topic is mirrored again after its promotion".to_owned()
+        })?;
+        ensure(name != EXCLUDED_TOPIC, EQUAL, || {
+            "the topic is mirrored although the mirror excludes it".to_owned()
+        })?;
+        let policy = policy(topic);
+        let is_of_source = self.policies.get(&origin.source_id).is_some_and(|known| known.contains(&policy));
+        ensure(is_of_source, EQUAL, || {
+            format!("the mirrored topic has cleanup.policy={policy}, which its source never had")
+        })?;
 
         let is_clean = |original: &Arc<Topic>| {
             original.partitions().all(|(_, partition)| partition.last_unclean_epoch == LeaderEpoch::NONE)
         };
-        match origin.halt() {
-            Some(reason) if self.source.topic(origin.source_id).is_some_and(is_clean) => {
-                fail(format!("mirroring halted although the source lost no records: {reason}"))
-            }
-            _ => Ok(()),
-        }
+        let Some(reason) = origin.halt() else { return Ok(()) };
+        ensure(!self.source.topic(origin.source_id).is_some_and(is_clean), EQUAL, || {
+            format!("mirroring halted although the source lost no records: {reason}")
+        })
     }
 
     fn appends(
         &mut self,
-        log: &LogId,
+        id: PartitionId,
         epoch: LeaderEpoch,
         batch: &Batch,
         base: Offset,
         decoded: Decoded,
     ) -> Checked {
-        let fail = |checker: &str, detail: &str| Err(Finding::new(checker, format!("{log}: {detail}")));
-        let id = log.partition_id();
         let copied = self.copies.entry(id).or_default();
         if decoded.records.first().is_some_and(|first| first.content.client == MOVED_CLIENT) {
             copied.local_from = Some(copied.local_from.map_or(base.0, |from| from.min(base.0)));
             copied.local_keys.extend(decoded.records.iter().map(|record| record.content.key()));
-            if Some(epoch) <= copied.mirrored_in {
-                return fail(
-                    PROMOTE,
-                    &format!("a client wrote offset {base} in epoch {epoch}, before the promotion"),
-                );
-            }
-            return Ok(());
+            return ensure(Some(epoch) > copied.mirrored_in, PROMOTE, || {
+                format!("a client wrote offset {base} in epoch {epoch}, before the promotion")
+            });
         }
-        if copied.promoted_in.is_some_and(|promoted_in| promoted_in <= epoch) {
-            return fail(
-                PROMOTE,
-                &format!("the mirror wrote offset {base} in epoch {epoch}, after the promotion"),
-            );
-        }
-        if batch.header.producer_id.is_some() && !batch.header.is_control() {
-            return fail(
-                EQUAL,
-                &format!("the batch at offset {base} still has a producer id from the source"),
-            );
-        }
-        self.check(id, base.0, &decoded).or_else(|detail| fail(EQUAL, &detail))
+        ensure(copied.promoted_in.is_none_or(|promoted_in| epoch < promoted_in), PROMOTE, || {
+            format!("the mirror wrote offset {base} in epoch {epoch}, after the promotion")
+        })?;
+        let has_producer = batch.header.producer_id.is_some() && !batch.header.is_control();
+        ensure(!has_producer, EQUAL, || {
+            format!("the batch at offset {base} still has a producer id from the source")
+        })?;
+        self.check(id, base.0, &decoded).map_err(|detail| Finding::new(EQUAL, detail))
     }
 
     pub fn original_of(&self, id: PartitionId) -> Option<&Original> {

@@ -12,9 +12,8 @@ use norn_node::observation::{Observation, ReplicaObservation};
 
 use super::scenarios::TAKEN_TOPIC;
 use super::{Checked, Cluster, INCOMPATIBILITIES, MOVED_GROUP, NAME, Shared};
-use crate::report::Finding;
+use crate::invariants::ensure;
 use crate::tape::mirror::{MirroredTopic, PREFIX};
-use crate::world::Secured;
 
 const FLUSH_MODE: &str = "flush.mode";
 const UNCLEAN_ELECTIONS: &str = "unclean.leader.election.enable";
@@ -89,11 +88,8 @@ fn hosts_with(cluster: &Cluster, name: &str, value: &str) -> Vec<bool> {
 }
 
 fn allows_everyone(cluster: &Cluster) -> bool {
-    cluster.hosts.iter().any(|host| {
-        let mut settings = host.settings();
-        Secured::current().add_settings(host.index, &mut settings);
-        settings.get(ALLOW_EVERYONE).is_some_and(|value| value == "true")
-    })
+    let mut of_hosts = cluster.hosts.iter().map(|host| host.secured_settings());
+    of_hosts.any(|settings| settings.get(ALLOW_EVERYONE).is_some_and(|value| value == "true"))
 }
 
 fn default_replicas(cluster: &Cluster) -> usize {
@@ -153,19 +149,12 @@ fn has_cause(shared: &Shared, incompatibility: &Incompatibility) -> bool {
 
 pub(super) fn check(shared: &Shared, listed: &ListedIncompatibility) -> Checked {
     let Incompatibility { name, text, .. } = &listed.incompatibility;
-    if !has_cause(shared, &listed.incompatibility) {
-        return Err(Finding::new(
-            INCOMPATIBILITIES,
-            format!("the incompatibility {name} is reported without a cause: {text}"),
-        ));
-    }
-    if listed.accepted && !is_named(shared, name) {
-        return Err(Finding::new(
-            INCOMPATIBILITIES,
-            format!("the incompatibility {name} is marked as accepted, but the operator never accepted it"),
-        ));
-    }
-    Ok(())
+    ensure(has_cause(shared, &listed.incompatibility), INCOMPATIBILITIES, || {
+        format!("the incompatibility {name} is reported without a cause: {text}")
+    })?;
+    ensure(!listed.accepted || is_named(shared, name), INCOMPATIBILITIES, || {
+        format!("the incompatibility {name} is marked as accepted, but the operator never accepted it")
+    })
 }
 
 pub(super) fn is_named(shared: &Shared, name: &str) -> bool {
@@ -174,13 +163,9 @@ pub(super) fn is_named(shared: &Shared, name: &str) -> bool {
 
 /// Checks a planned promotion that succeeded despite this incompatibility.
 pub(super) fn require_named(shared: &Shared, name: &str) -> Checked {
-    if !is_named(shared, name) {
-        return Err(Finding::new(
-            INCOMPATIBILITIES,
-            format!("a planned promotion succeeded although the incompatibility {name} was never accepted"),
-        ));
-    }
-    Ok(())
+    ensure(is_named(shared, name), INCOMPATIBILITIES, || {
+        format!("a planned promotion succeeded although the incompatibility {name} was never accepted")
+    })
 }
 
 /// Returns the incompatibilities that a mirrored topic has had the whole time.

@@ -63,12 +63,12 @@ use self::results::Results;
 use self::source::Source;
 pub use self::source::SourceHosts;
 use self::writer::Written;
-use super::{BrokerHost, ConfigRejected, addresses, host_numbers, on_host};
+use super::{Cluster, ConfigRejected, addresses, host_numbers, on_host};
 use crate::faults::Fault;
+use crate::invariants::Checked;
 use crate::report::Finding;
 use crate::tape::Tape;
 use crate::tape::mirror::{Mirror, MirroredTopic};
-use crate::world::FaultLog;
 
 const EQUAL: &str = "mirror-equal";
 const PROGRESS: &str = "mirror-progress";
@@ -94,15 +94,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(400);
 const ENDS_WITHIN: Duration = Duration::from_secs(120);
 /// How long a step is retried if corrupt records may prevent it.
 const TRIED_FOR: Duration = Duration::from_secs(10);
-
-type Checked = Result<(), Finding>;
-
-/// One of the two clusters.
-#[derive(Clone)]
-struct Cluster {
-    hosts: Arc<Vec<BrokerHost>>,
-    fault_log: Arc<Mutex<FaultLog>>,
-}
 
 impl Cluster {
     fn image(&self) -> Arc<norn_core::metadata::Image> {
@@ -214,20 +205,19 @@ impl Pair {
 /// checks, some time after fault injection has ended.
 pub fn start(
     tape: &Tape,
-    hosts: &Arc<Vec<BrokerHost>>,
-    fault_log: &Arc<Mutex<FaultLog>>,
+    mirror: &Cluster,
     phase: &watch::Receiver<Phase>,
 ) -> impl Future<Output = Vec<Finding>> + use<> {
     let running = tape.mirror.as_ref().map(|spec| {
         let source = Source::start(spec.source_tape(tape), spec.dialect)?;
-        fault_log.lock().source = Some(source.cluster.fault_log.clone());
+        mirror.fault_log.lock().source = Some(source.cluster.fault_log.clone());
         let shared = Shared {
             seed: tape.seed,
             spec: spec.clone(),
             has_acls: tape.world.security.auth.is_some() && !tape.is_secured_later(),
             has_hasty_operator: tape.world.hasty_operator,
             source: source.cluster.clone(),
-            mirror: Cluster { hosts: hosts.clone(), fault_log: fault_log.clone() },
+            mirror: mirror.clone(),
             phase: phase.clone(),
             history: Mutex::default(),
             causes: Mutex::default(),

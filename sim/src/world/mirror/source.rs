@@ -21,7 +21,7 @@ use crate::report::Finding;
 use crate::run::errors::check_exit;
 use crate::tape::Tape;
 use crate::tape::mirror::{Dialect, at_source};
-use crate::world::{self, BrokerHost, Clients, ConfigRejected, FaultLog, disruptions, host_numbers, on_host};
+use crate::world::{self, BrokerHost, Clients, ConfigRejected, disruptions, host_numbers, on_host};
 
 /// The number of the source's hosts, whose tasks and connections count among those of the world.
 pub struct SourceHosts(pub usize);
@@ -36,10 +36,9 @@ pub(super) struct Source {
 
 impl Source {
     pub fn start(tape: Tape, dialect: Dialect) -> Result<Self, ConfigRejected> {
-        let fault_log = Arc::<Mutex<FaultLog>>::default();
-        let (hosts, invariants) = world::start_cluster(&tape, &fault_log)?;
-        provide(SourceHosts(hosts.len()));
-        let keys: Vec<_> = hosts.iter().map(|host| host.key).collect();
+        let (cluster, invariants) = world::start_cluster(&tape, &Arc::default())?;
+        provide(SourceHosts(cluster.hosts.len()));
+        let keys: Vec<_> = cluster.hosts.iter().map(|host| host.key).collect();
         // Random events are counted for the whole world, so events at the source would relax the checks of the mirroring cluster.
         for key in &keys {
             probes::exempt_from_buggify(*key);
@@ -50,11 +49,11 @@ impl Source {
         }
 
         let mut managers = Tasks::new();
-        managers.spawn("watcher of the source", disruptions::watch(&tape, hosts.clone(), fault_log.clone()));
-        for host in hosts.iter() {
+        managers.spawn("watcher of the source", disruptions::watch(&tape, cluster.clone()));
+        for host in cluster.hosts.iter() {
             managers.spawn(format!("manager of {}", host.name()), host.clone().manage());
         }
-        Ok(Self { cluster: Cluster { hosts, fault_log }, tape, invariants, _managers: Mutex::new(managers) })
+        Ok(Self { cluster, tape, invariants, _managers: Mutex::new(managers) })
     }
 
     /// Applies the source's faults during those of the world, and returns when its operator is done.

@@ -17,7 +17,7 @@ use super::Secured;
 use super::visitor::{BrokerClock, UnknownPeer, Visitor};
 use crate::report::Finding;
 use crate::world::idle::Busy;
-use crate::world::{BrokerHost, DisruptionLog, Scope};
+use crate::world::{BrokerHost, DisruptionLog, Scope, members};
 
 /// A handshake has 10 s.
 const STALL_ENDS_WITHIN: Duration = Duration::from_secs(15);
@@ -26,13 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the cluster is left to recover afterwards.
 const RECOVERS_FOR: Duration = Duration::from_secs(2);
 
-/// Checks the members of a world, if it has TLS. `is_cluster` says whether they have peer ports.
-pub async fn after_faults(
-    seed: u64,
-    nodes: &[BrokerHost],
-    is_cluster: bool,
-    disruptions: &DisruptionLog,
-) -> Option<Finding> {
+/// Checks the members of a world, if it has TLS.
+pub async fn after_faults(seed: u64, hosts: &[BrokerHost], disruptions: &DisruptionLog) -> Option<Finding> {
+    let nodes = &members(hosts);
     let keys = Secured::current().keys?;
     let rng = Stream::detached(seed, "tls-check");
     tracing::info!(target: "norn_sim::tls", "the checks of TLS begin");
@@ -43,7 +39,7 @@ pub async fn after_faults(
         if host.is_broker() {
             visitors.push(visitor(false));
         }
-        if is_cluster {
+        if hosts.len() > 1 {
             visitors.push(visitor(true));
         }
     }

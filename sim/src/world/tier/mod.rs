@@ -62,8 +62,8 @@ use uuid::Uuid;
 use self::clones::Clones;
 use self::corruption::StoreCorruptions;
 use self::offsets::GroupOffsets;
-use super::BrokerHost;
 use super::replicas::{AGREED_WITHIN, lasting};
+use super::{BrokerHost, current_host};
 use crate::faults::Fault;
 use crate::faults::store::ObjectHarm;
 use crate::report::Finding;
@@ -208,7 +208,7 @@ pub(super) fn watch(tape: &Tape, hosts: Arc<Vec<BrokerHost>>, history: History, 
         Some(Observation::Coordinator(..)) => log.with(|observed| observed.offsets.queried = None),
         Some(Observation::Image(image)) => log.with(|observed| observed.follow(image, &history)),
         Some(Observation::Replica(id, ReplicaObservation::LogStart(start))) => log.with(|observed| {
-            let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
+            let Some(broker) = current_host(&hosts).map(|host| host.index) else { return };
             observed.starts.insert((broker, id.topic_id, id.partition), start.0);
             let tier =
                 observed.image.topic(id.topic_id).and_then(|topic| topic.tier(PartitionIndex(id.partition)));

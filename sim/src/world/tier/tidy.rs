@@ -17,6 +17,7 @@ use norn_protocol::types::PartitionIndex;
 use super::leftovers::Leftovers;
 use super::times::{Times, slowest_clock_ms};
 use super::{manifest, newest_manifest, prefix, store, store_failure};
+use crate::invariants::{Checked, ensure, with_subject};
 use crate::report::Finding;
 use crate::tape::DELETE_DELAY_MS_MAX;
 use crate::world::replicas::{AGREED_WITHIN, lasting};
@@ -60,7 +61,7 @@ pub(super) async fn check(brokers: &[BrokerHost], log: &FaultLog) -> Option<Find
 }
 
 impl ClusterScan<'_> {
-    fn check(&self) -> Result<(), Finding> {
+    fn check(&self) -> Checked {
         let changes_under_way = store().late_puts();
         let mut monitors = self.brokers.iter().filter_map(BrokerHost::monitor);
         if let Some(failure) = monitors.find_map(|monitor| store_failure(&monitor)) {
@@ -79,10 +80,8 @@ impl ClusterScan<'_> {
         for topic in self.image.topics().filter(|topic| topic.is_tiered()) {
             for (index, tier) in topic.tiers() {
                 let checked = self.partition(topic, index, &tier);
-                let manifest = checked.map_err(|finding| Finding {
-                    detail: format!("{}-{index}: {}", topic.name, finding.detail),
-                    ..finding
-                })?;
+                let name = format!("{}-{index}", topic.name);
+                let manifest = checked.map_err(|finding| with_subject(name, finding))?;
                 needed.extend(self.leftovers.waiting(&manifest));
                 needed.extend(manifest.objects_from(tier.start).iter().map(|entry| manifest.name_of(entry)));
                 if let Some(id) = tier.manifest {
@@ -93,10 +92,7 @@ impl ClusterScan<'_> {
 
         let others = store().snapshot().into_keys().filter(|name| !needed.contains(name));
         self.leftovers.check(others.collect()).map_err(|detail| Finding::new(TIDY, detail))?;
-        if changes_under_way > 0 {
-            return Err(Finding::new(TIDY, "the brokers are still modifying the store"));
-        }
-        Ok(())
+        ensure(changes_under_way == 0, TIDY, || "the brokers are still modifying the store".to_owned())
     }
 
     /// Checks one partition, and returns its newest manifest.
@@ -123,25 +119,22 @@ impl ClusterScan<'_> {
 
         let copies = topic.configs.get("remote.log.copy.disable").is_none_or(|value| value != "true");
         let stable = last_stable(log);
-        if copies && tier.end.0.max(local_start) < stable {
-            let detail =
-                format!("uploads are stuck at offset {}, but the last stable offset is {stable}", tier.end);
-            return Err(Finding::new(TIDY, detail));
-        }
+        ensure(!copies || tier.end.0.max(local_start) >= stable, TIDY, || {
+            format!("uploads are stuck at offset {}, but the last stable offset is {stable}", tier.end)
+        })?;
 
         for (host, start, log) in in_sync.iter().copied() {
             let unneeded_below = if start >= log.end { log.end } else { log.active_base };
             let is_behind = start < local_start.max(tier.start.0)
                 || (log.start() < unneeded_below && unneeded_below <= start);
-            if is_behind {
-                let detail = format!(
+            ensure(!is_behind, TIDY, || {
+                format!(
                     "{} still has local records from offset {} on, but the leader's local log starts at \
                      {local_start}",
                     host.name(),
                     log.start()
-                );
-                return Err(Finding::new(TIDY, detail));
-            }
+                )
+            })?;
         }
 
         let newest =
@@ -153,12 +146,9 @@ impl ClusterScan<'_> {
         }
         let stored = (&*newest.topic, newest.partitions, newest.start..newest.end, &newest.configs);
         let known = (&*topic.name, topic.partition_count(), tier.start..tier.end, &topic.configs);
-        if stored != known {
-            return Err(Finding::new(
-                "tier-restore",
-                format!("the newest manifest has {stored:?}, but the metadata has {known:?}"),
-            ));
-        }
+        ensure(stored == known, "tier-restore", || {
+            format!("the newest manifest has {stored:?}, but the metadata has {known:?}")
+        })?;
 
         let leader_ms = self.began_ms + ClockCtl::current().error_ms(leader.key);
         if let Some(detail) = expired(topic, &newest, leader_ms) {

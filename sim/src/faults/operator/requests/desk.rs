@@ -301,7 +301,7 @@ impl Desk {
     pub async fn conclude(&mut self) {
         self.cluster.hang_up();
         for Suspicion { api, flaw, scopes, span, took } in std::mem::take(&mut self.suspicions) {
-            while self.disruptions.is_sampled() && self.disruptions.known_until() < *span.end() {
+            while self.disruptions.known_until() < *span.end() {
                 clock::sleep(NOTICED_WITHIN).await;
             }
             let delay = scopes

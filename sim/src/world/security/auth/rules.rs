@@ -7,12 +7,12 @@ use norn_clients::check::{AccessEvent, Acl, Event, History, Operation, Quota, Re
 use norn_clients::workload::access::FIRST_USER;
 use norn_core::acl::{Mode, PatternType, Permission};
 use norn_core::metadata::Image;
-use norn_env::sim::{node, probes};
-use norn_env::sync::{Mutex, MutexGuard};
+use norn_env::sim::probes;
+use norn_env::sync::Mutex;
 use norn_node::observation::Observation;
 
 use crate::faults::operator::requests::OWN_PREFIX;
-use crate::world::BrokerHost;
+use crate::world::{BrokerHost, current_host};
 
 /// The metadata that the nodes have applied. Clones share it.
 #[derive(Clone, Default)]
@@ -38,28 +38,24 @@ impl Applied {
         let observer = applied.clone();
         probes::add_observer(move |value| {
             let Some(Observation::Image(image)) = value.downcast_ref() else { return };
-            let Some(broker) = hosts.iter().position(|host| host.key == node::current()) else { return };
+            let Some(broker) = current_host(&hosts).map(|host| host.index) else { return };
             let index = image.applied();
             let rules = rules_of(image);
-            if observer.lock().is_news(broker, index, &rules) {
+            if observer.0.lock().is_news(broker, index, &rules) {
                 history.record(Event::Access(AccessEvent::Holds { broker, index, rules, at: history.now() }));
             }
         });
         applied
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
-    }
-
     /// The index of the last change of the rules.
     pub fn newest(&self) -> u64 {
-        self.lock().changed
+        self.0.lock().changed
     }
 
     /// The index of the host's last image.
     pub fn for_host(&self, host: &BrokerHost) -> u64 {
-        self.lock().indexes.get(&host.index).copied().unwrap_or_default()
+        self.0.lock().indexes.get(&host.index).copied().unwrap_or_default()
     }
 }
 
