@@ -45,8 +45,6 @@ pub enum Mistake {
 }
 
 impl Mistake {
-    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
-
     pub fn is_of_metadata(self) -> bool {
         matches!(self, Self::CorruptSnapshot | Self::CorruptWal | Self::LostSnapshot | Self::LostWal)
     }

@@ -2,7 +2,6 @@
 //! so the checks tolerate only logged errors that name the file.
 
 use bytes::Bytes;
-use norn_env::clock;
 use norn_env::sim::DiskCtl;
 use norn_env::sim::disk::DiskFile;
 use norn_log::dir::ACCEPT_LOSS_FILE;
@@ -29,8 +28,6 @@ pub enum FileKind {
 }
 
 impl FileKind {
-    pub const ALL: &[Self] = <Self as strum::VariantArray>::VARIANTS;
-
     /// Returns whether a file is of this kind, and can be rebuilt from the other files.
     fn is_redundant(self, path: &str) -> bool {
         // Producer state can be rebuilt only if no records were deleted, and a topic id only while its topic exists.
@@ -55,13 +52,8 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-
         let losses = self.fault_log().losses.len();
-        if kind == FileKind::CleanShutdownMarker && host.tell_to_stop() {
-            let _ = clock::timeout_at(self.end, host.ended()).await;
-        }
-        host.kill();
+        self.stop(broker, kind == FileKind::CleanShutdownMarker).await;
 
         // After a power loss or a failed write, the journal may have the only copy of some records. Only the flushed offset,
         // which the journal and the marker record, distinguishes a corrupt batch from a torn write.

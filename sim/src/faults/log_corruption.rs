@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_core::metadata::{Image, Partition, Topic};
-use norn_env::clock;
 use norn_env::sim::{DiskCtl, Stream};
 use norn_log::LogId;
 use norn_protocol::types::{NodeId, PartitionIndex};
@@ -100,11 +99,7 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-        if !is_killed && host.tell_to_stop() {
-            let _ = clock::timeout_at(self.end, host.ended()).await;
-        }
-        host.kill();
+        self.stop(broker, !is_killed).await;
         self.wait_ms(down_ms).await;
 
         let images = metadata_logs::images_of_others(&self.brokers, broker).await;

@@ -24,6 +24,16 @@ impl FaultInjector {
         host.allow_start();
     }
 
+    /// Keeps the broker down until `allow_start`. A clean shutdown may take until the end of all faults.
+    pub(super) async fn stop(&self, broker: usize, is_clean: bool) {
+        let host = &self.brokers[broker];
+        host.keep_stopped();
+        if is_clean && host.tell_to_stop() {
+            let _ = clock::timeout_at(self.end, host.ended()).await;
+        }
+        host.kill();
+    }
+
     pub(super) async fn pause(&self, fault: &Fault, broker: usize, for_ms: u64) {
         let host = &self.brokers[broker];
         if !host.is_running() {

@@ -105,7 +105,7 @@ fn summarise(before: &Tape, small: &Tape, search: &Search, symptom: &Symptom, la
     let ended = if search.is_over() { ", stopped before the search finished" } else { "" };
     println!("\n{} runs in {:.0} s{ended}", search.runs(), search.elapsed_s());
     for part in Part::ALL {
-        println!("  {:<20} {:>4} of {:<4} left", part.name(), part.count(small), part.count(before));
+        println!("  {part:<20} {:>4} of {:<4} left", part.count(small), part.count(before));
     }
 
     let chaos_s = |tape: &Tape| tape.world.phases.chaos_ms as f64 / 1e3;

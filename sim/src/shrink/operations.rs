@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use norn_clients::workload::ClientPlan;
 
-use crate::tape::Tape;
+use crate::tape::{Tape, merged};
 
 /// The slices per client. The last pass of a search tries each, so more would cost more runs than they save a reader.
 const SLICES: u64 = 8;
@@ -31,12 +31,7 @@ pub fn keep(tape: &mut Tape, kept: &[usize]) {
     for (_, (client, ms)) in active(tape).into_iter().enumerate().filter(|(index, _)| !kept.contains(index)) {
         let idle = &mut tape.clients.clients[client].idle_ms;
         idle.push(ms);
-        idle.sort_by_key(|ms| ms.start);
-        idle.dedup_by(|next, ms| {
-            let meets = next.start <= ms.end;
-            ms.end = if meets { ms.end.max(next.end) } else { ms.end };
-            meets
-        });
+        *idle = merged(std::mem::take(idle));
     }
 }
 

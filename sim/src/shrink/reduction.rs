@@ -10,15 +10,19 @@ use crate::tape::Tape;
 const QUIET_MS: [u64; 4] = [1_000, 3_000, 10_000, 25_000];
 
 /// The parts of a tape whose items can be removed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "lowercase")]
 pub enum Part {
     /// All faults of one kind.
+    #[strum(to_string = "fault kinds")]
     Kinds,
     Faults,
+    #[strum(to_string = "mirror source faults")]
     SourceFaults,
     Clients,
     Topics,
     /// The items are slices of each client's time.
+    #[strum(to_string = "slices of operations")]
     Operations,
 }
 
@@ -64,17 +68,6 @@ impl Part {
         untarget_faults(&mut left);
         left
     }
-
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Kinds => "fault kinds",
-            Self::Faults => "faults",
-            Self::SourceFaults => "mirror source faults",
-            Self::Clients => "clients",
-            Self::Topics => "topics",
-            Self::Operations => "slices of operations",
-        }
-    }
 }
 
 fn kinds(tape: &Tape) -> Vec<FaultKind> {
@@ -85,9 +78,7 @@ fn kinds(tape: &Tape) -> Vec<FaultKind> {
 /// Removes faults whose targets have been removed.
 fn untarget_faults(tape: &mut Tape) {
     let clients: BTreeSet<usize> = tape.clients.clients.iter().map(|client| client.number).collect();
-    let others: Vec<_> = tape.mirrored_topics().cloned().chain(tape.clients.txn_topics()).collect();
-    let topics: BTreeSet<&str> =
-        tape.clients.topics.iter().chain(&others).map(|topic| topic.name.as_str()).collect();
+    let topics: BTreeSet<String> = tape.planned_topics().map(|topic| topic.name).collect();
     let whole = tape.clone();
     tape.faults.retain(|timed| {
         let topic = match &timed.fault {
@@ -134,7 +125,7 @@ mod tests {
                 for kept in [vec![], (0..count).step_by(2).collect::<Vec<_>>()] {
                     let left = part.keep(&tape, &kept);
                     assert_eq!(part.count(&left), kept.len());
-                    assert_eq!(left.contradictions(), [""; 0], "seed {seed}, {kept:?} of {}", part.name());
+                    assert_eq!(left.contradictions(), [""; 0], "seed {seed}, {kept:?} of {part}");
                 }
             }
             let found_ms = tape.world.phases.chaos().start + 4_000;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use norn_env::sync::{Mutex, MutexGuard};
+use norn_env::sync::Mutex;
 use tempfile::TempDir;
 
 use super::reduction::{Part, shortened};
@@ -99,7 +99,7 @@ impl Search {
         let best = self.simplify(Simplification::all(&best), best, symptom, 0)?;
         // Last, since a tape with few operations seldom fails after any other change.
         let best = self.without(Part::Operations, best, symptom, 0)?;
-        self.progress().clear();
+        self.progress.lock().clear();
         Ok(best)
     }
 
@@ -137,7 +137,7 @@ impl Search {
         ddmin::minimise(part.count(&tape), |candidates| {
             let keep = |kept: &Vec<_>| Tape { reseeds: best.reseeds.clone(), ..part.keep(&tape, kept) };
             let tapes: Vec<_> = candidates.iter().map(keep).collect();
-            let what = format!("{} {} of {}", part.name(), part.count(&best), part.count(&tape));
+            let what = format!("{part} {} of {}", part.count(&best), part.count(&tape));
             // The removal of one item, or of all, gets no second chance.
             let size = part.count(&best).saturating_sub(candidates[0].len());
             let others = if size > 1 && !candidates[0].is_empty() { others } else { 0 };
@@ -175,7 +175,7 @@ impl Search {
             let shows = self.shows(&candidate(number), symptom);
             let runs = self.runs();
             let elapsed = self.elapsed_s();
-            self.progress().show(|| format!("{what} left, {runs} runs, {elapsed:.0} s"));
+            self.progress.lock().show(|| format!("{what} left, {runs} runs, {elapsed:.0} s"));
             shows
         });
         let found = found.map(|number| (number % tapes.len(), candidate(number)));
@@ -230,11 +230,7 @@ impl Search {
     }
 
     pub fn elapsed_s(&self) -> f64 {
-        self.progress().elapsed_s()
-    }
-
-    fn progress(&self) -> MutexGuard<'_, Progress> {
-        self.progress.lock()
+        self.progress.lock().elapsed_s()
     }
 }
 

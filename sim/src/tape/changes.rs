@@ -178,22 +178,6 @@ fn draw_replica_changes(rng: &Stream, tape: &Tape, end: u64) -> Vec<Timed> {
     changes
 }
 
-/// A change of this kind, which concerns `broker` and lasts `for_ms`, as far as its kind has a node and a duration.
-pub(super) fn change(kind: FaultKind, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
-    match kind {
-        FaultKind::Join => Fault::Join { broker },
-        FaultKind::Promote => Fault::Promote { broker },
-        FaultKind::Demote => Fault::Demote { broker },
-        FaultKind::Remove => {
-            Fault::Remove { broker, is_dead: rng.chance(DEAD), cancel_after_ms: cancel_after_ms(rng) }
-        }
-        FaultKind::Balance => balance(rng),
-        FaultKind::Requests => requests(rng),
-        FaultKind::Throttle => throttle(rng, for_ms),
-        _ => Fault::Upgrade,
-    }
-}
-
 pub(super) fn reassign(rng: &Stream, topic: &str) -> Fault {
     let replicas = *rng.pick(&[1, 2, 2, 3, 3, 3, 3, 4]);
     let choice = rng.u64();
@@ -213,15 +197,15 @@ pub(super) fn add_requests(rng: &Stream, tape: &mut Tape) {
     tape.faults.sort_by_key(|timed| timed.at_ms);
 }
 
-fn requests(rng: &Stream) -> Fault {
+pub(super) fn requests(rng: &Stream) -> Fault {
     Fault::Requests { choice: rng.u64(), count: rng.range(5..13), every_ms: *rng.pick(&[5, 50, 300]) }
 }
 
-fn balance(rng: &Stream) -> Fault {
+pub(super) fn balance(rng: &Stream) -> Fault {
     Fault::Balance { cancel_after_ms: cancel_after_ms(rng) }
 }
 
-fn throttle(rng: &Stream, for_ms: u64) -> Fault {
+pub(super) fn throttle(rng: &Stream, for_ms: u64) -> Fault {
     Fault::Throttle { is_kafkas: rng.chance(0.35), bytes_per_s: 1 << rng.range(10..19), for_ms }
 }
 

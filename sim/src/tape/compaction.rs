@@ -1,11 +1,9 @@
 //! Generates worlds with a frequently running log cleaner: its settings, and a compacted topic.
 
-use std::collections::BTreeMap;
-
 use norn_clients::workload::COMPACTED_TOPIC;
 use norn_env::sim::Stream;
 
-use super::{Tape, Timed};
+use super::{Tape, Timed, World};
 use crate::faults::Fault;
 use crate::faults::fail_points::LATE_SWAP;
 
@@ -20,7 +18,7 @@ const SMALLEST_MAP_BYTES: usize = 400;
 
 /// Gives the world such a cleaner.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
-    tape.world.configure(&settings(rng));
+    configure_brokers(rng, &mut tape.world);
     if rng.chance(WITH_TOPIC) {
         tape.clients.add_compacted_topic(rng);
     }
@@ -68,27 +66,24 @@ pub(super) fn shrink_map_for_transactions(tape: &mut Tape) {
     }
 }
 
-fn settings(rng: &Stream) -> BTreeMap<String, String> {
-    let mut settings = BTreeMap::new();
-    let mut set = |name: &str, value: String| settings.insert(format!("log.cleaner.{name}"), value);
-    set("backoff.ms", rng.range(400..3_000).to_string());
+fn configure_brokers(rng: &Stream, world: &mut World) {
+    world.configure("log.cleaner.backoff.ms", rng.range(400..3_000));
 
     // With both limits, a cleaner would never catch up.
     if rng.chance(0.3) {
-        set("dedupe.buffer.size", (1_u64 << rng.range(10..12)).to_string());
+        world.configure("log.cleaner.dedupe.buffer.size", 1_u64 << rng.range(10..12));
     } else if rng.chance(0.25) {
-        set("io.max.bytes.per.second", (1_u64 << rng.range(16..19)).to_string());
+        world.configure("log.cleaner.io.max.bytes.per.second", 1_u64 << rng.range(16..19));
     }
     if rng.chance(0.6) {
-        set("delete.retention.ms", rng.range(300..5_000).to_string());
+        world.configure("log.cleaner.delete.retention.ms", rng.range(300..5_000));
     }
     if rng.chance(0.5) {
-        set("min.cleanable.ratio", "0.1".to_owned());
+        world.configure("log.cleaner.min.cleanable.ratio", "0.1");
     }
 
     // Internal topics have no small segments, and roll by time.
     if rng.chance(0.5) {
-        settings.insert("log.roll.ms".to_owned(), rng.range(3_000..12_000).to_string());
+        world.configure("log.roll.ms", rng.range(3_000..12_000));
     }
-    settings
 }

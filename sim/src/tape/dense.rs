@@ -210,7 +210,7 @@ fn add_trimmed_topic(rng: &Stream, tape: &mut Tape) {
         topic.trim = TrimPlan::Retention;
         topic.configs.insert("retention.bytes".to_owned(), rng.range(10_000..20_000).to_string());
     }
-    tape.world.configure(&[("log.retention.check.interval.ms".to_owned(), "1000".to_owned())].into());
+    tape.world.configure("log.retention.check.interval.ms", 1_000);
 
     let index = tape.clients.topics.len();
     tape.clients.topics.push(topic);
@@ -225,13 +225,10 @@ fn add_trimmed_topic(rng: &Stream, tape: &mut Tape) {
 
 /// Makes journals, segments and metadata snapshots roll within seconds, and timeouts expire within a fault.
 fn shorten_cycles(rng: &Stream, tape: &mut Tape) {
-    let settings = [
-        ("internal.journal.file.bytes", 32 << 10),
-        ("internal.metadata.snapshot.entries", rng.range(5..40)),
-        ("broker.session.timeout.ms", 1_500),
-        ("replica.lag.time.max.ms", rng.range(500..2_500)),
-    ];
-    tape.world.configure(&settings.map(|(name, value)| (name.to_owned(), value.to_string())).into());
+    tape.world.configure("internal.journal.file.bytes", 32 << 10);
+    tape.world.configure("internal.metadata.snapshot.entries", rng.range(5..40));
+    tape.world.configure("broker.session.timeout.ms", 1_500);
+    tape.world.configure("replica.lag.time.max.ms", rng.range(500..2_500));
 
     let segment_bytes = rng.range(3_000..8_000).to_string();
     tape.clients.topics[0].configs.insert("internal.segment.bytes".to_owned(), segment_bytes);

@@ -110,18 +110,8 @@ impl Tape {
             phases: phases(&stream("tape/phases"), class),
         };
         let clients = clients(seed, &world, count);
-
-        Self {
-            seed,
-            world,
-            faults: vec![],
-            clients,
-            misbehaviour: Default::default(),
-            mirror: None,
-            experiments: None,
-            liveness: None,
-            reseeds: vec![],
-        }
+        // The idle world supplies the empty values of all other parts.
+        Self { world, clients, ..Self::idle(seed) }
     }
 
     /// Adapts the world to its unclean elections. They lose nothing unless a leader commits alone, and the quorum can spare its
@@ -132,8 +122,7 @@ impl Tape {
         let has_recovery = has(FaultKind::LostMajority);
         // A transaction that its coordinator has lost stays open for this long.
         if has_recovery || (has_election && rng.chance(0.3)) {
-            self.world
-                .configure(&[("transaction.max.timeout.ms".to_owned(), TIMEOUT_MS_MAX.to_string())].into());
+            self.world.configure("transaction.max.timeout.ms", TIMEOUT_MS_MAX);
         }
         if !has_election {
             return;
@@ -144,7 +133,7 @@ impl Tape {
         }
         if rng.chance(0.7) {
             // Both halves of an election must outlast a session, and the second one also the choice of a controller.
-            self.world.configure(&[("broker.session.timeout.ms".to_owned(), "1500".to_owned())].into());
+            self.world.configure("broker.session.timeout.ms", 1_500);
             for timed in &mut self.faults {
                 if let Fault::UncleanElection { lag_ms, down_ms, .. } = &mut timed.fault {
                     *lag_ms = (*lag_ms).max(3_000);
@@ -153,7 +142,7 @@ impl Tape {
             }
         }
         if rng.chance(0.25) {
-            self.world.configure(&[("unclean.leader.election.enable".to_owned(), "true".to_owned())].into());
+            self.world.configure("unclean.leader.election.enable", true);
         }
     }
 

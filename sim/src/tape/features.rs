@@ -2,8 +2,6 @@
 //!
 //! A test generates 5,000 tapes, and fails if two features never meet, unless this module excludes the pair.
 
-use std::collections::BTreeMap;
-
 use norn_env::sim::Stream;
 
 use self::Feature::*;
@@ -95,10 +93,10 @@ impl World {
         self.brokers.iter().any(|host| host.config.contains_key(LEVEL_MAX))
     }
 
-    /// Gives all brokers these settings.
-    pub(super) fn configure(&mut self, settings: &BTreeMap<String, String>) {
+    /// Gives all brokers this setting.
+    pub(super) fn configure(&mut self, name: &str, value: impl ToString) {
         for broker in &mut self.brokers {
-            broker.config.extend(settings.clone());
+            broker.config.insert(name.to_owned(), value.to_string());
         }
     }
 }
@@ -136,8 +134,6 @@ mod tests {
         for feature in features {
             let meets_mirror = tapes.iter().any(|tape| has(tape, feature) && tape.mirror.is_some());
             assert_eq!(meets_mirror, feature != IdlePartitions, "{feature:?} and a mirror");
-        }
-        for feature in features {
             assert!(tapes.iter().any(|tape| has(tape, Tiering) && has(tape, feature)), "{feature:?}");
         }
         let is_quiet = |feature| tapes.iter().any(|tape| has(tape, feature) && tape.faults.is_empty());

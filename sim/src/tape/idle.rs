@@ -50,9 +50,20 @@ impl Tape {
             heal_ms_max: 90_000,
             read_back_ms_max: 300_000,
         };
+        let world = World {
+            brokers: vec![broker],
+            net: NetConfig::default(),
+            splits_one_in: None,
+            buggify: false,
+            small_limits: false,
+            hasty_operator: false,
+            security: Default::default(),
+            store: None,
+            phases,
+        };
         Self {
             seed,
-            world: quiet_world(broker, phases),
+            world,
             faults: vec![],
             misbehaviour: Default::default(),
             mirror: None,
@@ -75,20 +86,5 @@ impl Tape {
                 groups: None,
             },
         }
-    }
-}
-
-/// Returns a world with one broker on the default network, without `buggify!` branches or small limits.
-fn quiet_world(broker: BrokerNode, phases: Phases) -> World {
-    World {
-        brokers: vec![broker],
-        net: NetConfig::default(),
-        splits_one_in: None,
-        buggify: false,
-        small_limits: false,
-        hasty_operator: false,
-        security: Default::default(),
-        store: None,
-        phases,
     }
 }

@@ -166,6 +166,11 @@ impl Tape {
         self.mirror.iter().flat_map(|mirror| &mirror.topics).map(|topic| &topic.plan)
     }
 
+    /// The topics of the clients, of the mirror and of the transactions.
+    pub fn planned_topics(&self) -> impl Iterator<Item = TopicPlan> {
+        self.clients.topics.iter().chain(self.mirrored_topics()).cloned().chain(self.clients.txn_topics())
+    }
+
     /// Removes the mirrored topics whose names begin with `prefix`, with their faults in both clusters. The mirror goes with its last
     /// topic.
     pub fn remove_mirrored(&mut self, prefix: &str) {
@@ -193,11 +198,8 @@ impl Tape {
 
 /// Gives the world a mirror.
 pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
-    let interval_ms = rng.range(500..1_500).to_string();
-    tape.world.configure(&settings(&[
-        ("mirror.sync.interval.ms", &interval_ms),
-        ("mirror.config.dir", CONFIG_DIR),
-    ]));
+    tape.world.configure("mirror.sync.interval.ms", rng.range(500..1_500));
+    tape.world.configure("mirror.config.dir", CONFIG_DIR);
     let count = if rng.chance(REPLICATED) { 3 } else { 1 };
     let chaos = tape.world.phases.chaos();
     let mut topics: Vec<_> =
@@ -249,7 +251,7 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_faults: bool) {
     source.fit_unclean_elections(rng);
     // With the default of three nodes no leader commits alone, so an unclean election would lose nothing.
     if source.faults.iter().any(|timed| timed.fault.kind() == UncleanElection) {
-        source.world.configure(&settings(&[("min.insync.replicas", "1")]));
+        source.world.configure("min.insync.replicas", 1);
     }
     source.fit_timeouts(false);
     mirror.source = source.world.brokers;

@@ -54,6 +54,7 @@ pub use liveness::{Extent, LastingFault, Liveness, Onset};
 use norn_clients::workload::{ClientMisbehaviour, Plan};
 use norn_env::sim::disk::{Latency, Throughput};
 use norn_env::sim::net::NetConfig;
+pub use quiet::merged;
 pub use reseed::Reseed;
 pub use security::Security;
 use serde::{Deserialize, Serialize};

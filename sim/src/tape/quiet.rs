@@ -76,7 +76,7 @@ fn end_of_quiet(outages: &[Range<u64>], affordable_ms: u64) -> u64 {
 }
 
 /// The same times as ordered spans that do not touch each other.
-pub(super) fn merged(mut spans: Vec<Range<u64>>) -> Vec<Range<u64>> {
+pub fn merged(mut spans: Vec<Range<u64>>) -> Vec<Range<u64>> {
     spans.sort_by_key(|span| span.start);
     let mut merged: Vec<Range<u64>> = vec![];
     for span in spans {

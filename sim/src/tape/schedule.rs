@@ -1,8 +1,9 @@
 //! Draws the parameters of single faults.
 
 use norn_env::sim::Stream;
+use strum::VariantArray;
 
-use super::{BrokerNode, World, config};
+use super::{BrokerNode, World, changes, config};
 use crate::faults::{
     Direction, DiskVerb, Fault, FaultKind, FileKind, MetadataHarm, Mistake, ProbeFault, log_corruption,
     slow_network, store,
@@ -92,7 +93,7 @@ fn slowdown(rng: &Stream, world: &World) -> u32 {
 
 /// Generates an operator error that is possible on this node.
 fn mistake(rng: &Stream, node: &BrokerNode) -> Mistake {
-    let mut mistakes = Mistake::ALL.to_vec();
+    let mut mistakes = Mistake::VARIANTS.to_vec();
     if node.can_lose_metadata() {
         mistakes.retain(|mistake| !mistake.is_of_metadata());
     }
@@ -200,7 +201,7 @@ pub(super) fn fault(
         FaultKind::WriteStall => Fault::WriteStall { broker, dir: dir_from(0), for_ms: for_ms.min(8_000) },
         FaultKind::FileCorruption => {
             // A start reads only some journal files and snapshots, so their corruption is drawn more often.
-            let kinds = [FileKind::ALL, &[FileKind::Journal, FileKind::ProducerSnapshot][..]].concat();
+            let kinds = [FileKind::VARIANTS, &[FileKind::Journal, FileKind::ProducerSnapshot][..]].concat();
             let file = *rng.pick(&kinds);
             let is_lost = rng.chance(0.4);
             Fault::FileCorruption { broker, file, is_lost, choice: rng.u64(), down_ms: for_ms.min(1_000) }
@@ -222,8 +223,10 @@ pub(super) fn fault(
             Fault::PeerMisresolved { broker, other, to: another(other, rng, world), for_ms }
         }
         FaultKind::AtUnsynced => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
+        FaultKind::Balance => changes::balance(rng),
+        FaultKind::Requests => changes::requests(rng),
+        FaultKind::Throttle => changes::throttle(rng, for_ms),
         kind if kind.is_of_store() => store::draw(kind, rng, broker, for_ms),
-        kind if kind.is_change() => super::changes::change(kind, rng, broker, for_ms),
         kind => peer_fault(kind, rng, broker, another(broker, rng, world), for_ms),
     }
 }

@@ -88,13 +88,7 @@ impl Subject {
             }
             _ => (feature, topic),
         };
-        let planned = clients
-            .topics
-            .iter()
-            .chain(tape.mirrored_topics())
-            .cloned()
-            .chain(clients.txn_topics())
-            .find(|plan| plan.name == topic);
+        let planned = tape.planned_topics().find(|plan| plan.name == topic);
         let partition = rng.below(planned.map_or(1, |plan| plan.partitions) as u64) as i32;
         let initial_voters = world.brokers.iter().filter(|host| !host.is_newcomer()).count();
         let node =
@@ -111,9 +105,7 @@ impl Subject {
             for _ in 0..3 {
                 clients.add_client(rng, Role::Contender);
             }
-            world.configure(
-                &[("internal.metadata.snapshot.entries".to_owned(), rng.range(5..40).to_string())].into(),
-            );
+            world.configure("internal.metadata.snapshot.entries", rng.range(5..40));
         }
     }
 

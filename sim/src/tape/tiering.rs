@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use strum::VariantArray;
 
 use super::schedule::QUIET_MS;
-use super::{Tape, Timed};
+use super::{Tape, Timed, World};
 use crate::faults::operator::TierMode;
 use crate::faults::{self, Fault, FaultKind, store};
 
@@ -104,9 +104,6 @@ impl Tape {
         for settings in self.settings_mut() {
             keep_others(settings);
         }
-        for topic in self.mirror.iter_mut().flat_map(|mirror| &mut mirror.topics) {
-            keep_others(&mut topic.local_configs);
-        }
         if let Some(plan) = &mut self.clients.transactions {
             keep_others(&mut plan.configs);
         }
@@ -124,8 +121,8 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape, has_operator: bool) {
         act: own_rng.chance(SCENARIO).then(|| *own_rng.pick(StoreScenario::VARIANTS)),
     });
     let delay_ms = if own_rng.chance(0.5) { 0 } else { own_rng.range(2_000..DELETE_DELAY_MS_MAX) };
-    tape.world.configure(&[(DELETE_DELAY.to_owned(), delay_ms.to_string())].into());
-    tape.world.configure(&broker_settings(rng, tape.world.phases.chaos_ms));
+    tape.world.configure(DELETE_DELAY, delay_ms);
+    configure_brokers(rng, &mut tape.world);
     for client in &mut tape.clients.clients {
         client.think_ms += client.think_ms / 3;
     }
@@ -291,8 +288,9 @@ pub(super) fn topic_settings(rng: &Stream) -> BTreeMap<String, String> {
     own.chain([(TIERED_SETTING.to_owned(), "true".to_owned())]).collect()
 }
 
-/// Sizes and times with which a short run has many objects, manifests and sweeps.
-fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
+/// Names the store, and sets sizes and times with which a short run has many objects, manifests and sweeps.
+fn configure_brokers(rng: &Stream, world: &mut World) {
+    let chaos_ms = world.phases.chaos_ms;
     let mut numbers = vec![
         ("log.local.retention.bytes", *rng.pick(&[0, 1, 1, 3_000])),
         ("remote.log.storage.timeout.ms", rng.range(1_000..3_000)),
@@ -309,13 +307,12 @@ fn broker_settings(rng: &Stream, chaos_ms: u64) -> BTreeMap<String, String> {
     let rates =
         ["remote.log.manager.copy.max.bytes.per.second", "remote.log.manager.fetch.max.bytes.per.second"];
     numbers.extend(rates.into_iter().filter(|_| rng.chance(0.15)).map(|name| (name, 1 << 20)));
+    for (name, value) in numbers {
+        world.configure(name, value);
+    }
 
-    let others = [
-        (STORE_URL.0, STORE_URL.1.to_owned()),
-        ("follower.fetch.last.tiered.offset.enable", rng.chance(0.5).to_string()),
-    ];
-    let all = numbers.into_iter().map(|(name, value)| (name, value.to_string())).chain(others);
-    all.map(|(name, value)| (name.to_owned(), value)).collect()
+    world.configure(STORE_URL.0, STORE_URL.1);
+    world.configure("follower.fetch.last.tiered.offset.enable", rng.chance(0.5));
 }
 
 #[cfg(test)]

@@ -1,7 +1,5 @@
 //! Worlds with transactions: their clients and settings.
 
-use std::collections::BTreeMap;
-
 use norn_clients::workload::txn_plan::TIMEOUT_MS_MAX;
 use norn_env::sim::Stream;
 
@@ -29,24 +27,20 @@ pub(super) fn draw(rng: &Stream, tape: &mut Tape) {
         plan.configs.extend(compacted.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
     plan.ids_expire = rng.chance(0.3);
-    tape.world.configure(&settings(rng, plan.ids_expire, is_offsets_async || !plan.sync));
-    super::compaction::shrink_map_for_transactions(tape);
-}
 
-fn settings(rng: &Stream, ids_expire: bool, may_lose_markers: bool) -> BTreeMap<String, String> {
-    let mut settings = BTreeMap::new();
-    let mut set = |name: &str, value: u64| settings.insert(name.to_owned(), value.to_string());
-    set("transaction.state.log.num.partitions", rng.range(1..4));
+    let world = &mut tape.world;
+    world.configure("transaction.state.log.num.partitions", rng.range(1..4));
     if rng.chance(0.5) {
-        set("internal.producer.first.epoch", rng.range(32_762..32_767));
+        world.configure("internal.producer.first.epoch", rng.range(32_762..32_767));
     }
-    if ids_expire {
-        set("transactional.id.expiration.ms", rng.range(3_000..20_000));
+    if plan.ids_expire {
+        world.configure("transactional.id.expiration.ms", rng.range(3_000..20_000));
     }
 
     // After this time a leader looks for the coordinator of an open transaction. With the default, one that hangs outlasts the run.
+    let may_lose_markers = is_offsets_async || !plan.sync;
     if may_lose_markers || rng.chance(0.25) {
-        set("transaction.max.timeout.ms", TIMEOUT_MS_MAX);
+        world.configure("transaction.max.timeout.ms", TIMEOUT_MS_MAX);
     }
-    settings
+    super::compaction::shrink_map_for_transactions(tape);
 }

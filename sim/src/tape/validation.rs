@@ -114,13 +114,7 @@ impl Tape {
             ) => format!("{topic}-0"),
             _ => return None,
         };
-        let mut topics = self
-            .clients
-            .topics
-            .iter()
-            .chain(self.mirrored_topics())
-            .cloned()
-            .chain(self.clients.txn_topics());
+        let mut topics = self.planned_topics();
         let is_known = |(name, index): (&str, i32)| {
             name.starts_with("__") || topics.any(|topic| topic.name == name && index < topic.partitions)
         };
@@ -137,18 +131,14 @@ impl Tape {
         for (i, timed) in self.faults.iter().enumerate() {
             let at = format!("faults[{i}]");
             let brokers = &self.world.brokers;
-            match timed.fault.broker() {
-                Some(broker) if broker >= brokers.len() => {
+            match (timed.fault.broker(), timed.fault.dir()) {
+                (Some(broker), _) if broker >= brokers.len() => {
                     found.push(format!("{at}: there is no broker {broker}"));
                 }
-                Some(broker) => {
-                    let dirs = brokers[broker].dir_count();
-                    let missing = timed.fault.dir().filter(|dir| *dir >= dirs);
-                    if let Some(dir) = missing {
-                        found.push(format!("{at}: the broker has no data directory {dir}"));
-                    }
+                (Some(broker), Some(dir)) if dir >= brokers[broker].dir_count() => {
+                    found.push(format!("{at}: the broker has no data directory {dir}"));
                 }
-                None => {}
+                _ => {}
             }
 
             // The clients of a source are the brokers that mirror it.
