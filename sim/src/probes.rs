@@ -3,20 +3,13 @@
 //! A probe whose name begins with [`RARE_PREFIX`] marks the situation of one fixed bug, and a tape of the corpus must reach it. Such
 //! probes are not in `KNOWN`: no sweep must reach them, and seeds aim no faults at them. So adding one changes no seed's world.
 
-use crate::faults::fail_points::{FAIL_POINTS, LATE_COMMIT, OF_MIRRORS, OF_TRANSACTIONS};
+use crate::faults::fail_points;
 
 include!(concat!(env!("OUT_DIR"), "/probes.rs"));
 
 /// The probes and the fail points that a large sweep must reach.
 pub fn names() -> impl Iterator<Item = &'static str> {
-    KNOWN.iter().copied().chain(
-        FAIL_POINTS
-            .iter()
-            .chain(&OF_TRANSACTIONS)
-            .chain([&LATE_COMMIT])
-            .chain(&OF_MIRRORS)
-            .map(|point| point.name),
-    )
+    KNOWN.iter().copied().chain(fail_points::all().map(|point| point.name))
 }
 
 /// Whether this build has a probe or a fail point with this name. A fault can wait for each.

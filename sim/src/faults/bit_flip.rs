@@ -235,8 +235,7 @@ impl FaultInjector {
             return;
         }
         self.announce(fault);
-        host.keep_stopped();
-        host.kill();
+        host.take_down();
         disks.sync_all(host.key);
 
         let topics = if of_offsets { &["__consumer_offsets"][..] } else { &["t0", COMPACTED_TOPIC] };

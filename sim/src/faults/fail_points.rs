@@ -59,15 +59,15 @@ pub const OF_MIRRORS: [FailPoint; 2] = [
 pub const LATE_COMMIT: FailPoint =
     FailPoint { name: "tier commit is late", percents: SOME, count: 100, delay_ms: 3_000 };
 
+/// The fail points of all tables.
+pub fn all() -> impl Iterator<Item = FailPoint> {
+    FAIL_POINTS.into_iter().chain(OF_TRANSACTIONS).chain([LATE_COMMIT]).chain(OF_MIRRORS)
+}
+
 /// A fault at the fail point with this name.
 pub fn draw(name: &str, rng: &Stream, broker: usize, for_ms: u64) -> Fault {
-    let FailPoint { percents, count, delay_ms, .. } = *FAIL_POINTS
-        .iter()
-        .chain(&OF_TRANSACTIONS)
-        .chain([&LATE_COMMIT])
-        .chain(&OF_MIRRORS)
-        .find(|point| point.name == name)
-        .expect("the tables list each fail point");
+    let FailPoint { percents, count, delay_ms, .. } =
+        all().find(|point| point.name == name).expect("the tables list each fail point");
     let percent = *rng.pick(percents);
     Fault::FailPoint { broker, point: name.to_owned(), percent, count, delay_ms, for_ms }
 }

@@ -383,11 +383,7 @@ impl Fault {
             | Self::ClientCrash { .. } => None,
             Self::FailPoint { point, .. } if point == fail_points::LATE_SWAP => None,
             _ if self.needs_store() => None,
-            Self::LinkSlow { client, .. }
-            | Self::LinkLoss { client, .. }
-            | Self::LinkCut { client, .. }
-            | Self::LinkReset { client, .. } => Some(*client),
-            Self::ClientPause { client, .. } => Some(Some(*client)),
+            _ if self.kind().is_of_clients() => Some(self.client()),
             Self::FailPoint { point, .. }
                 if fail_points::OF_MIRRORS.iter().any(|known| known.name == point) =>
             {

@@ -35,10 +35,7 @@ impl FaultInjector {
 
     fn holder(&self, role: &Role) -> Option<usize> {
         let (Role::Leader(log) | Role::Follower(log)) = role else {
-            return self
-                .brokers
-                .iter()
-                .position(|host| host.monitor().is_some_and(|monitor| monitor.is_controller()));
+            return self.brokers.iter().position(|host| host.is_controller());
         };
         let image = self.log(|log| log.newest.image());
         let (topic, index) = LogId::parse_dir_name(log)?;

@@ -65,37 +65,35 @@ impl FaultInjector {
         update();
     }
 
+    /// The faults of all kinds that have begun and not ended.
+    fn unfinished_faults(&self) -> Vec<Fault> {
+        let now = world().elapsed();
+        let log = self.fault_log.lock();
+        let periods = log.periods.iter().filter(|period| now < *period.span.end());
+        periods.map(|period| period.fault.clone()).collect()
+    }
+
     /// Applies all store-wide faults that are still active.
     fn update_whole_store(&self) {
-        let now = world().elapsed();
         let mut is_full = false;
         let mut missed_percent = 0_u32;
-        self.log(|log| {
-            for period in log.periods.iter().filter(|period| now < *period.span.end()) {
-                match period.fault {
-                    Fault::StoreFull { .. } => is_full = true,
-                    Fault::StoreFalseMiss { percent, .. } => missed_percent = missed_percent.max(percent),
-                    _ => {}
-                }
+        for fault in self.unfinished_faults() {
+            match fault {
+                Fault::StoreFull { .. } => is_full = true,
+                Fault::StoreFalseMiss { percent, .. } => missed_percent = missed_percent.max(percent),
+                _ => {}
             }
-        });
+        }
         store().set_full(is_full);
         store().set_false_misses(f64::from(missed_percent) / 100.0);
     }
 
     /// Applies all of the broker's store faults that are still active.
     fn update_store(&self, broker: usize) {
-        let now = world().elapsed();
         let mut all = ObjectFaults::default();
-        self.log(|log| {
-            let active = log
-                .periods
-                .iter()
-                .filter(|period| now < *period.span.end() && period.fault.broker() == Some(broker));
-            for period in active {
-                add(&mut all, &period.fault);
-            }
-        });
+        for fault in self.unfinished_faults().iter().filter(|fault| fault.broker() == Some(broker)) {
+            add(&mut all, fault);
+        }
         store().set_faults(Some(self.brokers[broker].key), all);
     }
 }

@@ -68,12 +68,8 @@ impl Operator {
             OperatorError::Downgrade => self.tools().raise_level(1).await,
         };
         if response == Some(0) {
-            self.log(|log| {
-                log.findings.push(Finding::new(
-                    "unsafe-refused",
-                    format!("the cluster accepted the unsafe request {change}"),
-                ))
-            });
+            let detail = format!("the cluster accepted the unsafe request {change}");
+            self.log(|log| log.findings.push(Finding::new("unsafe-refused", detail)));
         }
     }
 

@@ -177,9 +177,9 @@ impl Case {
     pub fn responds_to_each<T: PartialEq + Debug>(
         &mut self,
         results: impl Iterator<Item = T>,
-        items: impl Iterator<Item = T>,
+        items: impl IntoIterator<Item = T>,
     ) {
-        self.equal("the items of the response", results.collect::<Vec<_>>(), items.collect());
+        self.equal("the items of the response", results.collect::<Vec<_>>(), items.into_iter().collect());
     }
 
     /// Checks a paged listing from several coordinators. `sources` has each coordinator's entries at each time it was queried.

@@ -52,12 +52,8 @@ impl AclFields {
 }
 
 impl Object {
-    pub fn entity<'a>(parts: impl Iterator<Item = (&'a str, Option<&'a str>)>) -> Self {
+    pub fn entity<'a, 'b>(parts: impl Iterator<Item = (&'a str, Option<&'b str>)>) -> Self {
         Self::Entity(parts.map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect())
-    }
-
-    pub fn from_entity(entity: &norn_core::quota::Entity) -> Self {
-        Self::Entity(entity.parts().map(|(kind, name)| (kind.to_owned(), name.map(str::to_owned))).collect())
     }
 }
 
@@ -85,7 +81,7 @@ impl Facts {
         for (entity, rates) in image.quotas().iter() {
             if entity.parts().any(|(_, name)| name.is_some_and(|name| name.starts_with(prefix))) {
                 for (kind, rate) in rates.iter() {
-                    facts.set(&Object::from_entity(entity), kind.key(), rate.get());
+                    facts.set(&Object::entity(entity.parts()), kind.key(), rate.get());
                 }
             }
         }

@@ -82,7 +82,7 @@ impl Api for UnregisterBrokerRequest {
     }
 
     fn check(&self, response: &UnregisterBrokerResponse, case: &mut Case) {
-        case.expect("the change", response.error_code, |_| Expected::valid().must_fail(true));
+        expect_refusal(case, response.error_code);
     }
 }
 
@@ -187,7 +187,7 @@ impl Api for DescribeQuorumRequest {
         let index = self.topics[0].partitions[0].partition_index;
         let exists = self.topics[0].topic_name.as_str() == METADATA_TOPIC && index == 0;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.responds_to_each(results().map(|result| result.partition_index), [index].into_iter());
+        case.responds_to_each(results().map(|result| result.partition_index), [index]);
         let Some(quorum) = results().next() else { return };
         if !case.expect("the log", quorum.error_code, |_| {
             Expected::valid().must(!exists, UnknownTopicOrPartition)

@@ -134,10 +134,7 @@ impl Api for DeleteGroupsRequest {
 
     fn check(&self, response: &DeleteGroupsResponse, case: &mut Case) {
         let group = OwnGroup::for_case(case).clone();
-        case.responds_to_each(
-            response.results.iter().map(|result| &result.group_id),
-            self.groups_names.iter(),
-        );
+        case.responds_to_each(response.results.iter().map(|result| &result.group_id), &self.groups_names);
         for result in &response.results {
             if case.expect("the deletion", result.error_code, |_| {
                 in_group(&group).must(group.member.is_some(), NonEmptyGroup)

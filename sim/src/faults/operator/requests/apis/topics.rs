@@ -349,10 +349,7 @@ impl Api for DeleteRecordsRequest {
         // A replica learns of its role after the broker's image has changed.
         case.is_tolerable = true;
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.responds_to_each(
-            results().map(|result| result.partition_index),
-            [requested.partition_index].into_iter(),
-        );
+        case.responds_to_each(results().map(|result| result.partition_index), [requested.partition_index]);
         for result in results() {
             let is_accepted = case.expect(name, result.error_code, rule);
             case.equal("the low watermark", result.low_watermark, if is_accepted { 0 } else { -1 });

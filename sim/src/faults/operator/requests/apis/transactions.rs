@@ -143,7 +143,7 @@ impl Api for DescribeTransactionsRequest {
     fn check(&self, response: &DescribeTransactionsResponse, case: &mut Case) {
         case.responds_to_each(
             response.transaction_states.iter().map(|txn| &txn.transactional_id),
-            distinct(self.transactional_ids.iter()).into_iter(),
+            distinct(self.transactional_ids.iter()),
         );
         let node = case.node;
         let topic = case.seen.images.iter().find_map(|image| image.topic_by_name(TRANSACTIONS_TOPIC));
@@ -195,7 +195,7 @@ impl Api for DescribeProducersRequest {
         let name = self.topics[0].name.as_str();
         let index = self.topics[0].partition_indexes[0];
         let results = || response.topics.iter().flat_map(|topic| &topic.partitions);
-        case.responds_to_each(results().map(|result| result.partition_index), [index].into_iter());
+        case.responds_to_each(results().map(|result| result.partition_index), [index]);
         case.is_tolerable = true;
         let Some(result) = results().next() else { return };
         let rule = |image: &Image| {

@@ -98,7 +98,7 @@ impl Api for AlterUserScramCredentialsRequest {
                 .must(self.deletions.iter().any(|edit| !exists(edit.mechanism)), ResourceNotFound)
         };
 
-        case.responds_to_each(response.results.iter().map(|result| result.user.as_str()), [user].into_iter());
+        case.responds_to_each(response.results.iter().map(|result| result.user.as_str()), [user]);
         let Some(result) = response.results.first() else { return };
         if case.expect("the change", result.error_code, rule) {
             let object = Object::User(user.to_owned());
@@ -273,7 +273,7 @@ impl Api for DescribeClientQuotasRequest {
                 if self.components.iter().all(has) && (!self.strict || entity.parts().count() == types.len())
                 {
                     for (kind, rate) in rates.iter() {
-                        known.set(&Object::from_entity(entity), kind.key(), rate.get());
+                        known.set(&Object::entity(entity.parts()), kind.key(), rate.get());
                     }
                 }
             }
