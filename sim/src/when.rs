@@ -84,13 +84,7 @@ pub fn find(args: &WhenArgs) -> Result<Verdict> {
     };
     let step = first.virtual_s / f64::from(args.times.max(2) - 1);
     let mut points: Vec<Point> = (0..args.times.max(2)).map(|n| look(f64::from(n) * step)).collect();
-    while let Some(at_s) = next(&points) {
-        if interrupt::requested() {
-            break;
-        }
-        points.push(look(at_s));
-        points.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
-    }
+    refine(&mut points, look);
 
     let Some((before, after)) = steepest(&points) else {
         println!(
@@ -128,11 +122,15 @@ fn steepest(points: &[Point]) -> Option<(Point, Point)> {
     growing.max_by_key(|(before, after)| after.failed - before.failed)
 }
 
-/// Returns the next time to try: between the points where the failure rate changes most, until they are close.
-fn next(points: &[Point]) -> Option<f64> {
-    let (before, after) = steepest(points)?;
-    let middle = f64::midpoint(before.at_s, after.at_s);
-    (after.at_s - before.at_s > RESOLUTION).then_some(middle)
+/// Tries more times between the points where the failure rate changes most, until they are close.
+fn refine(points: &mut Vec<Point>, look: impl Fn(f64) -> Point) {
+    while let Some((before, after)) = steepest(points) {
+        if after.at_s - before.at_s <= RESOLUTION || interrupt::requested() {
+            break;
+        }
+        points.push(look(f64::midpoint(before.at_s, after.at_s)));
+        points.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
+    }
 }
 
 #[cfg(test)]
@@ -143,15 +141,10 @@ mod tests {
     fn the_search_ends_where_the_failure_becomes_likely() {
         let look = |at_s| Point { at_s, failed: if at_s < 37.3 { 1 } else { 7 }, futures: 8 };
         let mut points: Vec<Point> = [0.0, 20.0, 40.0, 60.0].map(look).into();
-        let mut tried = 0;
-        while let Some(at_s) = next(&points) {
-            points.push(look(at_s));
-            points.sort_by(|a, b| a.at_s.total_cmp(&b.at_s));
-            tried += 1;
-        }
+        refine(&mut points, look);
         let (before, after) = steepest(&points).unwrap();
         assert!(before.at_s < 37.3 && after.at_s >= 37.3 && after.at_s - before.at_s <= RESOLUTION);
-        assert!(tried < 10);
+        assert!(points.len() < 4 + 10, "{points:?}");
         assert_eq!(steepest(&[look(1.0), look(2.0)]), None);
         assert_eq!(look(40.0).to_string(), format!("{:9.1} s    7 of 8  {}", 40.0, "#".repeat(35)));
     }

@@ -93,26 +93,23 @@ pub struct Tree {
 impl Tree {
     /// Copies the current source tree to `target/mutants`.
     pub fn here() -> Result<Self> {
-        let root = root()?;
-        let tree = Self { dir: root.join("target/mutants"), root, is_lean: false };
-        tree.copy(&CRATES)?;
-        Ok(tree)
+        let is_lean = false;
+        Self::for_crates("target/mutants", &BTreeSet::from(CRATES), is_lean)
     }
 
     /// A copy for these mutants only. The crates below the changed ones stay as they are, and need no compilation.
     pub fn lean(mutants: &[&Mutant]) -> Result<Self> {
-        let root = root()?;
         let diffs = mutants.iter().map(|mutant| edit(&mutant.path)).collect::<Result<String, _>>()?;
         let is_changed = |krate: &&str| diffs.contains(&format!("\n+++ b/crates/{krate}/"));
-        let tree = Self { dir: root.join("target/mutants/lean"), root, is_lean: true };
-        tree.copy(&CRATES.into_iter().filter(is_changed).collect::<Vec<_>>())?;
-        Ok(tree)
+        let is_lean = true;
+        Self::for_crates("target/mutants/lean", &CRATES.into_iter().filter(is_changed).collect(), is_lean)
     }
 
-    /// A copy in `dir`, in which only these crates can have mutants.
-    pub fn for_crates(dir: &Path, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
-        let tree = Self { dir: dir.to_owned(), root: root()?, is_lean };
-        tree.copy(&crates.iter().copied().collect::<Vec<_>>())?;
+    /// A copy in `dir` below the root, in which only these crates can have mutants.
+    pub fn for_crates(dir: &str, crates: &BTreeSet<&str>, is_lean: bool) -> Result<Self> {
+        let root = root()?;
+        let tree = Self { dir: root.join(dir), root, is_lean };
+        tree.copy(crates)?;
         Ok(tree)
     }
 
@@ -207,7 +204,7 @@ impl Tree {
     }
 
     /// Copies the sources, and adds the macro to these crates.
-    fn copy(&self, crates: &[&str]) -> Result<()> {
+    fn copy(&self, crates: &BTreeSet<&str>) -> Result<()> {
         let clean = self.clean();
         if clean.exists() {
             fs::remove_dir_all(&clean).map_err(in_file(&clean))?;

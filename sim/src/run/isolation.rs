@@ -8,7 +8,7 @@ use norn_env::sim::net::NetConfig;
 
 use super::*;
 use crate::faults::Fault;
-use crate::tape::{DiskSpeed, Timed};
+use crate::tape::Timed;
 
 /// The limit on the growth of the others' p99.
 const FACTOR: f64 = 1.2;
@@ -25,13 +25,7 @@ fn healthy(seed: u64) -> Tape {
     });
     broker.config.insert("log.dirs".to_owned(), "/data/0,/data/1".to_owned());
     broker.config.insert("offsets.topic.num.partitions".to_owned(), "1".to_owned());
-
-    let read_us = 20..300;
-    let write_us = 4..40;
-    let sync_us = 50..2_000;
-    let meta_us = 10..200;
-    broker.disk =
-        DiskSpeed { read_us, write_us, sync_us, meta_us, slow: 0.0, cold_reads: 0.0, throughput: None };
+    broker.disk = Tape::idle(seed).world.brokers.remove(0).disk;
 
     // Rare slow packets are as frequent as the percentile that is compared, which would then depend on chance.
     tape.world.net = NetConfig { spike_probability: 0.0, ..NetConfig::default() };

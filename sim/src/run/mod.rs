@@ -25,7 +25,7 @@ use self::watchdog::{Pulse, Stopped};
 use crate::replay::history::RecordPosition;
 use crate::report::{Finding, Report, Verdict};
 use crate::tape::Tape;
-use crate::timeline::{Recording, Timeline};
+use crate::timeline::Timeline;
 use crate::world::{self, ConfigRejected, Ending, FaultLog, FaultPeriod, Outcome};
 
 /// A limit on virtual time beyond all phases, which catches a phase without a limit.
@@ -227,9 +227,8 @@ impl Started {
             let position = run_options.history.as_ref();
             report.history = position.map(|position| position.describe(history)).unwrap_or_default();
             report.timeline = run_options.records.then(|| {
-                let world = &*world;
                 let lines = std::mem::take(&mut *lines.lock());
-                Box::new(Timeline::new(Recording { world, lines, faults, history, history_began }))
+                Box::new(Timeline::new(&world, lines, faults, history, history_began))
             });
         });
     }

@@ -10,7 +10,7 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow};
-use norn_env::sync::{Mutex, MutexGuard};
+use norn_env::sync::Mutex;
 
 use super::again::Origin;
 use super::interrupt;
@@ -49,19 +49,12 @@ pub struct Job {
     pub mutant: Option<String>,
     /// Additional arguments of `norn-sim run`.
     pub args: Vec<String>,
-    /// Hangs that need no confirmation.
-    pub confirmed: Arc<Confirmed>,
+    /// The hangs that occurred twice. Confirming each again would be expensive.
+    pub confirmed: Arc<Mutex<BTreeSet<Hang>>>,
 }
 
-/// The hangs that occurred twice, by mutant and signature. Confirming each again would be expensive.
-#[derive(Debug, Default)]
-pub struct Confirmed(Mutex<BTreeSet<(Option<String>, String)>>);
-
-impl Confirmed {
-    fn set(&self) -> MutexGuard<'_, BTreeSet<(Option<String>, String)>> {
-        self.0.lock()
-    }
-}
+/// The mutant and the signature of a hang.
+type Hang = (Option<String>, String);
 
 impl Job {
     /// A run of `seed` by the running binary, with limits in seconds.
@@ -130,13 +123,13 @@ impl Job {
     pub fn run_confirmed(&self) -> Report {
         let report = self.run();
         let hang = |report: &Report| (self.mutant.clone(), report.signature());
-        if report.verdict != Verdict::Hang || self.confirmed.set().contains(&hang(&report)) {
+        if report.verdict != Verdict::Hang || self.confirmed.lock().contains(&hang(&report)) {
             return report;
         }
         let limits = (self.wall_limit * 4, self.stall_limit * 4);
         let report = Self { wall_limit: limits.0, stall_limit: limits.1, ..self.clone() }.run();
         if report.verdict == Verdict::Hang && !interrupt::requested() {
-            self.confirmed.set().insert(hang(&report));
+            self.confirmed.lock().insert(hang(&report));
         }
         report
     }

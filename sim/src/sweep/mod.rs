@@ -188,8 +188,11 @@ pub fn run(args: &SweepArgs) -> Result<Verdict> {
     progress.clear();
     done.sort_by_key(|report| report.seed);
 
-    let (mut idle, idle_again) = idle_world(own);
-    idle.build = own_build;
+    // The idle world measures time, so it runs after all other processes.
+    let idle_job = own.arg("--idle");
+    let idle = Report { build: own_build, ..idle_job.run_confirmed() };
+    let idle_again = idle_job.again(idle.verdict);
+
     let mut summary = Summary::new(&done, !args.no_faults, again);
     summary.add_idle(&idle, &idle_again);
     summary.commit = COMMIT.to_owned();
@@ -270,15 +273,6 @@ fn each_run(
 /// Whether a seed is run twice. The first always is, so that each sweep compares at least one.
 fn is_twice(args: &SweepArgs, seed: u64, is_first: bool) -> bool {
     args.twice_one_in > 0 && (is_first || seed.is_multiple_of(args.twice_one_in))
-}
-
-/// Runs the idle world after all other processes, since it measures time. Also returns the command that reproduces
-/// it.
-fn idle_world(job: Job) -> (Report, String) {
-    let job = job.arg("--idle");
-    let report = job.run_confirmed();
-    let again = job.again(report.verdict);
-    (report, again)
 }
 
 /// The number of parallel processes.

@@ -180,17 +180,24 @@ mod tests {
         serde_json::to_string(value).unwrap()
     }
 
-    #[test]
-    fn results_add_up_and_an_unfinished_sweep_does_not_count() {
-        let report = |seed, verdict| Report::bare(seed, verdict, Finding::new("order", "x"));
-        let end = |commit: &str, index| End {
+    fn report(seed: u64, verdict: Verdict) -> Report {
+        Report::bare(seed, verdict, Finding::new("order", "x"))
+    }
+
+    /// The end of one of two shards.
+    fn end(commit: &str, index: u64) -> End {
+        End {
             shard: Shard { index, count: 2 },
             idle: (report(1, Verdict::Pass), String::new()),
             commit: commit.to_owned(),
-            full_commit: None,
+            full_commit: Some("abcdef".to_owned()),
             twice: 1,
             wall_s: 2.0,
-        };
+        }
+    }
+
+    #[test]
+    fn results_add_up_and_an_unfinished_sweep_does_not_count() {
         let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, lines: &[String]| {
             let path = dir.path().join(name);
@@ -218,18 +225,10 @@ mod tests {
 
     #[test]
     fn a_merged_failure_is_repeated_with_the_commit_and_the_options_of_its_sweep() {
-        let report = |verdict| Report::bare(3, verdict, Finding::new("order", "x"));
-        let failed = Report { build: "0123 canary no-faults".to_owned(), ..report(Verdict::Correctness) };
-        let end = End {
-            shard: Shard { index: 1, count: 1 },
-            idle: (report(Verdict::Pass), String::new()),
-            commit: "abc".to_owned(),
-            full_commit: Some("abcdef".to_owned()),
-            twice: 0,
-            wall_s: 2.0,
-        };
+        let failed = Report { build: "0123 canary no-faults".to_owned(), ..report(3, Verdict::Correctness) };
+        let whole = End { shard: Shard { index: 1, count: 1 }, ..end("abc", 1) };
         let file = tempfile::NamedTempFile::new().unwrap();
-        let lines = [crate::sweep::json_line(&failed, |_| String::new()), line(&end)];
+        let lines = [crate::sweep::json_line(&failed, |_| String::new()), line(&whole)];
         std::fs::write(&file, lines.join("\n")).unwrap();
 
         let group = |is_ci| summary_of(&[file.path().to_owned()], is_ci).unwrap().failures.remove(0);

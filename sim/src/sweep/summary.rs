@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::requirements::{self, ACKED_MEDIAN_MIN, FAULTS_MEDIAN_MIN};
 use super::tally::{Cost, FaultCount, LivenessCount, Tally, costs};
 use crate::probes::RARE_PREFIX;
-use crate::report::{Finding, Report, Verdict};
+use crate::report::{Report, Verdict};
 use crate::tape::{Class, is_dense};
 
 /// Failures with the same signature.
@@ -170,14 +170,8 @@ impl Summary {
         let Report { virtual_s, cpu_s, .. } = *report;
         self.idle = Idle { virtual_s, cpu_s, virtual_per_cpu: virtual_s / cpu_s.max(1e-9) };
         if report.verdict != Verdict::Pass {
-            self.failures.push(Group {
-                verdict: report.verdict,
-                signature: format!("idle world: {}", report.signature()),
-                seeds: vec![report.seed],
-                finding: report.first_finding(),
-                result: report.line(),
-                again: again.to_owned(),
-            });
+            let signature = format!("idle world: {}", report.signature());
+            self.failures.extend(group(signature, vec![report], |_| again.to_owned()));
         }
     }
 
@@ -196,11 +190,6 @@ impl Summary {
             None if self.harness.is_empty() => Verdict::Pass,
             None => Verdict::Harness,
         }
-    }
-
-    /// The unmet requirements as findings.
-    pub fn findings(&self) -> Vec<Finding> {
-        self.harness.iter().map(|detail| Finding::new("harness", detail.clone())).collect()
     }
 
     /// Prints the summary for people. The last line contains the verdict.
@@ -263,8 +252,8 @@ impl Summary {
         if !unreached.is_empty() {
             println!("faults never injected and probes never hit: {}", unreached.join("; "));
         }
-        for finding in self.findings() {
-            println!("harness: {}", finding.detail);
+        for unmet in &self.harness {
+            println!("harness: {unmet}");
         }
         if !self.failures.is_empty() {
             println!("failures:");
@@ -359,6 +348,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 mod tests {
     use super::*;
     use crate::faults::FaultKind;
+    use crate::report::Finding;
     use crate::tape::MIXED_FROM;
 
     fn again(report: &Report) -> String {

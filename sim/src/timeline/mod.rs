@@ -142,11 +142,9 @@ pub struct Timeline {
     messages: Vec<Message>,
     disks: Vec<DiskUse>,
     partitions: BTreeMap<String, Vec<Step>>,
-    /// The newest epoch of each partition so far.
+    /// The newest epoch of each partition so far, by the suffix that names its cluster.
     #[serde(skip)]
-    newest: BTreeMap<String, i64>,
-    #[serde(skip)]
-    newest_of_source: BTreeMap<String, i64>,
+    newest: BTreeMap<&'static str, BTreeMap<String, i64>>,
     /// The log lines of brokers with the names of their nodes, in order. The page has them as `lines`.
     #[serde(skip)]
     pub log: Vec<(String, LogLine)>,
@@ -161,19 +159,15 @@ type RequestShown = (usize, u64, u64, String, String, Option<usize>);
 /// A time, the track, the level (`FACT` for what a client learned), the module, and the text.
 type Line = (u64, usize, &'static str, String, String);
 
-/// The recorded data of a run.
-pub struct Recording<'a> {
-    pub world: &'a World,
-    pub lines: Vec<LogLine>,
-    pub faults: &'a FaultLog,
-    /// The clients' observations, with times from `history_began` on.
-    pub history: &'a [Event],
-    pub history_began: Duration,
-}
-
 impl Timeline {
-    pub fn new(recording: Recording<'_>) -> Self {
-        let Recording { world, lines, faults, history, history_began } = recording;
+    /// The timeline of a recorded run. The times of the clients' `history` count from `history_began`.
+    pub fn new(
+        world: &World,
+        lines: Vec<LogLine>,
+        faults: &FaultLog,
+        history: &[Event],
+        history_began: Duration,
+    ) -> Self {
         let recorded = world.trace().take_recorded();
         let tracks = Tracks::new(world, &lines, &recorded);
         let mut timeline = Timeline {
@@ -226,11 +220,8 @@ impl Timeline {
             }
             _ => {
                 let track = tracks.for_node(line.node);
-                let (newest, suffix) = if self.tracks[track].starts_with("source-") {
-                    (&mut self.newest_of_source, " (source)")
-                } else {
-                    (&mut self.newest, "")
-                };
+                let suffix = if self.tracks[track].starts_with("source-") { " (source)" } else { "" };
+                let newest = self.newest.entry(suffix).or_default();
                 for (partition, step) in partitions::steps(&line, track, newest) {
                     self.partitions.entry(partition + suffix).or_default().push(step);
                 }

@@ -251,7 +251,7 @@ fn build<'a>(
 
     let crates =
         draw::draw(&sources.bugs, seed, count, &BTreeSet::new()).into_iter().map(Bug::krate).collect();
-    let tree = Tree::for_crates(dir, &crates, args.lean)?;
+    let tree = Tree::for_crates(DIR, &crates, args.lean)?;
     for _ in 0..ATTEMPTS_MAX {
         let bugs = draw::draw(&sources.bugs, seed, count, &rejected);
         if bugs.is_empty() {

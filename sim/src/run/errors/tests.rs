@@ -15,6 +15,12 @@ fn error(code: &str, at_s: u64) -> Logged {
     Logged { at: secs(at_s), node: 1, code: code.to_owned(), topic, partition: Some(1), ..Logged::default() }
 }
 
+/// An exit at 12 s that the state of its host does not explain.
+fn exit(broker: usize, code: &'static str) -> Exit {
+    let error = Some(String::new());
+    Exit { broker, incarnation: 1, served: true, at: secs(12), error, code, file: None, explained: false }
+}
+
 fn two_nodes() -> FaultLog {
     let mut fault_log = FaultLog::default();
     fault_log.host_keys.extend([1, 2]);
@@ -32,6 +38,11 @@ fn full_disk() -> FaultLog {
     with_fault(Fault::DiskFull { broker: 0, room_bytes: 0, for_ms: 5_000 })
 }
 
+fn lost_journal() -> FaultLog {
+    let file = FileKind::Journal;
+    with_fault(Fault::FileCorruption { broker: 0, file, is_lost: true, choice: 0, down_ms: 0 })
+}
+
 #[test]
 fn a_disk_fault_explains_errors_of_its_node_for_a_fixed_time() {
     let explained = |at_s| is_explained(&error("log-offline", at_s), &full_disk());
@@ -43,18 +54,7 @@ fn a_disk_fault_explains_errors_of_its_node_for_a_fixed_time() {
 fn a_full_disk_explains_the_log_line_of_an_unclean_shutdown_but_not_an_exit() {
     assert!(is_explained(&error(Exit::UNCLEAN, 12), &full_disk()));
     assert!(!is_explained(&error(Exit::UNCLEAN, 9), &full_disk()));
-
-    let exit = Exit {
-        broker: 0,
-        incarnation: 1,
-        served: true,
-        at: secs(12),
-        error: Some(String::new()),
-        code: Exit::UNCLEAN,
-        file: None,
-        explained: false,
-    };
-    assert!(check_exit(&exit, &full_disk()).is_some());
+    assert!(check_exit(&exit(0, Exit::UNCLEAN), &full_disk()).is_some());
 }
 
 #[test]
@@ -89,14 +89,7 @@ fn each_foreign_or_unknown_code_is_reported_once() {
 #[test]
 fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
     let explained = |partition, truncated_s, lost_s| {
-        let fault = Fault::FileCorruption {
-            broker: 0,
-            file: FileKind::Journal,
-            is_lost: true,
-            choice: 0,
-            down_ms: 0,
-        };
-        let mut fault_log = with_fault(fault);
+        let mut fault_log = lost_journal();
         fault_log.truncations.insert((0, 1, "t0".to_owned(), partition), secs(truncated_s));
         fault_log.losses.push((0, secs(lost_s)..=secs(lost_s)));
         is_explained(&error("segment-corrupt", 30), &fault_log)
@@ -107,9 +100,7 @@ fn a_lost_truncation_needs_its_three_steps_in_order_on_that_replica() {
 
 #[test]
 fn a_corrupt_file_explains_errors_only_until_shortly_after_the_recovery() {
-    let file = FileKind::Journal;
-    let mut fault_log =
-        with_fault(Fault::FileCorruption { broker: 0, file, is_lost: true, choice: 0, down_ms: 0 });
+    let mut fault_log = lost_journal();
     fault_log.aftermath = crate::world::Aftermath::with_recoveries(vec![secs(19)..=secs(20)]);
     let explained = |at_s| is_explained(&error("journal-corrupt", at_s), &fault_log);
     assert_eq!([30, 31].map(explained), [true, false]);
@@ -165,20 +156,7 @@ fn a_flipped_bit_explains_only_later_corruption_of_its_replica() {
 #[test]
 fn an_expired_certificate_explains_only_an_exit_for_the_keys_of_its_node() {
     let fault_log = with_fault(Fault::TlsExpiry { broker: 0, for_ms: 5_000 });
-    let passes = |broker, code| {
-        let error = Some(String::new());
-        let exit = Exit {
-            broker,
-            incarnation: 1,
-            served: false,
-            at: secs(12),
-            error,
-            code,
-            file: None,
-            explained: false,
-        };
-        check_exit(&exit, &fault_log).is_none()
-    };
+    let passes = |broker, code| check_exit(&exit(broker, code), &fault_log).is_none();
     assert!(passes(0, Exit::KEYS_UNUSABLE));
     assert!(!passes(1, Exit::KEYS_UNUSABLE));
     assert!(!passes(0, Exit::SNAPSHOT_CORRUPT));
