@@ -81,7 +81,9 @@ impl World {
         }
 
         let cleaned = node.disk.cleaned.unwrap_or(Cleaned::NONE);
-        let replica = Replica::new(node.id, self.settings, node.disk.open()).with_cleaned(cleaned);
+        let replica = Replica::new(node.id, self.settings, node.disk.open())
+            .with_cleaned(cleaned)
+            .with_high_watermark_delay(self.high_watermark_delay);
         node.high_watermark = replica.bounds().high_watermark.0;
         node.replica = Some(replica);
 

@@ -45,7 +45,8 @@ impl World {
         node.high_watermark = 0;
         node.slots.clear();
         node.conditions = Conditions::default();
-        node.replica = Some(Replica::new(node.id, self.settings, node.disk.open()));
+        let replica = Replica::new(node.id, self.settings, node.disk.open());
+        node.replica = Some(replica.with_high_watermark_delay(self.high_watermark_delay));
         self.totals.deleted_replicas += 1;
         self.note(|_| format!("node {} deletes its replica", at + 1));
         self.forget_requests_of(at);
