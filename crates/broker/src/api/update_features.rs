@@ -103,7 +103,7 @@ async fn update(
         .collect();
     let upgrade = Upgrade { level, voters, exempt: exempt(request)?, validate_only: request.validate_only };
 
-    // The controller checks this too, but one of version 0.2 would not understand the request.
+    // The controller checks this too, but here the error gets the wording of Kafka.
     let checked = upgrade.check(&image);
     checked.map_err(|error| {
         invalid(format!("Invalid update version {level} for feature {NORN_VERSION}. {error}"))
