@@ -290,7 +290,7 @@ impl TopicClient {
         request: R,
     ) -> Option<R::Response> {
         let response = self.call(connection, version, request).await?;
-        let is_success = response.first_error() == 0;
+        let is_success = !response.error_codes().is_empty() && response.first_error() == 0;
         self.or_forget(is_success.then_some(response))
     }
 

@@ -154,6 +154,7 @@ impl Session {
         build: impl FnOnce(i16) -> R,
     ) -> Result<R::Response, Failure> {
         let response = self.send(connection, build).await?;
+        assert!(!response.error_codes().is_empty(), "a response has a result for each item of its request");
         self.check(response.first_error())?;
         Ok(response)
     }
