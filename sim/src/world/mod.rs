@@ -130,7 +130,7 @@ pub async fn execute(
 
     let mut managers = task::Tasks::new();
     security::auth::start(&tape, &cluster.hosts, &history, &mut managers);
-    managers.spawn("sampler of troubles", disruptions::watch(&tape, cluster.clone()));
+    managers.spawn("sampler of disruptions", disruptions::watch(&tape, cluster.clone()));
     crate::rules::watch(&tape, &cluster, &mut managers);
     for broker in cluster.hosts.iter() {
         managers.spawn(format!("manager of {}", sim::node::name(broker.key)), broker.clone().manage());

@@ -77,7 +77,7 @@ pub fn watch(tape: &Tape, cluster: &Cluster, tasks: &mut Tasks<()>) {
         // A node may return and be fenced again between two samples.
         process.since.retain(|issue, _| !matches!(issue, HealthIssue::Fenced(node) if image.is_alive(*node)));
     });
-    tasks.spawn("rule on shown troubles", run(rule, cluster.clone()));
+    tasks.spawn("rule on reported health issues", run(rule, cluster.clone()));
 }
 
 async fn run(rule: Arc<Mutex<Rule>>, Cluster { hosts, fault_log }: Cluster) {
