@@ -139,7 +139,10 @@ fn end_incarnation(draft: &mut Draft<'_>, former: &Broker, successor: &Registrat
         if is_left && is_synced {
             return next;
         }
-        let next = without_log(image, topic.id, next.as_ref().unwrap_or(partition), node);
+        let mut next = without_log(image, topic.id, next.as_ref().unwrap_or(partition), node);
+        if is_left && next.isr.contains(&node) {
+            next = next.with_lost_records();
+        }
         (next != *partition).then_some(next)
     });
 }

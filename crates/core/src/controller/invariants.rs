@@ -117,7 +117,7 @@ fn assert_change(former: &Partition, next: &Partition) {
         is_new_epoch || is_same_lead,
         "a leader change must raise the leader epoch: {former:?} to {next:?}"
     );
-    let is_unclean = is_new_epoch && next.last_unclean_epoch == next.leader_epoch;
+    let is_unclean = next.last_unclean_epoch > former.leader_epoch;
     assert!(
         is_unclean || next.leader.is_none_or(|leader| former.is_electable(leader)),
         "a clean election chooses a replica with all committed records: {former:?} to {next:?}"

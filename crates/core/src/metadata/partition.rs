@@ -38,7 +38,7 @@ pub struct Partition {
     pub partition_epoch: PartitionEpoch,
     /// Eligible leader replicas (KIP-966), which are not in the ISR but have every committed record.
     pub elr: BTreeSet<NodeId>,
-    /// The newest epoch whose leader may lack committed records; [`LeaderEpoch::NONE`] if each had all of them.
+    /// The newest epoch at whose start committed records may have been lost; [`LeaderEpoch::NONE`] if there is none.
     pub last_unclean_epoch: LeaderEpoch,
     /// The move in progress. `replicas` then has both the original replicas and the target.
     pub reassignment: Option<Box<Reassignment>>,
@@ -128,6 +128,18 @@ impl Partition {
             last_unclean_epoch: epoch,
             ..self.clone()
         }
+    }
+
+    /// The leaderless partition after its last complete replica may have lost committed records. That counts as an unclean
+    /// election, so that every later leader and follower knows of the loss.
+    pub(crate) fn with_lost_records(&self) -> Partition {
+        assert!(
+            self.leader.is_none() && self.elr.is_empty(),
+            "no other replica may have the records: {self:?}"
+        );
+        // Only the recovery from a lost majority leaves a partition without a leader in its last unclean epoch.
+        let unclean = LeaderEpoch(self.leader_epoch.0 + 1);
+        Partition { last_unclean_epoch: unclean, leader_epoch: LeaderEpoch(unclean.0 + 1), ..self.clone() }
     }
 
     /// The partition with another ISR and the same leader. Replicas that leave the ISR become eligible, subject to

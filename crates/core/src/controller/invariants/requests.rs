@@ -172,6 +172,12 @@ fn check_registration(images: Images<'_>, requested: &Registration, epoch: Broke
         } else {
             leaders::check_lost(next, node);
         }
+        let may_lack_committed = has_files && mode == Some(FlushMode::Async) && next.is_electable(node);
+        assert_eq!(
+            next.last_unclean_epoch > former.leader_epoch,
+            may_lack_committed,
+            "a registration must begin an unclean epoch exactly if the last replica has lost power: {next:?}"
+        );
     }
 }
 

@@ -221,10 +221,13 @@ fn the_last_replica_leads_again_although_it_may_have_lost_records_with_the_power
     for node in 1..=3 {
         cluster.fence(node);
     }
+    let before = cluster.partition(1, 0).leader_epoch;
     for node in 1..=3 {
+        assert_eq!(cluster.partition(1, 0).last_unclean_epoch, LeaderEpoch::NONE);
         cluster.start(register_after_power_loss(node, 10 + node as u128, FlushMode::Async));
     }
     assert_eq!(cluster.led(1).0, Some(3), "nobody can have more records than it");
+    assert!(cluster.partition(1, 0).last_unclean_epoch > before);
 }
 
 /// Partition 0 of topics 1 and 2 is on brokers 1 and 2, of which two have to be in sync. Broker 1 has topic 1 in directory 10

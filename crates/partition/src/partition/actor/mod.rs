@@ -118,9 +118,6 @@ impl Actor {
             state.repairs.begin_restoring(&state.context);
             state.step(Event::Repairing(true));
         }
-        if dir.logs.report().lost_unsynced && state.context.config.flush_mode == metadata::FlushMode::Async {
-            state.appender.note_power_loss();
-        }
         state.follow_headroom();
         state.tiering.follow(tier);
         complete_producers(&mut log, &mut state);

@@ -41,29 +41,6 @@ fn an_unclean_election_that_waits_for_a_truncation_makes_open_transactions_suspe
 }
 
 #[test]
-fn a_transaction_at_offsets_that_were_truncated_after_a_power_loss_is_not_suspect() {
-    norn_env::testing::run(|| async {
-        for is_truncated in [false, true] {
-            let root = tempfile::tempdir().unwrap();
-            let (setup, _senders) = set_up(root.path(), 2).await;
-            let mut state = PartitionState::new(setup.state, &setup.log);
-            state.appender.note_power_loss();
-            if is_truncated {
-                state.appender.continue_at(Offset::ZERO);
-            }
-            let transactional =
-                BatchHeader { producer_id: ProducerId(7), attributes: 0x10, ..batch().header };
-            state.producers.record(&transactional, Millis(0));
-
-            let mut elected = (*setup.assignment).clone();
-            elected.leader_epoch.0 += 1;
-            state.assign(Arc::new(elected));
-            assert_eq!(state.appender.suspects().is_any(&state.producers), !is_truncated);
-        }
-    });
-}
-
-#[test]
 fn an_fsync_that_completes_during_a_failed_truncation_does_not_count_for_the_removed_records() {
     norn_env::testing::run(|| async {
         let root = tempfile::tempdir().unwrap();

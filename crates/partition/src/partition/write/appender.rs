@@ -56,8 +56,6 @@ pub(in crate::partition) struct Appender {
     rejections: Rejections,
     markers: Markers,
     suspects: Suspects,
-    /// The end of the remaining records from before a power loss that may have lost acknowledged markers.
-    end_after_power_loss: Offset,
     /// The newest coordinator that announced itself.
     coordinator: Option<CoordinatorIncarnation>,
     /// The partition's part of the node's memory for producer state.
@@ -71,7 +69,6 @@ impl Appender {
             rejections: Rejections::default(),
             markers: Markers::default(),
             suspects: Suspects::default(),
-            end_after_power_loss: Offset::ZERO,
             coordinator: None,
             producer_memory: ProducerShare::new(&context.shared_status),
         }
@@ -95,14 +92,9 @@ impl Appender {
         }
         self.markers = Markers::default();
         self.suspects = match replica.leads_in() {
-            Some(_) => Suspects::new(replica.end_before_unclean_election().max(self.end_after_power_loss)),
+            Some(_) => Suspects::new(replica.end_before_unclean_election()),
             None => Suspects::default(),
         };
-    }
-
-    /// Records that the log, which has just been opened, may have lost acknowledged records at its end.
-    pub fn note_power_loss(&mut self) {
-        self.end_after_power_loss = self.next_offset;
     }
 
     pub fn suspects(&self) -> &Suspects {
@@ -124,11 +116,6 @@ impl Appender {
     /// Sets the next offset after the log was truncated, or has received records from the leader.
     pub fn continue_at(&mut self, log_end: Offset) {
         self.next_offset = log_end;
-        // New batches at the truncated offsets must not count as suspects, because a leader clears each producer only once.
-        if log_end < self.end_after_power_loss {
-            norn_env::sometimes!("rare: truncation lowers the end of the suspect records");
-            self.end_after_power_loss = log_end;
-        }
     }
 
     /// Accepts a coordinator, and rejects appends of earlier ones from now on. Returns the offset up to which the coordinator
