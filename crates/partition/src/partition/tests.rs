@@ -1,5 +1,6 @@
 //! Tests of a partition with a real log, and a controller in its own quorum.
 
+mod fences;
 mod hanging_disk;
 mod races;
 mod shards;
@@ -114,19 +115,23 @@ async fn controller(dir: &LogDir, id: TopicId) -> Controller {
     let serve = Request::UnfenceBroker { node: NODE, broker_epoch: controller.broker_epoch() };
     controller.request(serve, soon()).await.unwrap();
 
-    let topic = CreatableTopic {
-        name: "t".to_owned(),
-        id,
-        partitions: 1,
-        replication_factor: 1,
-        assignments: vec![],
-        configs: vec![],
-    };
-    let create = Request::CreateTopics { topics: vec![topic], validate_only: false, protect_internal: false };
-    controller.request(create, soon()).await.unwrap();
+    create_topic(&controller, "t", id, vec![]).await;
     // The tasks end with the test's runtime.
     std::mem::forget((task, controller_task));
     controller
+}
+
+async fn create_topic(
+    controller: &Controller,
+    name: &str,
+    id: TopicId,
+    configs: Vec<(String, Option<String>)>,
+) {
+    let name = name.to_owned();
+    let topic =
+        CreatableTopic { name, id, partitions: 1, replication_factor: 1, assignments: vec![], configs };
+    let create = Request::CreateTopics { topics: vec![topic], validate_only: false, protect_internal: false };
+    controller.request(create, soon()).await.unwrap();
 }
 
 fn config() -> TopicConfig {

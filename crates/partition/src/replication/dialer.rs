@@ -18,7 +18,7 @@ use tracing::debug;
 use super::{CONNECT_TIMEOUT, Connections, connection_id::ConnectionId, sender};
 
 /// A connection to the broker with this epoch.
-struct Opened {
+pub(super) struct Opened {
     epoch: BrokerEpoch,
     source: FrameSource,
     sink: FrameSink,
@@ -87,7 +87,11 @@ async fn serve(node: NodeId, connections: Vec<Opened>, context: &Connections) ->
 }
 
 /// Opens the first connection alone, so that a broker which is down is dialled only once.
-async fn connect_all(node: NodeId, count: usize, context: &Connections) -> io::Result<Vec<Opened>> {
+pub(super) async fn connect_all(
+    node: NodeId,
+    count: usize,
+    context: &Connections,
+) -> io::Result<Vec<Opened>> {
     let connect_nth = |index| connect(node, ConnectionId { index, count }, context);
     let mut connections = vec![connect_nth(0).await?];
     connections.extend(try_join_all((1..count).map(connect_nth)).await?);

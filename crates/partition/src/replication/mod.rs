@@ -26,6 +26,8 @@ mod receiver;
 mod records;
 mod sender;
 mod tail;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod transit;
 mod window;

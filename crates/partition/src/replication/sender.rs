@@ -388,48 +388,23 @@ async fn next_records(
 mod tests {
     use std::{sync::Arc, time::Duration};
 
-    use norn_config::Config;
     use norn_core::replica::{LeaderCleaned, OpenId};
     use norn_env::disk::Disk;
     use norn_log::{
         LogConfig, LogId,
         dir::{DirConfig, LogDir},
     };
-    use norn_node::{effective_config::EffectiveConfig, metrics::Metrics, security::tls::PeerTransport};
     use norn_protocol::{
         batch::{Batch, BatchOptions, Record, build_batch},
-        types::{BrokerEpoch, LeaderEpoch, PartitionId, TopicId},
+        types::{LeaderEpoch, PartitionId, TopicId},
     };
-    use tokio::sync::watch;
 
     use super::*;
-    use crate::replication::Identity;
+    use crate::replication::tests::context;
 
     const EPOCH: LeaderEpoch = LeaderEpoch(1);
     /// Two such records do not fit into one part.
     const RECORD_BYTES: usize = 600_000;
-
-    /// A broker without topics. Each of its 1,000 data directories may have only one unacknowledged part.
-    async fn context() -> Connections {
-        let mut config = Config::default();
-        Connections {
-            identity: Identity {
-                node: NodeId(1),
-                broker_epoch: BrokerEpoch(1),
-                incarnation: uuid::Uuid::nil(),
-                cluster_id: String::new(),
-            },
-            links: Default::default(),
-            dirs: 1000,
-            threads: config.threads(),
-            images: watch::channel(Arc::default()).1,
-            partitions: watch::channel(Arc::default()).1,
-            effective_config: Arc::new(EffectiveConfig::new(&config)),
-            metrics: Metrics::new(&[]),
-            reachability: Default::default(),
-            transport: PeerTransport::load(&mut config).await.unwrap(),
-        }
-    }
 
     fn queued(body: Body, records: Option<Records>) -> Queued {
         let message = Message { id: OpenId { leader_epoch: EPOCH, attempt: 1 }, body };

@@ -185,6 +185,16 @@ mod tests {
     }
 
     #[test]
+    fn an_offline_replica_resigns_once_in_each_epoch_in_which_it_is_elected() {
+        run(|| async {
+            let mut offline = OfflinePartitions::default();
+            let id = take_offline(&mut offline, 0, OfflineCause::Failed);
+            let resigns = [1, 1, 3].map(|epoch| offline.resign(id, LeaderEpoch(epoch)));
+            assert_eq!(resigns, [true, false, true]);
+        });
+    }
+
+    #[test]
     fn a_resignation_is_pending_after_a_reopen_until_its_epoch_has_ended() {
         run(|| async {
             let mut offline = OfflinePartitions::default();
