@@ -413,3 +413,34 @@ pub(super) fn continues(log: &LogView, tier: &Tier) -> bool {
     let last_epoch = if log.start < tier.end { log.epoch_at(tier.end.plus(-1)) } else { None };
     tier.is_continued_by(log.end, last_epoch)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use norn_core::tier::Prefix;
+    use norn_protocol::types::LeaderEpoch;
+
+    use super::*;
+    use crate::testing::{TOPIC, empty_view};
+
+    #[test]
+    fn a_manifest_was_never_committed_if_a_later_leader_has_written_at_its_offsets() {
+        norn_env::testing::run(|| async {
+            let mut log = empty_view().await.log;
+            log.end = Offset(20);
+            let epochs = Arc::make_mut(&mut log.epochs);
+            epochs.assign(LeaderEpoch(1), Offset(0));
+            epochs.assign(LeaderEpoch(2), Offset(10));
+
+            // The leader epoch of the manifest's writer, and the manifest's end offset.
+            for (epoch, end, is_reused) in [(1, 10, false), (1, 11, true), (1, 30, true), (2, 30, false)] {
+                let mut manifest =
+                    Manifest::empty(&Prefix { cluster: "c".into(), topic_id: TOPIC, partition: 0 });
+                manifest.id.epoch = LeaderEpoch(epoch);
+                manifest.end = Offset(end);
+                assert_eq!(has_reused_offsets(&log, &manifest), is_reused, "epoch {epoch}, end {end}");
+            }
+        });
+    }
+}

@@ -12,7 +12,7 @@ use futures::future::join_all;
 use norn_config::Config;
 use norn_core::{
     controller::{ReachRequest, Request, TierRequest},
-    metadata::Image,
+    metadata::{Image, TierConfig, Topic},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -22,7 +22,8 @@ use norn_node::{
     controller::Controller,
     rpc::{CallResult, FlushTiersRequest, FlushTiersResponse, Handler, PartitionValue},
 };
-use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId, TopicId};
+use norn_partition::partition::View;
+use norn_protocol::types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, TopicId};
 use tracing::warn;
 
 use super::TierContext;
@@ -187,16 +188,40 @@ fn progress(context: &TierContext, id: PartitionId) -> Option<Progress> {
     let view = context.partitions.table().get(id).ok()?.view();
     let image = context.controller.image();
     let topic = image.topic(id.topic)?;
-    if view.epoch == LeaderEpoch::NONE || topic.partition(id.index)?.leader_epoch != view.epoch {
+    let (config, _) = context.settings_of(&image, topic);
+    progress_in(&view, topic, id.index, config)
+}
+
+fn progress_in(view: &View, topic: &Topic, index: PartitionIndex, config: TierConfig) -> Option<Progress> {
+    if view.epoch == LeaderEpoch::NONE || topic.partition(index)?.leader_epoch != view.epoch {
         return None;
     }
 
-    let tier = topic.tier(id.index)?;
+    let tier = topic.tier(index)?;
     let first = tier.end.max(view.log_start);
-    let (config, _) = context.settings_of(&image, topic);
     // The records after the start of an open transaction are never uploaded. Without a manifest, a restore would not find the
     // partition.
     let is_committed = view.high_watermark >= view.log_end && !view.is_stable_lowered;
     let is_uploaded = is_committed && first >= view.last_stable && tier.manifest.is_some();
     Some(Progress { lacking: first..view.log_end, is_done: is_uploaded || !config.copies })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{INDEX, TOPIC, empty_view, image_of, led_topic};
+
+    #[test]
+    fn a_deposed_leader_does_not_report_which_offsets_the_store_lacks() {
+        norn_env::testing::run(|| async {
+            let mut view = empty_view().await;
+            view.epoch = LeaderEpoch(1);
+            view.log_end = Offset(10);
+            for (committed, expected) in [(1, Some(Offset(0)..Offset(10))), (2, None)] {
+                let image = image_of(led_topic("t", LeaderEpoch(committed)));
+                let progress = progress_in(&view, image.topic(TOPIC).unwrap(), INDEX, TierConfig::default());
+                assert_eq!(progress.map(|progress| progress.lacking), expected, "epoch {committed}");
+            }
+        });
+    }
 }

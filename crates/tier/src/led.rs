@@ -75,14 +75,7 @@ impl LedPartition {
         let view = partition.view();
         let image = self.context.controller.image();
         let topic = image.topic(self.prefix.topic_id)?.clone();
-        if view.epoch != self.epoch || topic.partition(self.index)?.leader_epoch != self.epoch {
-            return None;
-        }
-        let tier = topic.tier(self.index)?;
-        // The view's log must start where this tier needs it, or its missing records would seem lost.
-        if view.is_padded() && tier.adopted_end < view.log.start {
-            return None;
-        }
+        let tier = led_tier(&view, &topic, self.index, self.epoch)?;
         let (config, total) = self.context.settings_of(&image, &topic);
         Some(Snapshot { partition, view, image, topic, tier, config, total })
     }
@@ -188,6 +181,19 @@ impl Snapshot {
     }
 }
 
+/// Returns the partition's tier, or `None` unless both the view and the metadata show the replica as the leader in `epoch`.
+fn led_tier(view: &View, topic: &Topic, index: PartitionIndex, epoch: LeaderEpoch) -> Option<Tier> {
+    if view.epoch != epoch || topic.partition(index)?.leader_epoch != epoch {
+        return None;
+    }
+    let tier = topic.tier(index)?;
+    // The view's log must start where this tier needs it, or its missing records would seem lost.
+    if view.is_padded() && tier.adopted_end < view.log.start {
+        return None;
+    }
+    Some(tier)
+}
+
 /// Returns the verified batch that contains `offset`, or `None` if the log lacks it or it is corrupt.
 pub(super) async fn local_batch(log: &LogView, offset: Offset) -> Result<Option<Bytes>, ReadError> {
     let bytes = match log.read_verified(offset, 1, WHOLE_LOG).await {
@@ -216,4 +222,23 @@ pub(super) async fn spans_from(log: &LogView, offset: Offset) -> Vec<Span> {
         first.bytes = located.ok().flatten().map_or(0, |range| first.bytes.saturating_sub(range.pos));
     }
     spans
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{INDEX, TOPIC, empty_view, image_of, led_topic};
+
+    #[test]
+    fn a_leader_task_gets_no_tier_while_the_replica_or_the_metadata_is_in_another_epoch() {
+        norn_env::testing::run(|| async {
+            let mut view = empty_view().await;
+            for (in_view, committed, leads) in [(2, 2, true), (1, 2, false), (3, 2, false), (2, 3, false)] {
+                view.epoch = LeaderEpoch(in_view);
+                let image = image_of(led_topic("t", LeaderEpoch(committed)));
+                let tier = led_tier(&view, image.topic(TOPIC).unwrap(), INDEX, LeaderEpoch(2));
+                assert_eq!(tier.is_some(), leads, "view in epoch {in_view}, metadata in epoch {committed}");
+            }
+        });
+    }
 }

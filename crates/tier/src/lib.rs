@@ -36,6 +36,8 @@ mod sealed;
 mod source;
 mod store;
 mod supervisor;
+#[cfg(test)]
+mod testing;
 mod waiting;
 
 pub use admin::TierAdmin;

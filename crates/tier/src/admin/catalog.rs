@@ -319,7 +319,7 @@ pub(super) async fn leases(context: &TierContext, cluster: &str) -> Result<Lease
     }
 
     let image = context.controller.current_image(store.deadline()).await?;
-    names.retain(|name: &String| !is_own_lease(context, &image, name));
+    names.retain(|name: &String| !is_own_lease(&context.cluster, &image, name));
     let intervals = names.iter().filter_map(|name| Lease::of_name(name)).map(|lease| lease.interval);
     let interval = intervals.fold(context.settings.task_interval, Ord::max);
     Ok(Leases { names, interval_ms: interval.as_millis() as u64 })
@@ -327,9 +327,9 @@ pub(super) async fn leases(context: &TierContext, cluster: &str) -> Result<Lease
 
 /// Returns whether a lease belongs to this cluster. A clone shares its folder with the original, and possibly its fencing token
 ///, so only the brokers' incarnation ids tell them apart.
-fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
+fn is_own_lease(cluster: &str, image: &Image, name: &str) -> bool {
     let Some(own) = image.tier_store() else { return false };
-    if !name.starts_with(&store_folder(&context.cluster, own.id))
+    if !name.starts_with(&store_folder(cluster, own.id))
         || FencingToken::of_name(name) > Some(own.fencing_token)
     {
         return false;
@@ -339,4 +339,40 @@ fn is_own_lease(context: &TierContext, image: &Image, name: &str) -> bool {
     image.brokers().any(|broker| {
         holder(broker.incarnation) == lease.holder && (!broker.fenced || lease.state != LeaseState::Held)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::metadata::{Broker, Record, TierStore};
+    use norn_env::clock::Duration;
+    use norn_protocol::types::BrokerEpoch;
+
+    use super::*;
+    use crate::testing::{NODE, image_of};
+
+    #[test]
+    fn a_lease_with_a_higher_fencing_token_or_of_another_process_is_foreign() {
+        let fencing_token = FencingToken(5);
+        let store =
+            TierStore { id: Uuid::from_u128(1), fencing_token, is_superseded: false, is_inherited: false };
+        let incarnation = Uuid::from_u128(2);
+        let broker = Broker { node: NODE, epoch: BrokerEpoch(1), incarnation, ..Broker::default() };
+        let image = image_of(vec![Record::TierStore(store), Record::RegisterBroker(broker)]);
+        let is_own = |lease: Lease| is_own_lease("c", &image, &lease.name(&store_folder("c", store.id)));
+
+        let own = Lease {
+            fencing_token,
+            state: LeaseState::Held,
+            ..Lease::new(holder(incarnation), Duration::from_secs(1))
+        };
+        assert!(is_own(own));
+        assert!(
+            !is_own(Lease { fencing_token: FencingToken(6), ..own }),
+            "the original has written it since the cloning"
+        );
+        assert!(
+            !is_own(Lease { holder: holder(Uuid::from_u128(3)), ..own }),
+            "a clone has the same fencing token"
+        );
+    }
 }

@@ -3,7 +3,7 @@
 
 use norn_core::{
     metadata::Tier,
-    tier::{Retirement, TierChange},
+    tier::{Delay, Retirement, TierChange},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -29,10 +29,8 @@ impl Clearing {
     pub async fn step(&mut self, draft: &mut Draft<'_>, tier: &Tier) -> Result<(), TierError> {
         let led = draft.led;
         let context = &led.context;
-        if self.generation != tier.generation {
-            *self = Clearing { generation: tier.generation, ..Clearing::default() };
-        }
-        let retirement = self.retirement(draft, tier);
+        self.follow(tier);
+        let retirement = self.retirement(led.delay(tier), tier);
         let is_stuck = retirement == Retirement::Purge && !context.may_delete();
         if self.is_listed && (retirement == Retirement::Wait || is_stuck) {
             return Ok(());
@@ -50,7 +48,7 @@ impl Clearing {
         draft.waiting.set(folder.bytes());
         draft.waiting.clear_garbage();
 
-        match self.retirement(draft, tier) {
+        match self.retirement(led.delay(tier), tier) {
             Retirement::Forget => {
                 if !folder.is_empty() {
                     warn!(
@@ -72,11 +70,18 @@ impl Clearing {
         Ok(())
     }
 
-    fn retirement(&self, draft: &Draft<'_>, tier: &Tier) -> Retirement {
+    /// Discards the progress of an earlier generation.
+    fn follow(&mut self, tier: &Tier) {
+        if self.generation != tier.generation {
+            *self = Clearing { generation: tier.generation, ..Clearing::default() };
+        }
+    }
+
+    fn retirement(&self, delay: Delay, tier: &Tier) -> Retirement {
         match self.again_at {
             Some(at) if clock::now() < at => Retirement::Wait,
             Some(_) => Retirement::Purge,
-            None => draft.led.delay(tier).retirement(self.deleted_ms, tier.is_outdated),
+            None => delay.retirement(self.deleted_ms, tier.is_outdated),
         }
     }
 
@@ -101,5 +106,23 @@ impl Clearing {
         }
         self.again_at = Some(clock::now() + context.settings.deletion_grace);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_env::clock::Duration;
+
+    use super::*;
+
+    #[test]
+    fn the_tombstone_of_an_earlier_switch_off_does_not_end_the_deletion_delay() {
+        let delay = Delay::new(Duration::from_secs(1), None, 5_000);
+        let mut clearing = Clearing { generation: 1, deleted_ms: Some(0), ..Clearing::default() };
+        for (generation, expected) in [(1, Retirement::Purge), (2, Retirement::PutTombstone)] {
+            let tier = Tier { generation, ..Tier::default() };
+            clearing.follow(&tier);
+            assert_eq!(clearing.retirement(delay, &tier), expected, "generation {generation}");
+        }
     }
 }

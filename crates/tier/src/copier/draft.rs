@@ -63,8 +63,13 @@ pub(super) struct Summary {
 }
 
 impl Base {
-    fn new(tier: &Tier) -> Base {
-        Base { generation: tier.generation, manifest: tier.manifest, ..Base::default() }
+    /// Discards the state if it is based on another generation or manifest than the tier's. Returns whether it did.
+    fn follow(&mut self, tier: &Tier) -> bool {
+        let is_stale = tier.generation != self.generation || tier.manifest != self.manifest;
+        if is_stale {
+            *self = Base { generation: tier.generation, manifest: tier.manifest, ..Base::default() };
+        }
+        is_stale
     }
 }
 
@@ -90,10 +95,7 @@ impl<'a> Draft<'a> {
         let snapshot = self.led.snapshot()?;
         let tier = &snapshot.tier;
         self.needs_listing |= self.uploads.follow(tier, snapshot.view.log.start);
-        if tier.generation != self.base.generation || tier.manifest != self.base.manifest {
-            self.base = Base::new(tier);
-            self.needs_listing = true;
-        }
+        self.needs_listing |= self.base.follow(tier);
         Some(snapshot)
     }
 
@@ -192,6 +194,28 @@ impl<'a> Draft<'a> {
         let snapshot = self.snapshot().filter(|snapshot| snapshot.tier.manifest == Some(manifest.id));
         if let Some(snapshot) = snapshot {
             self.summarise(&snapshot, manifest);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_generation_or_manifest_cancels_pending_deletions_and_needs_a_new_listing() {
+        let tier = Tier { generation: 1, manifest: Some(ObjectId::default()), ..Tier::default() };
+        let restored = Some(ObjectId { sequence: 1, ..ObjectId::default() });
+        for next in [Tier { generation: 2, ..tier }, Tier { manifest: restored, ..tier }] {
+            let mut base = Base::default();
+            base.follow(&tier);
+            base.is_inspected = true;
+            base.garbage.push("object".to_owned());
+
+            assert!(!base.follow(&tier));
+            assert_eq!(base.garbage, ["object"]);
+            assert!(base.follow(&next), "{next:?}");
+            assert!(base.garbage.is_empty() && !base.is_inspected, "{next:?}");
         }
     }
 }

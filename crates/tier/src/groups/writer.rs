@@ -23,9 +23,8 @@ use norn_env::{
     watched_task::WatchedTask,
 };
 use norn_node::status::TierWork;
-use norn_protocol::types::{LeaderEpoch, PartitionIndex, TopicId};
+use norn_protocol::types::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use tracing::debug;
-use uuid::Uuid;
 
 use super::{
     TierGroups,
@@ -115,7 +114,8 @@ impl Writer<'_> {
         let context = &*self.groups.context;
         let image = context.controller.image();
         let Some(store) = image.tier_store().filter(|store| !store.is_superseded) else { return Ok(()) };
-        self.follow(&image, store.id);
+        let folder = groups_folder(&context.cluster, store.id);
+        follow(&mut self.shelves, &image, context.controller.node(), &folder);
         if self.shelves.is_empty() || (image.uses_store() && !context.may_change()) {
             return Ok(());
         }
@@ -129,33 +129,6 @@ impl Writer<'_> {
         // A full store accepts no new snapshot, but the old ones must still be deleted.
         let put = self.put_changed(&image).await;
         self.prune().await.and(put)
-    }
-
-    /// Keeps one `Shelf` of snapshots for each coordinator that this broker leads.
-    fn follow(&mut self, image: &Image, store: Uuid) {
-        let context = &self.groups.context;
-        let owner_epoch = image.tier_owner().epoch;
-        let mut former = std::mem::take(&mut self.shelves);
-        let Some(topic) = image.topic_by_name(OFFSETS_TOPIC) else { return };
-        for (index, partition) in topic.partitions() {
-            if partition.leader != Some(context.controller.node()) {
-                continue;
-            }
-            let leader_epoch = partition.leader_epoch;
-            let is_current =
-                |shelf: &Shelf| shelf.leader_epoch == leader_epoch && shelf.owner_epoch == owner_epoch;
-            let shelf = former.remove(&index).filter(is_current).unwrap_or_else(|| Shelf {
-                folder: format!("{}/{index}", groups_folder(&context.cluster, store)),
-                leader_epoch,
-                owner_epoch,
-                began: clock::now(),
-                history: History::default(),
-                unfinished: vec![],
-                list_at: clock::now(),
-                expects_late_puts: true,
-            });
-            self.shelves.insert(index, shelf);
-        }
     }
 
     async fn put_changed(&mut self, image: &Arc<Image>) -> Result<(), TierError> {
@@ -247,6 +220,32 @@ impl Writer<'_> {
             }
         }
         Ok(restorable)
+    }
+}
+
+/// Keeps one `Shelf` of snapshots for each coordinator that `node` leads.
+fn follow(shelves: &mut BTreeMap<PartitionIndex, Shelf>, image: &Image, node: NodeId, folder: &str) {
+    let owner_epoch = image.tier_owner().epoch;
+    let mut former = std::mem::take(shelves);
+    let Some(topic) = image.topic_by_name(OFFSETS_TOPIC) else { return };
+    for (index, partition) in topic.partitions() {
+        if partition.leader != Some(node) {
+            continue;
+        }
+        let leader_epoch = partition.leader_epoch;
+        let is_current =
+            |shelf: &Shelf| shelf.leader_epoch == leader_epoch && shelf.owner_epoch == owner_epoch;
+        let shelf = former.remove(&index).filter(is_current).unwrap_or_else(|| Shelf {
+            folder: format!("{folder}/{index}"),
+            leader_epoch,
+            owner_epoch,
+            began: clock::now(),
+            history: History::default(),
+            unfinished: vec![],
+            list_at: clock::now(),
+            expects_late_puts: true,
+        });
+        shelves.insert(index, shelf);
     }
 }
 
@@ -344,5 +343,42 @@ impl Shelf {
             self.history.retain(|name| !obsolete.contains(name));
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::metadata::{Record, TierOwner};
+
+    use super::*;
+    use crate::testing::{INDEX, NODE, image_of, led_topic};
+
+    fn image(leader_epoch: i32, owner_epoch: u64) -> Image {
+        let mut records = led_topic(OFFSETS_TOPIC, LeaderEpoch(leader_epoch));
+        records.push(Record::TierOwner(TierOwner {
+            epoch: OwnerEpoch::new(owner_epoch, 0),
+            has_yielded: false,
+        }));
+        image_of(records)
+    }
+
+    #[test]
+    fn a_new_leader_epoch_or_owner_epoch_discards_the_known_snapshots_and_lists_the_folder() {
+        norn_env::testing::run(|| async {
+            for (leader_epoch, owner_epoch, is_kept) in [(1, 1, true), (2, 1, false), (1, 2, false)] {
+                let mut shelves = BTreeMap::new();
+                follow(&mut shelves, &image(1, 1), NODE, "groups");
+                let shelf = shelves.get_mut(&INDEX).unwrap();
+                let name = shelf.history.next_name(1, 0);
+                shelf.history.add(name, &OffsetSnapshot::default());
+                shelf.list_at += Duration::from_secs(86_400);
+
+                follow(&mut shelves, &image(leader_epoch, owner_epoch), NODE, "groups");
+                let shelf = &shelves[&INDEX];
+                let case = format!("leader epoch {leader_epoch}, owner epoch {owner_epoch}");
+                assert_eq!(shelf.history.contains(name), is_kept, "{case}");
+                assert_eq!(shelf.list_at > clock::now(), is_kept, "{case}");
+            }
+        });
     }
 }

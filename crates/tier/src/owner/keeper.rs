@@ -5,6 +5,7 @@
 mod candidate;
 mod invariants;
 mod listing;
+mod nonce;
 mod provisional;
 
 use std::{
@@ -12,7 +13,6 @@ use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
 };
 
-use bytes::Bytes;
 use norn_core::{
     controller::{Request, TierRequest},
     metadata::{Image, TierStore},
@@ -24,14 +24,17 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
-    objects::{Created, StoreErrorKind},
+    objects::Created,
     rand,
 };
 use norn_protocol::types::{TopicId, parse_uuid};
 use tracing::info;
 use uuid::Uuid;
 
-use self::candidate::{Candidate, Doubt, record_endpoints};
+use self::{
+    candidate::{Candidate, Doubt, record_endpoints},
+    nonce::NonceCheck,
+};
 use super::owner_status::Confirmation;
 use crate::{
     TierContext,
@@ -48,9 +51,6 @@ const JOINING_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const REPORTED_AFTER: Duration = Duration::from_secs(2);
 /// The number of checks after which a wait for other leases to go silent needs an operator. It is three times the usual number.
 const WAITING_CHECKS_MAX: u32 = 36;
-const EPOCH_BYTES_MAX: u64 = 1024;
-/// An epoch's object has no checksum. It counts as another cluster's once this many reads return the same unexpected bytes.
-const READS_OF_FOREIGN: usize = 3;
 /// The limit on consecutive checks without a pause, for a store that loses confirmed writes. Becoming the owner takes fewer.
 const CHECKS_AT_ONCE_MAX: u32 = 6;
 
@@ -84,8 +84,7 @@ pub(super) struct Keeper {
     /// The next lease.
     lease: Lease,
     written: Option<Lease>,
-    /// The epoch whose nonce was found in the store.
-    named: Option<OwnerEpoch>,
+    nonce_check: NonceCheck,
     /// Whether the store has conditional puts, once that is known.
     is_fenced: Option<bool>,
     /// The number of consecutive checks in which the cluster has waited for other leases to go silent, without resigning.
@@ -108,7 +107,7 @@ impl Keeper {
             tenure: None,
             lease: Lease::new(own_holder, interval),
             written: None,
-            named: None,
+            nonce_check: NonceCheck::default(),
             is_fenced: None,
             waiting_checks: 0,
             checks_at_once: 0,
@@ -297,14 +296,9 @@ impl Keeper {
     ) -> Result<Option<OwnerFacts>, TierError> {
         let Some(store) = image.tier_store().filter(|store| store.id == self.id) else { return Ok(None) };
         let epoch = image.tier_owner().epoch;
-        if epoch.number == 0 || listing.epoch() != epoch.number {
-            self.named = None;
-        } else if self.named != Some(epoch) && self.has_nonce(epoch).await? {
-            self.named = Some(epoch);
-        }
 
         let mut facts = OwnerFacts::new(store, epoch);
-        facts.is_named = self.named == Some(epoch);
+        facts.is_named = self.nonce_check.is_named(&self.context.store, &self.folder, listing, epoch).await?;
         facts.is_member = self.context.owner_status.is_member(image);
         facts.is_private = self.context.settings.is_default;
         facts.holders = image
@@ -314,26 +308,6 @@ impl Keeper {
             .collect();
         facts.written = self.written;
         Ok(Some(facts))
-    }
-
-    /// Whether this cluster has created the object with the epoch's number.
-    async fn has_nonce(&self, epoch: OwnerEpoch) -> Result<bool, TierError> {
-        let store = &self.context.store;
-        let name = epoch.name(&self.folder);
-        let mut first = None;
-        for _ in 0..READS_OF_FOREIGN {
-            let text = match store.objects.get_whole(&name, EPOCH_BYTES_MAX, store.deadline()).await {
-                Err(error) if error.kind() == StoreErrorKind::Length => Bytes::new(),
-                read => read?,
-            };
-            if text == epoch.text() {
-                return Ok(true);
-            }
-            if *first.get_or_insert_with(|| text.clone()) != text {
-                return Err(TierError::Garbled(name));
-            }
-        }
-        Ok(false)
     }
 
     /// Executes a step on a broker that is not currently acting for the owner.
