@@ -180,8 +180,14 @@ fn a_delayed_marker_does_not_end_the_next_transaction() {
         Markers::default().check(&table, &abort, LeaderEpoch(5)),
         rejected(ErrorCode::FencedLeaderEpoch)
     );
-    let of_zombie = prepared(EndMarker { coordinator_epoch: LeaderEpoch(1), ..commit.marker }, 99);
-    assert_eq!(markers.check(&table, &of_zombie, LEADER), rejected(ErrorCode::TransactionCoordinatorFenced));
+    for prepare_offset in [10, 99] {
+        let of_zombie =
+            prepared(EndMarker { coordinator_epoch: LeaderEpoch(1), ..commit.marker }, prepare_offset);
+        assert_eq!(
+            markers.check(&table, &of_zombie, LEADER),
+            rejected(ErrorCode::TransactionCoordinatorFenced)
+        );
+    }
     let old_epoch = prepared(marker(1, 2, true), 99);
     assert_eq!(markers.check(&table, &old_epoch, LEADER), rejected(ErrorCode::InvalidProducerEpoch));
 }
@@ -209,6 +215,28 @@ fn aborts_without_the_coordinator_keep_its_epoch_and_spare_an_active_producer() 
     assert_eq!(markers.check(&table, &hanging, LEADER), MarkerVerdict::New(abort));
     write(&mut table, batch(1, 3, 1));
     assert_eq!(markers.check(&table, &hanging, LEADER), MarkerVerdict::Rejected(ErrorCode::InvalidTxnState));
+}
+
+#[test]
+fn an_operators_marker_that_raises_the_epoch_spares_a_transaction_of_its_own_epoch() {
+    let mut table = ProducerTable::new();
+    end(&mut table, marker(1, 3, false));
+    write(&mut table, batch(1, 3, 0));
+    let abort = |epoch| {
+        let ending = Ending { marker: marker(1, epoch, false), cause: Cause::OperatorWithEpochBump };
+        Markers::default().check(&table, &ending, LEADER)
+    };
+    assert_eq!(abort(3), MarkerVerdict::Rejected(ErrorCode::InvalidProducerEpoch));
+    assert_eq!(abort(4), MarkerVerdict::New(marker(1, 4, false)));
+}
+
+#[test]
+fn a_fenced_producer_commits_no_offsets_though_its_transaction_was_verified() {
+    let mut table = ProducerTable::new();
+    let verified = Verified { since: table.end(), coordinator_epoch: LeaderEpoch(2), bumps_epoch: true };
+    end(&mut table, marker(1, 4, false));
+    let check = |epoch| table.check_offsets(&batch(1, epoch, -1), verified);
+    assert_eq!([check(3), check(4)], [Verdict::Rejected(ProduceError::StaleEpoch), Verdict::New]);
 }
 
 #[test]

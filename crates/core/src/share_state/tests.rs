@@ -163,6 +163,18 @@ fn a_reset_fences_leaders_and_a_check_fences_late_resets() {
 }
 
 #[test]
+fn a_reset_fences_leaders_at_any_offset_of_a_recreated_offsets_topic() {
+    for offset in 9..=11 {
+        let mut rig = Rig::new();
+        rig.ask(ensure(10)).unwrap();
+        let first = rig.read().unwrap().version;
+        let fence = Fence { log: TopicId(Uuid::from_u128(8)), ..fence(offset) };
+        rig.ask(Request::Initialize { fence, start_offset: None }).unwrap();
+        assert_eq!(rig.ask(write(first, 3, 100)), Err(StateError::Stale), "offset {offset}");
+    }
+}
+
+#[test]
 fn a_late_call_does_not_create_a_recently_deleted_state_again() {
     let mut rig = Rig::new();
     rig.ask(ensure(20)).unwrap();

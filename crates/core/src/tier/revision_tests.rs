@@ -364,6 +364,8 @@ fn a_purge_covers_the_deletions_before_it_that_no_manifest_has_yet() {
     let off = tier.switched_off();
     assert_eq!(delay.with_purged_tier(&at_purge, &off).retirement(None, false), Retirement::PutTombstone);
     assert_eq!(delay.with_purged_tier(&off, &off).retirement(None, false), Retirement::Purge);
+    let off_again = off.switched_off();
+    assert_eq!(delay.with_purged_tier(&off, &off_again).retirement(None, false), Retirement::PutTombstone);
 }
 
 #[test]

@@ -162,6 +162,19 @@ proptest! {
 }
 
 #[test]
+fn a_leader_takes_neither_its_pending_uploads_nor_those_of_a_successor_for_orphans() {
+    let [earlier, later] = [2, 4].map(|epoch| Uploads::new(LeaderEpoch(epoch)).next_id(0));
+    let mut uploads = Uploads::new(LeaderEpoch(3));
+    let failed = uploads.next_id(0);
+    let pending = uploads.next_id(0);
+    uploads.add(entry(pending, 0..5), vec![]);
+    assert_eq!(
+        [earlier, failed, pending, later].map(|id| uploads.passes_over(id)),
+        [true, true, false, false]
+    );
+}
+
+#[test]
 fn objects_of_a_restores_origin_are_garbage_only_if_it_was_taken_over() {
     let mut uploads = Uploads::new(LeaderEpoch(3));
     let kept = uploads.next_id(0);

@@ -61,9 +61,15 @@ fn tier(cluster: &Cluster, topic: u128) -> Tier {
 fn a_request_that_was_decided_on_other_metadata_does_nothing() {
     let mut cluster = owner();
     let same_number = acquire(1, OwnerEpoch::new(1, 9), false);
-    for stale in
-        [acquire(0, epoch(2), false), acquire(1, epoch(2), true), same_number, TierRequest::Resign(epoch(0))]
-    {
+    let raise =
+        TierRequest::RaiseFencingToken { present: FencingToken(0), next: FencingToken(9), takes_over: false };
+    for stale in [
+        acquire(0, epoch(2), false),
+        acquire(1, epoch(2), true),
+        same_number,
+        raise,
+        TierRequest::Resign(epoch(0)),
+    ] {
         assert!(!writes(&mut cluster, stale));
     }
     assert!(writes(&mut cluster, TierRequest::Resign(epoch(1))));

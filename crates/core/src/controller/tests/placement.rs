@@ -200,4 +200,8 @@ fn a_full_broker_gets_only_the_replicas_that_no_other_can_take() {
     assert_eq!(place(&mut cluster, 3, 1), [nodes(&[1]), nodes(&[2])], "all brokers are full");
     cluster.ask(report(1, false));
     assert_eq!(place(&mut cluster, 4, 1), [nodes(&[1]), nodes(&[1])]);
+
+    cluster.start(register(2, 22));
+    cluster.ask(report(2, true));
+    assert!(place(&mut cluster, 5, 1).contains(&nodes(&[2])), "the report is of an earlier registration");
 }

@@ -165,6 +165,7 @@ fn what_is_reported_of_an_earlier_registration_fences_nobody() {
         let broker_epoch = BrokerEpoch(1);
         assert!(cluster.step(Event::Session { node, broker_epoch, event }).is_empty());
     }
+    assert!(!cluster.silence(1).is_empty(), "the current session remains, and still times out");
 }
 
 /// Broker 1's registration by another incarnation, which names `previous` as the last epoch.

@@ -145,6 +145,10 @@ fn an_outcome_is_kept_whatever_its_sender_says_of_it_and_through_a_snapshot() {
 #[test]
 fn a_record_that_the_image_contradicts_is_named_with_its_index() {
     let fence = Record::BrokerRegistrationChange { node: NodeId(1), epoch: BrokerEpoch(9), fenced: true };
+    let Record::Partition { topic: moved, index, partition: same_epoch } = partition(1, 0, &[2]) else {
+        unreachable!()
+    };
+    let reassignment = Record::PartitionReplicas { topic: moved, index, partition: same_epoch };
     let contradictions = [
         (broker(1, 1), "the broker epoch does not increase"),
         (fence, "the broker is not registered in this epoch"),
@@ -161,6 +165,7 @@ fn a_record_that_the_image_contradicts_is_named_with_its_index() {
         (change(1, 1, None, (1, 1), &[]), "there is no such partition"),
         (change(2, 0, None, (1, 1), &[]), "there is no such partition"),
         (change(1, 0, None, (1, 0), &[]), "the partition epoch does not increase"),
+        (reassignment, "the partition epoch does not increase"),
         (Record::RemoveTopic { id: id(2) }, "there is no such topic"),
         (config(ConfigResource::Topic(id(2)), "x", None), "a setting of a topic that does not exist"),
         (producer_ids(9), "producer ids are allocated twice"),

@@ -138,6 +138,23 @@ fn a_fresh_batch_does_not_overtake_rejected_ones_that_were_renumbered() {
 }
 
 #[test]
+fn sequences_before_corrupt_batches_prove_no_order_in_the_next_epoch() {
+    let mut leader = Leader::elected();
+    append(&mut leader.table, batch(1, 0, 0, 6), NOW);
+    leader.table.accept_gaps();
+    assert!(!leader.appends(batch(1, 1, 2, 2), Disruption::None));
+    assert!(leader.appends(batch(1, 1, 0, 2), Disruption::None));
+}
+
+#[test]
+fn a_rejection_by_a_new_leader_lets_no_batch_of_an_earlier_epoch_overtake() {
+    let mut leader = Leader::elected();
+    assert!(!leader.appends(batch(1, 1, 2, 2), Disruption::None));
+    assert!(!leader.appends(batch(1, 0, 6, 2), Disruption::None));
+    assert!(leader.appends(batch(1, 1, 0, 2), Disruption::None));
+}
+
+#[test]
 fn a_new_leader_delays_no_batch_whose_order_is_certain() {
     let mut leader = Leader::elected();
     for header in [batch(1, 0, 0, 2), batch(1, 0, 2, 2), batch(1, 1, 0, 2), batch(-1, -1, -1, 2)] {

@@ -196,6 +196,25 @@ fn an_empty_log_begins_anew_if_a_loss_of_power_may_have_reused_its_offsets() {
     assert!(!empty_log_begins_anew_with(settings(FlushMode::Async, 1), &[1, 2], -1, false));
 }
 
+#[test]
+fn a_shorter_log_diverges_if_the_leader_lacks_its_last_epoch() {
+    let diverges = |last_epoch| {
+        let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];
+        let log = OpenedLog { start: Offset(0), end: Offset(10), high_watermark: Offset(0), epochs };
+        let mut node = Node::new(sync(), 0);
+        node.replica = Replica::new(ME, sync(), log);
+        node.step(partition(Some(1), 5, 0, &[1, 2], &[1, 2]));
+
+        let from = NodeId(2);
+        node.step(Event::Connected { node: from, broker_epoch: BrokerEpoch(7) });
+        let body = Body::Ready { last: EpochEnd { epoch: LeaderEpoch(last_epoch), end: Offset(8) } };
+        let message = Message { id: node.opened[&from], body };
+        let common = EpochEnd { epoch: LeaderEpoch(1), end: Offset(10) };
+        sent_for(&mut node, Event::Received { from, message }).contains(&Body::Diverged { common })
+    };
+    assert_eq!([diverges(1), diverges(2)], [false, true]);
+}
+
 /// A follower of leader 2 with the records 0 to 9, which it repairs.
 fn incomplete(isr: &[i32]) -> Node {
     let epochs = vec![EpochStart { epoch: LeaderEpoch(1), start: Offset(0) }];

@@ -377,6 +377,7 @@ fn an_older_state_of_the_image_is_ignored() {
     node.flush(5);
     assert_eq!(node.step(partition(Some(1), 5, 3, &[1], &[1, 2])), []);
     assert_eq!(node.step(partition(Some(2), 4, 9, &[1], &[1, 2])), []);
+    assert_eq!(node.replica.leads_in(), Some(LeaderEpoch(5)));
     assert_eq!(node.replica.bounds().high_watermark, Offset(0));
 }
 

@@ -67,6 +67,8 @@ fn producers_wait_until_the_controller_has_rejected_the_resignation() {
 
     // The request is still valid in the next partition epoch.
     assert!(!node.step(partition(Some(1), 5, 1, &[1, 3], &[1, 2, 3])).contains(&ok(2, 10)));
+    let late = Event::ResignationAnswered { epoch: LeaderEpoch(4), outcome: ResignOutcome::Rejected };
+    assert_eq!(node.step(late), [], "the response is for an earlier leader epoch");
     assert!(respond(&mut node, ResignOutcome::Rejected).contains(&ok(2, 10)));
 }
 

@@ -103,10 +103,14 @@ fn a_new_epoch_waits_until_a_silent_owner_has_seen_it() {
     let mut broker = Broker::new(4);
     broker.facts.is_member = true;
     assert_eq!(broker.await_silence(3), OwnerStep::Create);
-    for _ in 0..CONFIRMED_INTERVALS {
-        assert_eq!(broker.check(4, held(3, 0)), OwnerStep::Wait);
+    // The wait for one epoch does not count for the next.
+    for epoch in [4, 5] {
+        broker.facts.epoch.number = epoch;
+        for _ in 0..CONFIRMED_INTERVALS {
+            assert_eq!(broker.check(epoch, held(3, 0)), OwnerStep::Wait);
+        }
+        assert_eq!(broker.check(epoch, held(3, 0)), OwnerStep::Own);
     }
-    assert_eq!(broker.check(4, held(3, 0)), OwnerStep::Own);
 }
 
 #[test]
@@ -122,4 +126,30 @@ fn an_epoch_that_was_never_created_hides_no_later_change_and_leaves_no_gap() {
 #[test]
 fn a_lease_shows_a_later_epoch_whose_object_has_expired() {
     assert_eq!(Broker::new(3).check(0, held(4, 0)), OwnerStep::Resign);
+}
+
+#[test]
+fn an_owner_ignores_the_leases_of_earlier_epochs_and_keeps_the_highest_fencing_token_of_its_own() {
+    let mut broker = Broker::new(4);
+    broker.facts.is_member = true;
+    broker.facts.is_named = true;
+    broker.facts.written = Lease::of_name(&held(4, 2));
+    let listing = |other: &str| {
+        let epoch = OwnerEpoch::new(4, 1).name(FOLDER);
+        OwnerListing::new(FOLDER, vec![marker_name(FOLDER), epoch, held(4, 2), other.to_owned()])
+    };
+
+    let higher = FENCING_TOKEN.next(0);
+    let of_former_owner = lease(3, 9, LeaseState::Held, higher);
+    assert_eq!(broker.watch.step(&listing(&of_former_owner), &broker.facts, broker.now), OwnerStep::Own);
+
+    let highest = lease(4, 1, LeaseState::Held, higher);
+    for (other, is_obsolete) in [(of_former_owner, true), (held(4, 1), true), (highest, false)] {
+        let obsolete = broker.watch.obsolete(&listing(&other), &broker.facts);
+        assert_eq!(obsolete.contains(&other), is_obsolete, "{other}");
+    }
+
+    broker.facts.epoch.number = 5;
+    let obsolete = broker.watch.obsolete(&listing(&held(4, 1)), &broker.facts);
+    assert!(obsolete.is_empty(), "the broker has no lease of the new epoch yet");
 }

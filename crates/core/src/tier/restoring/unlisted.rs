@@ -214,7 +214,9 @@ mod tests {
         manifest.add(object(2, 0..10), &[]);
         manifest.id = id(3);
         assert!(manifest.may_be_continued_by(id(4)) && !manifest.may_be_continued_by(id(1)));
-        assert!(manifest.clone().tombstone(id(99), Uuid::nil(), Offset::ZERO, 1).may_be_continued_by(id(4)));
+        let tombstone = manifest.clone().tombstone(id(99), Uuid::nil(), Offset::ZERO, 1);
+        let of_deposed_leader = ObjectId { epoch: LeaderEpoch(2), ..id(1) };
+        assert!(tombstone.may_be_continued_by(id(4)) && !tombstone.may_be_continued_by(of_deposed_leader));
 
         let found = vec![object(4, 10..15), object(5, 10..20), object(6, 0..10)];
         assert!(manifest.append_unlisted(found).is_empty());
