@@ -198,6 +198,22 @@ impl World {
             self.changes.outcomes.remove(&token)
         })
     }
+
+    /// Starts three nodes, makes one a learner, and crashes it long enough to count as silent. Returns the leader and the learner.
+    fn with_silent_learner(&mut self) -> (usize, usize) {
+        let leader = self.first_leader().unwrap();
+        let learner = (leader + 1) % 3;
+        assert_eq!(self.attempt(leader, Change::Demote(learner as u64)), Some(Ok(())));
+        self.crash(learner);
+        self.rounds(30);
+        (leader, learner)
+    }
+
+    fn rounds(&mut self, count: u64) {
+        for _ in 0..count {
+            self.round().unwrap();
+        }
+    }
 }
 
 #[test]
@@ -245,5 +261,38 @@ fn a_second_process_with_a_members_node_id_takes_no_place_and_leaves_none() {
         }
         let members = world.members_at(leader).unwrap();
         assert!(members.has_removed(4) && members.raft_ids().eq(1..=3), "{members:?}");
+    }
+}
+
+#[test]
+fn a_new_leader_changes_no_member_before_it_has_committed_an_entry_of_its_term() {
+    for mut world in (1..12).map(World::new).filter(|world| world.size() == 3) {
+        let (former, learner) = world.with_silent_learner();
+        let leader = world.hand_over(former);
+        let last = |world: &World| world.nodes[leader].core.as_ref().unwrap().status().last;
+        let before = last(&world);
+        let token = world.ask(leader, Change::End(learner as u64)).unwrap();
+        assert_eq!(last(&world), before);
+        world.rounds(30);
+        assert_eq!(world.changes.outcomes.get(&token), Some(&Ok(())));
+    }
+}
+
+#[test]
+fn a_learner_is_replaced_only_after_it_was_silent_in_the_current_term() {
+    for mut world in (1..12).map(World::new).filter(|world| world.size() == 3) {
+        let (leader, learner) = world.with_silent_learner();
+        let successor = world.hand_over(leader);
+        world.rounds(3);
+        assert_eq!(world.hand_over(successor), leader);
+
+        let is_replaced = |world: &mut World| {
+            let second = Member { node: learner as u64, directory: uuid::Uuid::max() };
+            world.event(leader, Event::Admit(second)).unwrap();
+            world.rounds(30);
+            world.members_at(leader).unwrap().has_removed(world.nodes[learner].id)
+        };
+        assert!(!is_replaced(&mut world), "the learner may have followed the other leader meanwhile");
+        assert!(is_replaced(&mut world));
     }
 }

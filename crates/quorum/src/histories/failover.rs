@@ -1,9 +1,21 @@
-//! Histories that measure how long the quorum takes to replace its leader.
+//! Histories in which the quorum replaces its leader. Most of them measure how long that takes.
 
 use super::world::{Node, World};
 use crate::core::Event;
+use crate::error::QuorumError;
+use raft::eraftpb::{Message, MessageType};
 
 impl World {
+    /// Lets the leader resign, without any tick. Returns its successor, which has committed nothing in its term yet.
+    pub fn hand_over(&mut self, leader: usize) -> usize {
+        self.event(leader, Event::Resign).unwrap();
+        let successor = (0..100).find_map(|_| {
+            self.round_with_ticks(|_| false).unwrap();
+            (0..self.size()).find(|at| *at != leader && self.nodes[*at].leads())
+        });
+        successor.expect("a successor is elected")
+    }
+
     /// Lets the first leader's disk hang. Returns the ticks until another node leads.
     pub fn ticks_with_a_hung_leader(&mut self) -> Result<u64, String> {
         let hung = self.first_leader()?;
@@ -66,5 +78,24 @@ impl World {
             ticks += 1;
         }
         Ok(ticks)
+    }
+}
+
+#[test]
+fn only_a_heartbeat_of_the_current_term_stops_a_node_whose_log_was_rolled_back() {
+    for mut world in (1..12).map(World::new).filter(|world| world.size() == 3) {
+        let former = world.first_leader().unwrap();
+        let successor = world.hand_over(former);
+        let from = world.nodes[successor].id;
+        let to = world.nodes[former].id;
+        let core = world.nodes[former].core.as_mut().unwrap();
+        let status = core.status();
+        let mut heartbeat = |term| {
+            let mut message = Message { from, to, term, commit: status.last + 1, ..Message::default() };
+            message.set_msg_type(MessageType::MsgHeartbeat);
+            core.step(Event::Message(message), &mut vec![])
+        };
+        assert!(heartbeat(status.term - 1).is_ok());
+        assert!(matches!(heartbeat(status.term), Err(QuorumError::RolledBack { .. })));
     }
 }
