@@ -41,6 +41,8 @@ mod members;
 mod metadata_machine;
 mod request;
 mod stored;
+#[cfg(test)]
+mod tests;
 mod unanswered;
 
 pub use actor::{ControllerSetup, start};

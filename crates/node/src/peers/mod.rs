@@ -32,6 +32,8 @@ mod renewal;
 mod repairs;
 mod snapshot;
 mod start;
+#[cfg(test)]
+mod tests;
 mod unknown_peers;
 mod vetting;
 

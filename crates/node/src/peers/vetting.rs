@@ -157,7 +157,7 @@ impl PeerContext {
     ///
     /// # Errors
     /// If the sender has not loaded its metadata yet.
-    fn outdated_copy(&self, handshake: &HandshakeRequest) -> io::Result<Option<Refusal>> {
+    pub(super) fn outdated_copy(&self, handshake: &HandshakeRequest) -> io::Result<Option<Refusal>> {
         let own = self.hello().from.node as i32;
         let own_epoch = self.image.borrow().broker(NodeId(own)).map(|broker| broker.epoch.0);
         let Some(own_epoch) = own_epoch else { return Ok(None) };
