@@ -12,6 +12,7 @@ use norn_core::{
         Coordinator, CopyMark, CopyRequest, Event, LocalOffset, Response,
         share::{ShareEvent, ShareResponse},
     },
+    metadata::Image,
     mirror::starts,
     share_state::{Request, ShareKey, Snapshot, StateError},
 };
@@ -143,6 +144,10 @@ async fn is_supervising(mirrors: &Mirrors, mark: CopyMark, all: &[GroupOffsets])
     let Ok(image) = mirrors.controller.current_image(clock::now() + STORE_TIMEOUT).await else {
         return false;
     };
+    are_mirrored_in_epoch(&image, mark, all)
+}
+
+fn are_mirrored_in_epoch(image: &Image, mark: CopyMark, all: &[GroupOffsets]) -> bool {
     all.iter().all(|offsets| {
         let origin = image.topic(offsets.topic_id).and_then(|topic| topic.mirrored());
         origin
@@ -208,4 +213,53 @@ async fn add(coordinators: &Coordinators, offsets: &GroupOffsets, deadline: Inst
         code => code,
     })?;
     failures.into_values().next().map_or(Ok(()), Err)
+}
+
+#[cfg(test)]
+mod tests {
+    use norn_core::{
+        Millis,
+        metadata::{Batch, Mirror, MirrorOptions, MirrorRecord, MirrorStage, Mirrored, Record, State},
+    };
+    use norn_protocol::types::TopicId;
+    use uuid::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn a_former_supervisor_may_not_write_the_start_offsets_of_share_groups() {
+        let id = TopicId(Uuid::from_u128(1));
+        let mirror = Mirror {
+            name: "m".to_owned(),
+            id: Uuid::from_u128(2),
+            source_cluster: "source".to_owned(),
+            options: MirrorOptions::default(),
+            epoch: 2,
+            was_promoted: false,
+        };
+        let origin = Mirrored {
+            mirror: "m".to_owned(),
+            source_id: TopicId::NONE,
+            stage: MirrorStage::Copying,
+            caught_up_at: Millis(0),
+            may_lack_tombstones: false,
+        };
+        let records = vec![
+            Record::Mirror(MirrorRecord::Mirror { name: "m".to_owned(), mirror: Some(Box::new(mirror)) }),
+            Record::Topic { id, name: "t".into() },
+            Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin) }),
+        ];
+        let mut state = State::default();
+        state.apply(1, &Batch { records }).unwrap();
+
+        let offsets = [GroupOffsets {
+            group: "g".to_owned(),
+            topic: "t".to_owned(),
+            topic_id: id,
+            partitions: vec![],
+            is_share: true,
+        }];
+        let may_write = |epoch| are_mirrored_in_epoch(state.image(), CopyMark { epoch, round: 1 }, &offsets);
+        assert_eq!([1, 2].map(may_write), [false, true]);
+    }
 }

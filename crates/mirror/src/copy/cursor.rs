@@ -176,11 +176,10 @@ impl Cursor {
         self.leader.is_none() && self.retry_at <= now
     }
 
-    /// Updates the cursor's leader from a lookup. A broker with stale metadata cannot move a cursor away from a leader that is
-    /// serving it. A source without epochs reports the same epoch for each new leader.
+    /// Updates the cursor's leader from a lookup.
     pub fn learn_leader(&mut self, said: Result<Leader, Failure>) {
         match (self.leader, said) {
-            (Some(known), Ok(leader)) if leader == known || leader.epoch < known.epoch => {}
+            (Some(known), Ok(leader)) if !leader.replaces(known) => {}
             (_, Ok(leader)) => {
                 self.leader = Some(leader);
                 self.stage = Stage::Unchecked;

@@ -45,6 +45,14 @@ pub(super) struct Leader {
     pub epoch: LeaderEpoch,
 }
 
+impl Leader {
+    /// Returns whether a cursor moves from the `known` leader to this one. A broker with stale metadata cannot move a cursor away
+    /// from a leader that is serving it. A source without epochs reports the same epoch for each new leader.
+    pub fn replaces(self, known: Leader) -> bool {
+        self != known && self.epoch >= known.epoch
+    }
+}
+
 /// The leaders of some topics, as reported by one broker of the source.
 pub(super) struct Leaders {
     pub connector: Arc<Connector>,
@@ -181,4 +189,24 @@ async fn is_confirmed(node: &Node, mirror: &Mirror, suspicion: &Suspicion) -> Re
         }
     }
     Ok(!brokers.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cursor_follows_each_change_of_the_leader_unless_the_epoch_falls() {
+        let leader = |broker, epoch| Leader { broker, epoch: LeaderEpoch(epoch) };
+        let without_epoch = |broker| Leader { broker, epoch: LeaderEpoch::NONE };
+        for (known, reported, is_followed) in [
+            (leader(1, 5), leader(2, 4), false),
+            (leader(1, 5), leader(1, 5), false),
+            (leader(1, 5), leader(1, 6), true),
+            (leader(1, 5), leader(2, 6), true),
+            (without_epoch(1), without_epoch(2), true),
+        ] {
+            assert_eq!(reported.replaces(known), is_followed, "{reported:?} after {known:?}");
+        }
+    }
 }
