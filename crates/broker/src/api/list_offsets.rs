@@ -349,8 +349,91 @@ fn supported_since(timestamp: i64) -> i16 {
 mod tests {
     use futures::FutureExt;
     use kafka_protocol::messages::list_offsets_request::ListOffsetsTopic;
+    use norn_config::{Config, Layer, Source};
+    use norn_core::{
+        controller::{CreatableTopic, Request},
+        producer::Predecessor,
+    };
+    use norn_partition::partition::{Acks, Origin, Produce};
+    use norn_protocol::batch::{Batch, BatchOptions, Record, build_batch};
+    use tokio::sync::oneshot;
+    use uuid::Uuid;
 
     use super::*;
+    use crate::Broker;
+
+    fn lookup() -> Lookup {
+        Lookup {
+            partitions: PartitionLookup::default(),
+            denied: Denied::default(),
+            decoding: Decoding::default(),
+            deadline: clock::now() + REQUEST_TIMEOUT,
+            commit_deadline: clock::now() + COMMIT_TIMEOUT,
+            store_deadline: clock::now() + STORE_TIMEOUT,
+            reads_committed: false,
+        }
+    }
+
+    /// Creates a topic, and returns its partition once that has one committed record.
+    async fn partition_with_record(broker: &Broker) -> Arc<Partition> {
+        let deadline = clock::now() + Duration::from_secs(120);
+        let id = TopicId(Uuid::from_u128(7));
+        let topic = CreatableTopic {
+            name: "t".to_owned(),
+            id,
+            partitions: 1,
+            replication_factor: 1,
+            assignments: vec![],
+            configs: vec![],
+        };
+        let create =
+            Request::CreateTopics { topics: vec![topic], validate_only: false, protect_internal: false };
+        broker.membership.controller.request(create, deadline).await.unwrap();
+        let mut tables = broker.oversight.table.clone();
+        let table = tables.wait_for(|table| table.resolve(None, id, 0).is_ok()).await.unwrap().clone();
+        let partition = table.resolve(None, id, 0).unwrap();
+        partition.wait_for_view(|view| view.unavailable.is_none().then_some(view.epoch)).await;
+
+        let bytes = build_batch(&[Record::default()], BatchOptions::default()).unwrap();
+        let batch = Batch::split_all(bytes).unwrap().remove(0);
+        let (reply, response) = oneshot::channel();
+        let produce = Produce {
+            batch,
+            acks: Acks::All,
+            deadline,
+            origin: Origin::Client,
+            predecessor: Predecessor::Unknown,
+            reply,
+        };
+        partition.produce(produce, deadline).await.unwrap();
+        response.await.unwrap().unwrap();
+        partition
+    }
+
+    #[test]
+    fn a_record_found_in_another_leader_epoch_is_not_confirmed_by_the_high_watermark() {
+        let dir = tempfile::tempdir().unwrap();
+        let settings = [
+            ("listeners", "PLAINTEXT://127.0.0.1:0"),
+            ("log.dirs", dir.path().to_str().unwrap()),
+            ("internal.journal.file.bytes", "1048576"),
+            ("internal.reserve.bytes", "65536"),
+        ];
+        let layers =
+            settings.map(|(name, value)| Layer::new(Source::Flag { arg: String::new() }, name, value));
+        norn_env::testing::run(|| async move {
+            let (config, _) = Config::from_layers(layers.into()).unwrap();
+            let (_stop, shutdown) = task::shutdown();
+            let broker = crate::start(config, shutdown, Default::default()).await.unwrap();
+            let partition = partition_with_record(&broker).await;
+
+            let current = partition.view().epoch;
+            let former = LeaderEpoch(current.0 - 1);
+            for (epoch, expected) in [(current, Ok(())), (former, Err(ErrorCode::NotLeaderOrFollower))] {
+                assert_eq!(lookup().wait_until_committed(&partition, Offset::ZERO, epoch).await, expected);
+            }
+        });
+    }
 
     #[test]
     fn very_many_partitions_are_processed_with_yields() {
@@ -358,15 +441,7 @@ mod tests {
             let partitions = vec![ListOffsetsPartition::default().with_timestamp(LATEST); 1000];
             let topic = ListOffsetsTopic::default().with_partitions(partitions);
             let request = ListOffsetsRequest::default().with_topics(vec![topic]);
-            let lookup = Lookup {
-                partitions: PartitionLookup::default(),
-                denied: Denied::default(),
-                decoding: Decoding::default(),
-                deadline: clock::now() + REQUEST_TIMEOUT,
-                commit_deadline: clock::now() + COMMIT_TIMEOUT,
-                store_deadline: clock::now() + STORE_TIMEOUT,
-                reads_committed: false,
-            };
+            let lookup = lookup();
             assert!(lookup.respond(request.clone(), 9).now_or_never().is_none());
             assert_eq!(lookup.respond(request, 9).await.topics[0].partitions.len(), 1000);
         });

@@ -107,3 +107,64 @@ async fn complete(controller: Controller, request: Request) {
         warn!("the other brokers ignore this broker's authorizer and retention settings: {failure}");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures::poll;
+    use norn_config::Config;
+    use norn_core::metadata::FeatureRange;
+    use norn_env::disk::Disk;
+    use norn_node::{
+        controller::{self, ControllerSetup, MetadataMachine, PublishedMetadata},
+        rpc::Calls,
+    };
+    use norn_quorum::QuorumConfig;
+    use tokio::sync::mpsc;
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::lifecycle::recovery::controller_config;
+
+    #[test]
+    fn the_session_ends_when_another_process_registers_with_the_node_id() {
+        norn_env::testing::run(|| async {
+            let dir = tempfile::tempdir().unwrap();
+            let config = controller_config(&Config::from_layers(vec![]).unwrap().0);
+            let node = config.node;
+            let (machine, PublishedMetadata { image, state }) = MetadataMachine::new(FeatureLevel::HIGHEST);
+            let quorum_config = QuorumConfig::new(node.0 as u64, Uuid::from_u128(7));
+            let disk = Disk::open(dir.path()).unwrap();
+            let (quorum, _quorum_task) = norn_quorum::start(quorum_config, disk, machine).await.unwrap();
+
+            let successor = Uuid::from_u128(2);
+            let reports = mpsc::channel(1);
+            let setup = ControllerSetup {
+                config,
+                incarnation: successor,
+                quorum: quorum.clone(),
+                state,
+                reports,
+                remote: None,
+            };
+            let (sender, _controller_task) = controller::start(setup);
+            let form = Request::FormCluster { cluster_id: "c".to_owned(), feature_level: 8 };
+            sender.request_until_answered(form).await.unwrap();
+            let register = |incarnation| {
+                let features = FeatureRange { min: 1, max: 8 };
+                let registration = Registration { node, incarnation, features, ..Registration::default() };
+                let calls = Calls::new(node, incarnation, None);
+                Controller::register(quorum.clone(), sender.clone(), calls, image.clone(), registration)
+            };
+
+            let former = register(Uuid::from_u128(1)).await.unwrap();
+            let (_can_serve, serving) = watch::channel(false);
+            let mut session = pin!(run(former, Duration::from_secs(60), serving, Registration::default()));
+            assert!(poll!(&mut session).is_pending());
+
+            register(successor).await.unwrap();
+            assert!(poll!(&mut session).is_ready());
+        });
+    }
+}

@@ -20,7 +20,7 @@ use norn_env::{
 use norn_node::controller::Controller;
 use norn_partition::handover;
 use norn_protocol::types::NodeId;
-use norn_quorum::Change;
+use norn_quorum::{Change, Status};
 use tokio::sync::watch;
 use tracing::{info, warn};
 
@@ -34,9 +34,17 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
-    let mut status = controller.quorum_status();
-    let mut images = controller.images();
-    let own = Some(controller.node().0 as u64);
+    while_leading(controller.node(), controller.quorum_status(), || work(&controller, &meter)).await;
+}
+
+/// Repeats `work` while `node` leads the quorum, and cancels it at the end of each term. Ends when `work` returns false, or with
+/// the quorum.
+async fn while_leading<F: Future<Output = bool>>(
+    node: NodeId,
+    mut status: watch::Receiver<Status>,
+    work: impl Fn() -> F,
+) {
+    let own = Some(node.0 as u64);
     loop {
         let elected =
             async { status.wait_for(|status| status.leader == own).await.map(|status| status.term) };
@@ -47,7 +55,7 @@ pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
             async { status.wait_for(|status| status.leader != own || status.term != term).await.is_ok() };
         let is_running = select! {
             is_running = task::idle(|| "the end of the controller's term".into(), deposed) => is_running,
-            is_running = work(&controller, &meter, &mut images) => is_running,
+            is_running = work() => is_running,
         };
         if !is_running {
             return;
@@ -56,7 +64,8 @@ pub(crate) async fn supervise(controller: Controller, meter: Arc<Meter>) {
 }
 
 /// Waits for a removal or a balance, and works until there is none. Returns false if the quorum has ended.
-async fn work(controller: &Controller, meter: &Meter, images: &mut watch::Receiver<Arc<Image>>) -> bool {
+async fn work(controller: &Controller, meter: &Meter) -> bool {
+    let mut images = controller.images();
     let begun = async { images.wait_for(|image| image.node_changes().is_under_way()).await.is_ok() };
     if !task::idle(|| "a removal or a balance".into(), begun).await {
         return false;
@@ -193,5 +202,34 @@ impl Warnings {
             task::idle(|| "the next attempt of a removal or a balance".into(), clock::sleep(RETRY_PAUSE))
                 .await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{cell::Cell, future::pending, pin::pin};
+
+    use futures::poll;
+
+    use super::*;
+
+    #[test]
+    fn a_reelected_controller_does_not_continue_the_work_of_its_former_term() {
+        norn_env::testing::run(|| async {
+            let (statuses, status) = watch::channel(Status::default());
+            let starts = Cell::new(0);
+            let work = || async {
+                starts.update(|count| count + 1);
+                pending().await
+            };
+            let mut supervising = pin!(while_leading(NodeId(1), status, work));
+
+            // A paused process does not see that another node has led in term 2.
+            for (term, expected_starts) in [(1, 1), (1, 1), (3, 2)] {
+                statuses.send_replace(Status { term, leader: Some(1), ..Status::default() });
+                assert!(poll!(&mut supervising).is_pending());
+                assert_eq!(starts.get(), expected_starts, "term {term}");
+            }
+        });
     }
 }

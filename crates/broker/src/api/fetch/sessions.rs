@@ -104,3 +104,18 @@ impl FetchSession {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_or_skipped_epoch_is_rejected_and_leaves_the_session_usable() {
+        let mut session = FetchSession::new(Subscriptions::new(Arc::default()), false);
+        let invalid = Err(ErrorCode::InvalidFetchSessionEpoch);
+        assert_eq!(
+            [1, 1, 3, 2].map(|epoch| session.advance_epoch(epoch)),
+            [Ok(()), invalid, invalid, Ok(())]
+        );
+    }
+}

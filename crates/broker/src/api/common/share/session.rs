@@ -18,7 +18,7 @@ use norn_env::{
 use norn_partition::partition::ReadySet;
 use norn_protocol::{ErrorCode, types::PartitionId};
 
-use super::sessions::SessionId;
+use super::sessions::{FINAL_EPOCH, SessionId};
 use crate::api::common::partitions::sessions::{Kind, Sessions};
 
 /// The maximum number of partitions in one session.
@@ -41,7 +41,7 @@ pub(super) struct Slot {
 pub(crate) type ShareSessions = Sessions<Session>;
 
 pub(crate) struct Session {
-    pub(super) next_epoch: i32,
+    next_epoch: i32,
     /// The time at which the member's quota wait ends. It is set by the first quota debt after the last delivery, and later debts
     /// do not extend it.
     pub(super) turn: Option<Instant>,
@@ -91,6 +91,17 @@ impl Session {
             settings: None,
             _memory: memory,
         })
+    }
+
+    /// Checks the epoch of a request that continues or closes the session, and increments the expected epoch.
+    pub(super) fn advance_epoch(&mut self, epoch: i32) -> Result<(), Failure> {
+        let expected = self.next_epoch;
+        if epoch != expected && epoch != FINAL_EPOCH {
+            let message = format!("The share session expects epoch {expected}, not {epoch}.");
+            return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
+        }
+        self.next_epoch = expected.checked_add(1).unwrap_or(1);
+        Ok(())
     }
 
     /// Adds a partition, with memory from `table`.
@@ -224,5 +235,16 @@ mod tests {
         assert_eq!(add(&mut second, 1), Some(ErrorCode::ShareSessionLimitReached));
         drop(first);
         assert_eq!(add(&mut second, 1), None);
+    }
+
+    #[test]
+    fn a_repeated_or_skipped_epoch_is_rejected_and_leaves_the_session_usable() {
+        let table =
+            ShareSessions::new(Budget::new("sessions", 1), Budget::new("memory", SESSION_BYTES as u64));
+        let mut session = Session::new(&SessionId { group: "".into(), member: "".into() }, &table).unwrap();
+        let outcomes = [1, 1, 3, 2, FINAL_EPOCH]
+            .map(|epoch| session.advance_epoch(epoch).map_err(|failure| failure.code));
+        let invalid = Err(ErrorCode::InvalidShareSessionEpoch);
+        assert_eq!(outcomes, [Ok(()), invalid, invalid, Ok(()), Ok(())]);
     }
 }

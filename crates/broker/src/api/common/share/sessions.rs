@@ -42,11 +42,6 @@ pub(in crate::api) async fn take(request: &ShareRequest, epoch: i32) -> Result<L
         );
         return Err(Failure { code: ErrorCode::ShareSessionNotFound, message });
     };
-    let expected = session.next_epoch;
-    if epoch != expected && epoch != FINAL_EPOCH {
-        let message = format!("The share session expects epoch {expected}, not {epoch}.");
-        return Err(Failure { code: ErrorCode::InvalidShareSessionEpoch, message });
-    }
-    session.next_epoch = expected.checked_add(1).unwrap_or(1);
+    session.advance_epoch(epoch)?;
     Ok(session)
 }
