@@ -13,7 +13,7 @@ use super::internal::protect_from_expiry;
 use super::message::{Failure, Response};
 use super::mirrors::protect_settings;
 use super::reassignment::complete_ready;
-use super::replication::{FLUSH_MODE, MIN_INSYNC_REPLICAS, clear_eligible};
+use super::replication::{MIN_INSYNC_REPLICAS, clear_eligible};
 use super::{ControllerConfig, NO_CONFIGS, tiers};
 use crate::acl::MODE_SETTING;
 use crate::metadata::{
@@ -127,7 +127,10 @@ pub(super) fn alter_configs(
         if let ConfigTarget::Topic(name) = &resource.target {
             protect_settings(draft.image(), name, &changes)?;
         }
-        if changes.iter().any(|change| [MIN_INSYNC_REPLICAS, FLUSH_MODE].contains(&change.name.as_str())) {
+        if changes
+            .iter()
+            .any(|change| change.name == MIN_INSYNC_REPLICAS || bears_on_sync_intervals(&change.name))
+        {
             clear_eligible(draft, target);
             concerns_moves = true;
         }

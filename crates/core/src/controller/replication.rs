@@ -14,7 +14,8 @@ use super::reach;
 use super::reassignment::handed_over;
 use super::sessions::{OfflineLog, Sessions};
 use crate::metadata::{
-    ConfigMap, ConfigResource, FlushMode, Image, KNOWN_MEMBER, Partition, PartitionEpoch, Record, Topic,
+    ConfigLayers, ConfigMap, ConfigResource, FlushMode, Image, KNOWN_MEMBER, Partition, PartitionEpoch,
+    Record, Topic, TopicConfig,
 };
 
 pub(super) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
@@ -251,12 +252,16 @@ fn applied_by(image: &Image, node: NodeId, registered: u32) -> usize {
 
 /// The `flush.mode` that a broker applies to the topic. `own` is what its own settings contain.
 pub(super) fn flush_mode(image: &Image, topic: &Topic, node: NodeId, own: FlushMode) -> FlushMode {
-    let layers = [Some(&topic.configs), image.broker_configs(node), Some(image.cluster_configs())];
-    match layers.into_iter().flatten().find_map(|configs| configs.get(FLUSH_MODE)) {
-        Some(value) if value == "async" => FlushMode::Async,
-        Some(_) => FlushMode::Sync,
-        None => own,
+    let mut file = ConfigMap::new();
+    if own == FlushMode::Async {
+        file.insert(FLUSH_MODE.to_owned(), "async".to_owned());
     }
+    let no_settings = ConfigMap::new();
+    let broker = image.broker_configs(node).unwrap_or(&no_settings);
+    let layers =
+        ConfigLayers { topic: &topic.configs, broker, cluster: image.cluster_configs(), file: &file };
+    // Invalid settings prove no fsync.
+    TopicConfig::resolve(&layers).map_or(FlushMode::Async, |config| config.flush_mode)
 }
 
 fn min_insync_replicas_in(configs: &ConfigMap) -> Option<usize> {
@@ -264,8 +269,8 @@ fn min_insync_replicas_in(configs: &ConfigMap) -> Option<usize> {
 }
 
 /// Clears the eligible replicas (ELR) before one of two settings changes. Under a lower `min.insync.replicas` a leader may
-/// commit records with the present ISR alone, and replicas outside it lack them. After a change of `flush.mode`, the controller
-/// cannot know whether the replicas of a broker that has lost power were synced.
+/// commit records with the present ISR alone, and replicas outside it lack them. After a change of `flush.mode` or of a
+/// flush interval, the controller cannot know whether the replicas of a broker that has lost power were synced.
 pub(super) fn clear_eligible(draft: &mut Draft<'_>, target: ConfigResource) {
     let image = draft.image().clone();
     let topics: Vec<_> = match target {

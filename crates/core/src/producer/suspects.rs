@@ -20,9 +20,6 @@
 //!
 //! A transaction that is merely older than `transaction.max.timeout.ms` is checked too, but holds nothing
 //! back.
-//!
-//! After a power loss, only the first startup asks the coordinators immediately. After another restart, the
-//! leader asks when the producer's epoch rises or `transaction.max.timeout.ms` has passed.
 
 use std::collections::BTreeMap;
 

@@ -322,9 +322,14 @@ fn begin_anew(log: &mut Log, now: Instant, actions: &mut Vec<Action>) {
 }
 
 /// Empties a cleaned log once after each unclean election: the new leader may lack records that have replaced others here.
+///
+/// With `flush.mode=async`, each power loss on all replicas counts as such an election, and would leave a single copy of the log.
+/// A log that has all replacing records therefore stays, and `truncate` empties it if the leader lacks one of them.
 fn follow_unclean_election(shared: &mut Shared, now: Instant, actions: &mut Vec<Action>) {
     let Some(epoch) = shared.partition.as_ref().map(|known| known.last_unclean_epoch) else { return };
-    if !is_electable(shared) && shared.log.cleaned.predates(epoch, shared.log.last().epoch) {
+    let log = &shared.log;
+    let is_compared = shared.settings.flush_mode == FlushMode::Async && log.cleaned.sparse_end <= log.end;
+    if !is_compared && !is_electable(shared) && log.cleaned.predates(epoch, log.last().epoch) {
         begin_anew(&mut shared.log, now, actions);
     }
     shared.log.cleaned.unclean_epoch = epoch;

@@ -216,6 +216,18 @@ fn nobody_stays_eligible_who_may_have_lost_records_with_the_power() {
 }
 
 #[test]
+fn a_topic_with_a_flush_interval_loses_nothing_with_the_power() {
+    let mut cluster = with_min_isr_of_two();
+    assert_eq!(cluster.item(alter_topic("t", &[edit("flush.messages", ConfigOp::Set, Some("1"))])), Ok(()));
+    cluster.ask(alter_isr(1, 0, 0, &[(1, -1)]));
+    cluster.ask(register_after_power_loss(3, 77, FlushMode::Async));
+    assert_eq!(eligible(&cluster), [2, 3]);
+
+    assert_eq!(cluster.item(alter_topic("t", &[edit("flush.messages", ConfigOp::Delete, None)])), Ok(()));
+    assert!(eligible(&cluster).is_empty());
+}
+
+#[test]
 fn the_last_replica_leads_again_although_it_may_have_lost_records_with_the_power() {
     let mut cluster = with_min_isr_of_brokers();
     for node in 1..=3 {

@@ -124,6 +124,15 @@ fn a_cleaned_log_is_copied_again_once_after_an_unclean_election() {
 }
 
 #[test]
+fn a_cleaned_log_survives_a_power_loss_on_all_replicas_unless_it_lacks_replacing_records() {
+    for (sparse_end, is_emptied) in [(50, false), (51, true)] {
+        let mut node = follower(50, cleaned(0, sparse_end, 0), &[2], 3);
+        node.step(Event::Configured(settings(FlushMode::Async, 1)));
+        assert_eq!(open(&mut node) == [ANEW], is_emptied, "sparse end {sparse_end}");
+    }
+}
+
+#[test]
 fn a_log_that_has_to_lose_cleaned_records_first_gives_up_its_eligibility() {
     let diverge = |end, isr: &[i32]| {
         let mut node = follower(50, cleaned(40, 40, 0), isr, -1);
