@@ -305,6 +305,11 @@ impl Fault {
         self.into()
     }
 
+    /// Returns whether the fault gives all nodes but one empty disks.
+    pub fn wipes_nodes(&self) -> bool {
+        matches!(self, Self::LostMajority { is_wiped: true, .. })
+    }
+
     /// Returns whether the fault affects only tiered storage. Such a fault delays no producer, and causes no leader change.
     pub fn needs_store(&self) -> bool {
         match self {

@@ -213,8 +213,15 @@ impl Cluster {
                 let is_intact = |incarnation| {
                     let is_clean =
                         |exit: &Exit| exit.incarnation == incarnation && exit.served && exit.error.is_none();
-                    let is_harmful = |period: &FaultPeriod| may_lose_checkpoint(period.fault.kind());
-                    host.exits().iter().any(is_clean) && !fault_log.lock().periods.iter().any(is_harmful)
+                    let Some(stopped_at) = host.exits().into_iter().find(is_clean).map(|exit| exit.at) else {
+                        return false;
+                    };
+                    let is_harmful = |period: &FaultPeriod| {
+                        let has_wiped =
+                            period.fault.wipes_nodes() && period.meets(stopped_at, world().elapsed());
+                        has_wiped || may_lose_checkpoint(period.fault.kind())
+                    };
+                    !fault_log.lock().periods.iter().any(is_harmful)
                 };
                 let acks = self.check_leader_acks(host, process, observation, fault_log);
                 let coordinators = self.check_coordinators(process, observation, fault_log);
@@ -255,10 +262,8 @@ impl Cluster {
         };
         let partition = self.partitions.entry(log.partition_id()).or_default();
         let mut fault_log = fault_log.lock();
-        let find_corruption = || {
-            let is_wipe = |fault: &Fault| matches!(fault, Fault::LostMajority { is_wiped: true, .. });
-            fault_log.any(FaultKind::CORRUPTIONS) || fault_log.applied().any(is_wipe)
-        };
+        let find_corruption =
+            || fault_log.any(FaultKind::CORRUPTIONS) || fault_log.applied().any(Fault::wipes_nodes);
         if let Some((first, is_certain)) = partition.unclean_start(host.node(), observation, find_corruption)
         {
             let unclean = fault_log.unclean;

@@ -122,10 +122,9 @@ impl Cause {
             Self::Passing(kinds) => own.any(|period| {
                 kinds.contains(&period.fault.kind()) && error.at <= *period.span.end() + REPORTED_WITHIN
             }),
-            Self::WipedNodes => begun.any(|period| {
-                matches!(period.fault, Fault::LostMajority { is_wiped: true, .. })
-                    && period.span.contains(&error.at)
-            }),
+            Self::WipedNodes => {
+                begun.any(|period| period.fault.wipes_nodes() && period.span.contains(&error.at))
+            }
             Self::CorruptFile(kind) => {
                 own.any(|period| corruptions(period, kind) && is_recent(*period.span.end()))
             }
