@@ -114,6 +114,8 @@ pub struct Effect {
     pub is_rough: bool,
     /// How long such changes may still occur after the cluster appears to have recovered.
     pub echo: Duration,
+    /// How long a node's replicas may stay out of their ISRs afterwards, because its disk still counts as slow.
+    pub exclusion: Duration,
 }
 
 impl Effect {
@@ -129,6 +131,7 @@ impl Effect {
             client: None,
             is_rough: false,
             echo: ECHO,
+            exclusion: Duration::ZERO,
         }
     }
 
@@ -163,6 +166,9 @@ impl Effect {
                 effect.echo += hosts.iter().map(BrokerHost::stall_timeout).max().unwrap_or_default();
             }
             _ => {}
+        }
+        if effect.is_rough && fault.kind().delays_disk() {
+            effect.exclusion = fault.broker().map_or(Duration::ZERO, |broker| hosts[broker].slow_for());
         }
         effect
     }

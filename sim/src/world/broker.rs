@@ -387,6 +387,11 @@ impl BrokerHost {
         dirs.map(|dirs| dirs.split(',').map(str::to_owned).collect()).unwrap_or_default()
     }
 
+    /// How long a disk that has hung or was slow still counts as slow.
+    pub fn slow_for(&self) -> Duration {
+        2 * self.stall_timeout()
+    }
+
     /// `log.dir.stall.timeout.ms`.
     pub fn stall_timeout(&self) -> Duration {
         self.duration("log.dir.stall.timeout.ms", 10_000)

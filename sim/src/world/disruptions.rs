@@ -27,6 +27,8 @@
 //! - 5 s, and after `disk-slow` also the stall timeout, for timers that the fault has started. This is the
 //!   *echo*.
 //!
+//! A disk that has hung still counts as slow for two stall timeouts. If that is longer than the recovery, it takes its place.
+//!
 //! Clients' delays and errors are tolerated only until the cluster has recovered, as `world::recovery` defines it.
 //! Leaders and ISRs may change for one more echo. Even without a recovery, a fault explains clients' delays
 //! for at most 6 s after its end, stale metadata for 5 s, and deleted records for 40 s. No window applies to

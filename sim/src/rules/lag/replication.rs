@@ -12,8 +12,6 @@ use crate::world::{BrokerHost, FaultLog, FaultPeriod};
 
 /// A follower that lacks at most this number of committed records has no backlog to copy before it joins the ISR.
 const CLOSE_RECORDS: i64 = 50;
-/// A disk that has hung or was slow still counts as slow for this multiple of `log.dir.stall.timeout.ms`.
-const SLOW_FOR_TIMEOUTS: u32 = 2;
 
 /// Adds the due work of one partition. The leader is among the `replicas`.
 pub fn look(
@@ -87,7 +85,7 @@ fn may_count_as_slow(host: &BrokerHost, log: &FaultLog) -> bool {
 
     let timeout = host.stall_timeout();
     let now = world().elapsed();
-    let from = now.saturating_sub(timeout * SLOW_FOR_TIMEOUTS);
+    let from = now.saturating_sub(host.slow_for());
     let is_cause = |period: &FaultPeriod| {
         // An operation's own latency adds to the fault, so a fault that is shorter than the timeout can be enough.
         let is_long = period.span.end().saturating_sub(*period.span.start()) >= timeout / 2;

@@ -205,7 +205,7 @@ impl Causes {
     /// Starts tracking the new grace periods.
     fn adopt(&mut self, state: &mut State, period: Option<usize>) {
         for (position, window) in state.windows.iter_mut().enumerate().skip(self.windows_seen) {
-            window.limit = self.limit + window.effect.echo;
+            window.limit = self.limit.max(window.effect.exclusion) + window.effect.echo;
             self.open.push(Open { window: position, period, hits: Counter::default() });
         }
         self.windows_seen = state.windows.len();
