@@ -343,14 +343,17 @@ impl Cluster {
     }
 
     /// Returns the per-partition results of a Produce response for one topic. Updates the metadata with any new leaders that its
-    /// errors report (KIP-951).
+    /// errors report (KIP-951) under the topic's id. Before version 13, a stale broker may mean a deleted topic of the same name,
+    /// whose higher epoch would make all later metadata look stale.
     pub fn take_responses(&mut self, topic: &str, response: &ProduceResponse) -> Vec<ProduceResult> {
         for node in &response.node_endpoints {
             self.brokers.extend(address(&node.host, node.port).map(|addr| (node.node_id.0, addr)));
         }
         if let Some(known) = self.topics.get_mut(topic) {
-            for part in response.responses.iter().flat_map(|topic| &topic.partition_responses) {
-                let newest = self.epochs.entry((topic.to_owned(), known.id, part.index)).or_insert(-1);
+            let id = known.id;
+            let same_topic = response.responses.iter().filter(|topic| topic.topic_id == id);
+            for part in same_topic.flat_map(|topic| &topic.partition_responses) {
+                let newest = self.epochs.entry((topic.to_owned(), id, part.index)).or_insert(-1);
                 if part.current_leader.leader_epoch > *newest {
                     *newest = part.current_leader.leader_epoch;
                     known.leaders.insert(part.index, part.current_leader.leader_id.0);
@@ -467,4 +470,27 @@ fn address(host: &str, port: i32) -> Option<SocketAddr> {
     let ip = host.parse().ok()?;
     let port = u16::try_from(port).ok()?;
     Some(SocketAddr::new(ip, port))
+}
+
+#[cfg(test)]
+mod tests {
+    use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+
+    use super::*;
+
+    #[test]
+    fn only_a_response_with_the_topics_id_raises_the_leader_epoch() {
+        let id = Uuid::from_u128(1);
+        let mut cluster = Cluster::unrecorded("test", &[], 1_000, Rng::detached(0, "test"));
+        cluster.topics.insert("t".to_owned(), Topic { id, leaders: BTreeMap::new(), has_new_leader: false });
+        let mut partition = PartitionProduceResponse::default();
+        partition.current_leader.leader_epoch = 2;
+        let topic = TopicProduceResponse::default().with_partition_responses(vec![partition]);
+
+        for (topic_id, expected) in [(Uuid::nil(), -1), (id, 2)] {
+            let topics = vec![topic.clone().with_topic_id(topic_id)];
+            cluster.take_responses("t", &ProduceResponse::default().with_responses(topics));
+            assert_eq!(cluster.leader_epoch("t", 0), expected);
+        }
+    }
 }
