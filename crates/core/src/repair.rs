@@ -112,6 +112,23 @@ pub fn must_copy_again(first: Offset, has_answered: bool, replica: &Replica) -> 
     has_answered || replica.followed().is_some_and(|leader| first >= leader.high_watermark)
 }
 
+/// Whether a log whose first segment begins at `first_base` has dirty records below `wanted`.
+///
+/// The cleaned offset stays behind when segments are deleted, and no pass advances it over offsets that the log no longer has.
+pub fn has_dirty_below(wanted: Offset, cleaned: Cleaned, first_base: Offset) -> bool {
+    cleaned.offset.max(first_base) < wanted
+}
+
+/// Whether a replica whose cleaner is held back provides its records from `first` on without cleaning them first. The caller may
+/// have removed tombstones and markers below `callers_everywhere`.
+///
+/// A replica that the others have left out of that minimum does not know it until it hears from a leader, so its own
+/// [`Cleaned::everywhere`] is not enough.
+pub fn held_back_sends_dirty(first: Offset, cleaned: Cleaned, callers_everywhere: Offset) -> bool {
+    let was_left_out = callers_everywhere > first.max(cleaned.offset).max(cleaned.everywhere);
+    !was_left_out && caller_can_clean(first, cleaned)
+}
+
 /// Whether a leader provides its records from `first` on without cleaning up to `wanted` first. `bases` are those of its segments.
 ///
 /// A pass takes whole segments below the last stable offset, which may not rise until the caller is back in the ISR.
@@ -126,12 +143,12 @@ pub fn leader_sends_dirty(
     pass_end > last_stable && caller_can_clean(first, cleaned)
 }
 
-/// Whether another replica can take a leader's records from `first` on, and clean them itself. None may be dirty in the part where
+/// Whether another replica can take this log's records from `first` on, and clean them itself. None may be dirty in the part where
 /// replicas may have removed tombstones and markers.
 ///
 /// A log that has copied that part has no cleaned offset there until its own first pass. But its source had cleaned the records, and
 /// the log has inherited the source's sparse end with them.
-pub fn caller_can_clean(first: Offset, cleaned: Cleaned) -> bool {
+fn caller_can_clean(first: Offset, cleaned: Cleaned) -> bool {
     first.max(cleaned.offset).max(cleaned.sparse_end) >= cleaned.everywhere
 }
 
@@ -318,6 +335,30 @@ mod tests {
         };
         assert_eq!([11, 12].map(|sparse_end| sends(sparse_end, 21)), [false, true]);
         assert!(!sends(12, 22));
+    }
+
+    #[test]
+    fn a_held_back_replica_sends_records_that_it_has_cleaned_as_far_as_all_replicas() {
+        let sends = |offset, everywhere, callers_everywhere| {
+            let offset = Offset(offset);
+            let cleaned =
+                Cleaned { offset, sparse_end: offset, everywhere: Offset(everywhere), ..Cleaned::NONE };
+            held_back_sends_dirty(AT, cleaned, Offset(callers_everywhere))
+        };
+        assert_eq!([11, 12].map(|offset| sends(offset, 12, 12)), [false, true]);
+        // The caller knows a later minimum, which may have advanced without this replica.
+        assert_eq!([12, 13].map(|callers_everywhere| sends(12, 5, callers_everywhere)), [true, false]);
+        assert_eq!([3, 4].map(|callers_everywhere| sends(0, 0, callers_everywhere)), [true, false]);
+    }
+
+    #[test]
+    fn deleted_segments_need_no_cleaning() {
+        let is_dirty = |offset, first_base| {
+            let cleaned = Cleaned { offset: Offset(offset), ..Cleaned::NONE };
+            has_dirty_below(Offset(12), cleaned, Offset(first_base))
+        };
+        assert_eq!([11, 12].map(|offset| is_dirty(offset, 0)), [true, false]);
+        assert_eq!([11, 12].map(|first_base| is_dirty(0, first_base)), [true, false]);
     }
 
     #[test]

@@ -120,7 +120,17 @@ fn add_replica_calls(samples: &mut Samples) {
         [ReadProducersResponse { snapshot: Bytes::from_static(b"producers") }],
     );
     samples.add(
-        [ReadRecordsRequest { topic: topic(), partition: 1, offset: 2, cleaned: 3, leader_epoch: Some(4) }],
+        [
+            ReadRecordsRequest {
+                topic: topic(),
+                partition: 1,
+                offset: 2,
+                cleaned: 3,
+                leader_epoch: Some(4),
+                everywhere: 0,
+            },
+            ReadRecordsRequest { everywhere: 5, ..Default::default() },
+        ],
         [
             ReadRecordsResponse {
                 batches: Bytes::from_static(b"batches"),

@@ -7,7 +7,7 @@ use futures::future::join;
 use norn_core::{
     Millis,
     cleaner::SegmentFacts,
-    repair::{caller_can_clean, leader_sends_dirty},
+    repair::{has_dirty_below, held_back_sends_dirty, leader_sends_dirty},
     replica::EpochEnd,
 };
 use norn_env::{
@@ -96,7 +96,8 @@ impl Handler<ReadRecordsRequest> for PartitionService {
         let missing = || Status::unavailable("the replica is not open on this broker yet");
         let partition = self.table().resolve(None, topic, request.partition).map_err(|_| missing())?;
         let epoch = request.leader_epoch.map(LeaderEpoch);
-        let read = read(&partition, Offset(request.offset), epoch, Offset(request.cleaned));
+        let everywhere = Offset(request.everywhere);
+        let read = read(&partition, Offset(request.offset), epoch, Offset(request.cleaned), everywhere);
         let read = clock::timeout_at(deadline, read);
         let read = task::wait(|| "records for another replica".into(), read).await;
         let response =
@@ -129,15 +130,16 @@ impl Handler<ReadRecordsRequest> for PartitionService {
 /// `is_held_back` covers the first two cases, and `leader_sends_dirty` the third. This replica then sends its
 /// uncleaned records (`sends_dirty`), and the caller cleans them again.
 ///
-/// Invariant: uncleaned records are sent only from a range in which no replica can have removed a tombstone
-/// or a marker (`is_cleanable`, which `leader_sends_dirty` checks too). The caller then still has every
-/// tombstone that it needs. Tombstones expire only below `cleaned.everywhere`, the offset that all replicas
-/// have cleaned.
+/// Invariant: records are sent uncleaned only if no replica can have removed a tombstone or a marker that
+/// applies to them (`held_back_sends_dirty` and `leader_sends_dirty` both check that). The caller then still
+/// has every tombstone that it needs. Tombstones expire only below the offset that all replicas have cleaned,
+/// which the caller knows as `everywhere`.
 async fn read(
     partition: &Partition,
     offset: Offset,
     epoch: Option<LeaderEpoch>,
     cleaned: Offset,
+    everywhere: Offset,
 ) -> Option<ReadRecordsResponse> {
     let view = partition.view();
     if view.high_watermark <= offset {
@@ -145,7 +147,11 @@ async fn read(
     }
 
     let sparse_end = view.compaction.cleaned.sparse_end.0;
-    let is_less_cleaned = view.compaction.cleaned.offset < cleaned;
+    let first_base = view.log.segments.first()?.base();
+    let is_less_cleaned = has_dirty_below(cleaned, view.compaction.cleaned, first_base);
+    if !is_less_cleaned && view.compaction.cleaned.offset < cleaned {
+        norn_env::sometimes!("rare: source of a repair has deleted what it had to compact");
+    }
     let response = |batches| ReadRecordsResponse {
         batches,
         is_cleaning: false,
@@ -154,19 +160,17 @@ async fn read(
         is_deleted: false,
     };
 
-    // A log is not cleaned during its own repair, which may wait for the caller. No replica has removed a tombstone or a marker in the
-    // part that is still dirty here, so the caller can clean those records itself.
-    let dirty_from = view.compaction.cleaned.offset.max(view.compaction.cleaned.everywhere);
     let bases = view.log.segments.iter().map(|segment| segment.base());
     let is_leader = view.epoch != LeaderEpoch::NONE;
-    let is_cleanable =
-        offset >= dirty_from || (is_leader && caller_can_clean(offset, view.compaction.cleaned));
     let is_held_back = view.compaction.is_paused || (is_less_cleaned && waits_for_lag(&view, cleaned));
-    let sends_dirty = (is_held_back && is_cleanable)
+    let sends_dirty = (is_held_back && held_back_sends_dirty(offset, view.compaction.cleaned, everywhere))
         || (is_leader
             && leader_sends_dirty(offset, cleaned, view.compaction.cleaned, bases, view.last_stable));
     if view.compaction.rules.is_some() && is_less_cleaned && sends_dirty {
         norn_env::sometimes!("rare: dirty records sent for a repair");
+        if !is_leader && offset < view.compaction.cleaned.offset {
+            norn_env::sometimes!("rare: follower sends partly compacted records for a repair");
+        }
     }
     if view.compaction.rules.is_some() && is_less_cleaned && !sends_dirty {
         norn_env::sometimes!("repair waits until its source is compacted");

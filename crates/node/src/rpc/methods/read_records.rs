@@ -28,6 +28,10 @@ pub struct ReadRecordsRequest {
     /// The leader epoch of the lost batch at `offset`. If it is set, the replica also sends uncommitted batches of that epoch.
     #[prost(int32, optional, tag = "5")]
     pub leader_epoch: Option<i32>,
+    /// The caller's [`norn_core::replica::Cleaned::everywhere`], below which it may lack tombstones and markers. Earlier versions
+    /// send 0.
+    #[prost(int64, tag = "6")]
+    pub everywhere: i64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -268,6 +268,7 @@ impl Searcher {
             offset: from.0,
             cleaned,
             leader_epoch: epoch.map(|epoch| epoch.0),
+            everywhere: self.log.cleaning.notes.everywhere.0,
         };
         let read = self.controller.calls().call_with_permit(node, request, clock::now() + READ_TIMEOUT).await;
         read.ok().and_then(|(response, permit)| Some((response, permit?)))
