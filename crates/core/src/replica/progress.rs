@@ -162,11 +162,12 @@ impl Progress {
             && self.caught_up_at.is_some()
     }
 
-    /// The first offset that the follower has not been sent; `None` unless the replication session is open.
+    /// The first offset that the follower has not been sent, or a lower bound while its session opens. `None` without a session.
     pub fn unsent(&self) -> Option<Offset> {
         match &self.state {
             State::Replicating { next, .. } => Some(next.end),
-            State::Idle | State::Opening => None,
+            State::Opening => Some(self.flushed.unwrap_or(Offset::ZERO)),
+            State::Idle => None,
         }
     }
 

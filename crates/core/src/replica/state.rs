@@ -168,7 +168,8 @@ impl Replica {
         self.leader().map_or(0, Leader::busy_followers)
     }
 
-    /// The first offset that a follower in the ISR has not been sent. `None` unless this replica leads, and sends records to one.
+    /// The first offset that a follower in the ISR may still have to be sent. `None` unless this replica leads, and has an open
+    /// or opening replication session with one.
     pub fn unsent(&self) -> Option<Offset> {
         self.leader()?.unsent(&self.shared)
     }

@@ -307,7 +307,7 @@ async fn push(
 
 /// Adds the frame of one message, with the first records of an Append. Returns the end offset of these records, and the
 /// remainder of the Append if there is one. Each part is a complete Append. Returns `None` if the message has no records, or if
-/// they cannot be read.
+/// they cannot be read. After a read error, the Append is sent without records.
 ///
 /// `is_full` means that the follower has reached its limit of unacknowledged parts. A large Append then sends only its first
 /// batch.
@@ -333,6 +333,11 @@ async fn push_part(
             if let Ok(leader) = context.partitions.borrow().get(id) {
                 leader.report_unsent_records(follower, &cause);
             }
+
+            // A follower acknowledges nothing before the first Append of a replication session. Without its flushed offset, a
+            // new leader could not tell that the follower has all acknowledged records, and would never hand over to it.
+            norn_env::sometimes!("rare: Append is sent without its unreadable records");
+            frames.push(encode(id, &message), vec![]);
             return None;
         }
     };

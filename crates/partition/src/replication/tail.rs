@@ -2,7 +2,8 @@
 //!
 //! Reading each batch back from the log would cost a read and a CRC check per follower, although the CRC was
 //! checked on arrival. The leader therefore keeps each write until it has sent the write to all in-sync
-//! followers.
+//! followers. That includes a follower whose replication session is still opening. Otherwise a new leader
+//! whose reads fail would acknowledge `acks=1` records that it can never send, and could not hand over.
 //!
 //! Keeping the request's own buffer would avoid a copy. That buffer counts against the producers' memory
 //! budget, however, which one slow follower could then exhaust. So the tail has its own budget:

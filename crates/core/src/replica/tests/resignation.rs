@@ -100,6 +100,25 @@ fn a_leader_whose_writes_hang_does_not_wait_for_a_successor() {
     assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: EPOCH, log: LogStatus::Online }]);
 }
 
+/// A leader whose reads fail can send only the records that it has kept in memory.
+#[test]
+fn records_count_as_unsent_while_the_session_of_a_member_opens() {
+    let connected = |node| Event::Connected { node: NodeId(node), broker_epoch: BrokerEpoch(7) };
+    let mut node = ahead(sync(), &[1, 2], &[1, 2, 3]);
+    node.step(connected(3));
+    assert_eq!(node.replica.unsent(), None, "node 3 is not in the ISR");
+
+    node.step(connected(2));
+    assert_eq!(node.replica.unsent(), Some(Offset(0)));
+    node.acked(2, 5, 4);
+    assert_eq!(node.replica.unsent(), Some(Offset(10)));
+
+    node.step(connected(2));
+    assert_eq!(node.replica.unsent(), Some(Offset(4)), "the next session may begin at the flushed offset");
+    node.step(Event::Disconnected { node: NodeId(2) });
+    assert_eq!(node.replica.unsent(), None);
+}
+
 proptest! {
     #![proptest_config(norn_test_size::config(256))]
 
