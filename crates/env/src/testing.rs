@@ -101,14 +101,23 @@ impl HangingDisk {
 
     /// Fails the next sync of a file whose path contains this text, with EIO.
     pub fn fail_next_sync(&self, path: &str) {
+        self.fail_next_sync_with(path, libc::EIO);
+    }
+
+    /// Like [`HangingDisk::fail_next_sync`], with ENOSPC.
+    pub fn fail_next_sync_as_full(&self, path: &str) {
+        self.fail_next_sync_with(path, libc::ENOSPC);
+    }
+
+    fn fail_next_sync_with(&self, path: &str, errno: i32) {
         #[cfg(madsim)]
         {
             use crate::sim::disk::{DiskCtl, DiskOp, Failure};
-            let rule = Failure { op: DiskOp::Sync, path: path.into(), count: 1, errno: libc::EIO };
+            let rule = Failure { op: DiskOp::Sync, path: path.into(), count: 1, errno };
             DiskCtl::current().fail(crate::sim::node::current(), rule);
         }
         #[cfg(not(madsim))]
-        let _ = path;
+        let _ = (path, errno);
     }
 
     /// Resumes all suspended operations.

@@ -1,5 +1,5 @@
-//! A data directory's reserve: a file that only occupies space. It is deleted when the disk is full, so that the metadata log and
-//! a clean shutdown can still be written.
+//! A data directory's reserve: a file that only occupies space. It is deleted when the disk is full, so that the metadata log, a
+//! replay of the journal and a clean shutdown can still write.
 
 use std::io;
 

@@ -5,13 +5,16 @@
 
 use super::error::DirError;
 use super::files::Files;
+use crate::reserve;
 
 pub(super) const FILE: &str = ".norn-epochs-lost";
 
 /// Writes the file if `are_lost` is set. Returns whether the file exists.
 pub(super) async fn note(files: &Files, are_lost: bool) -> Result<bool, DirError> {
     if are_lost {
-        files.replace(FILE, vec![]).await?;
+        // The replay may have filled the disk.
+        let write = || files.disk.replace_file(FILE, vec![]);
+        reserve::with(&files.disk, write).await.map_err(files.error("replacing", FILE))?;
     }
     Ok(are_lost || exists(files).await?)
 }

@@ -18,7 +18,7 @@ use super::clean_shutdown::{self, CleanShutdown, MARKER_FILE};
 use super::error::DirError;
 use super::files::Files;
 use super::journal::entry::{self, JournalFrame};
-use super::journal::{replay, replay_plan, ring_files};
+use super::journal::{replay_plan, ring_files, segment_writes};
 use super::log_state::{LogState, LogStates, RecoveryPoint};
 use super::meta_properties::{self, METADATA_DIR, MIGRATING, Meta};
 use crate::checkpoint_file::{self, CheckpointContent};
@@ -157,9 +157,7 @@ impl OlderDir {
         frames.dedup_by_key(|(sequence, _)| *sequence);
 
         let plan = replay_plan::plan(frames);
-        for (segment, operations) in &plan.segments {
-            replay::write_segment(&self.files, segment, operations, &mut Default::default()).await?;
-        }
+        segment_writes::write_all(&self.files, plan.segments).await?;
         Ok(plan.logs)
     }
 

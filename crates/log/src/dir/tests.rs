@@ -1,6 +1,7 @@
 //! Tests of a data directory on a real disk: group commits, journal, kills, rejected directories.
 
 mod corrupt_journal;
+mod full_disk;
 mod identity;
 mod lost_journal;
 mod many_logs;

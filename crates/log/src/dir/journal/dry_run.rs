@@ -96,12 +96,16 @@ impl JournalDryRun {
     }
 }
 
-/// The position of the operation, if it would change a file with this content.
+/// The first position at which the operation would change a file with this content.
 fn changed_from(operation: &FileOperation, live: &[u8]) -> Option<u64> {
     match operation {
         FileOperation::Write { position, bytes } => {
-            let is_present = live.get(*position as usize..).is_some_and(|rest| rest.starts_with(bytes));
-            (!is_present).then_some(*position)
+            let present = live.get(*position as usize..).unwrap_or_default();
+            if present.starts_with(bytes) {
+                return None;
+            }
+            let equal = present.iter().zip(bytes).take_while(|(present, copied)| present == copied).count();
+            Some(position + equal as u64)
         }
         FileOperation::Truncate { len } => (*len < live.len() as u64).then_some(*len),
     }

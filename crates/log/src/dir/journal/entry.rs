@@ -189,6 +189,12 @@ pub(in crate::dir) fn encode_checkpoint(live_from: u64, logs: &LogStates) -> Byt
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::dir) struct UnknownKind(pub u8);
 
+/// The `live_from` of a checkpoint's payload, without decoding the states; `None` for any other payload.
+pub(super) fn live_from(payload: &[u8]) -> Option<u64> {
+    let mut rest = payload.strip_prefix(&[CHECKPOINT])?;
+    rest.try_get_u64_le().ok()
+}
+
 /// Decodes a payload; `None` if a length is wrong.
 pub(in crate::dir) fn decode(mut payload: Bytes) -> Option<Result<JournalFrame, UnknownKind>> {
     match payload.try_get_u8().ok()? {

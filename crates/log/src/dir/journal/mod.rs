@@ -13,7 +13,7 @@
 //! same state as a checkpoint, so no log needs a file of its own for it.
 //!
 //! Replay must not bring back records that were removed after they were copied. That is why truncations and
-//! deletions are in the journal too. `replay_plan` decides without I/O what to write, and `replay` writes it.
+//! deletions are in the journal too. `replay_plan` decides without I/O what to write, and `segment_writes` writes it.
 //!
 //! # Limits
 //!
@@ -25,6 +25,7 @@
 //! To measure the bytes that a sync writes, use `/proc/diskstats`. `/proc/PID/io` counts whole folios of up
 //! to 128 KiB, although the device gets only the changed pages.
 
+mod concurrent;
 pub(super) mod dry_run;
 pub(super) mod entry;
 mod outdated;
@@ -32,6 +33,7 @@ pub(super) mod replay;
 pub(super) mod replay_plan;
 pub(super) mod ring;
 pub(super) mod ring_files;
+pub(super) mod segment_writes;
 
 /// The size of the journal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

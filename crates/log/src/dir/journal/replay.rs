@@ -1,30 +1,39 @@
 //! Replays the journal at startup after a crash: reads its files, and writes their ranges into the segments.
 
-use super::JournalConfig;
-use super::entry::{self, JournalFrame, UnknownKind};
-use super::outdated;
-use super::replay_plan::{self, FileOperation, ReplayPlan};
-use super::ring::SegmentKey;
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::entry::{self, UnknownKind};
+use super::replay_plan::{FileOperation, ReplayPlan};
 use super::ring_files::{self, DIR};
+use super::{JournalConfig, concurrent, outdated, segment_writes};
 use crate::dir::error::DirError;
 use crate::dir::files::Files;
-use crate::error::none_if_missing;
+use crate::error::is_full;
 use crate::frames::{self, Frame, Tail};
-use crate::reserve;
-use crate::segment;
 use crate::unverified;
-use bytes::Bytes;
-use norn_env::disk::Open;
 
-/// Segments that are written and synced at once.
-const REPLAYED_TOGETHER: usize = 16;
+/// A usual block of a file system. A write may need two more than its bytes fill, one at each end.
+const BLOCK_BYTES: u64 = 4 << 10;
+
+/// The cause of a failed replay if the disk stays full.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{error}. The journal keeps the records that the segments lack, so do not delete {DIR} or any segment. Add or free \
+     {needed_mib} MiB of space or quota, and restart the node"
+)]
+struct NoSpace {
+    error: io::Error,
+    needed_mib: u64,
+}
 
 /// A summary of the replay, for the startup log line.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(in crate::dir) struct ReplayReport {
     pub frames: u64,
     pub bytes_written: u64,
-    pub segments_written: usize,
     /// The journal file with the latest frame.
     pub newest_file: Option<String>,
     /// Frames that were once durable, and are corrupt or missing: file and position.
@@ -33,35 +42,48 @@ pub(in crate::dir) struct ReplayReport {
     pub has_all_files: bool,
 }
 
-/// Replays the journal into the segments and syncs them.
+/// Replays the journal into the segments and syncs them. Returns the plan without its operations.
 pub(in crate::dir) async fn replay(
     files: &Files,
     config: JournalConfig,
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
-    let (plan, mut report) = read_plan(files, config).await?;
-    for log in &plan.unverified {
-        unverified::mark(&files.disk, log).await.map_err(files.error("writing a marker into", log))?;
-    }
-
-    let segments: Vec<_> = plan.segments.iter().collect();
-    for together in segments.chunks(REPLAYED_TOGETHER) {
-        let writes: Vec<_> = together
-            .iter()
-            .map(|(key, operations)| async move {
-                let mut done = ReplayReport::default();
-                write_segment(files, key, operations, &mut done).await.map(|()| done)
-            })
-            .collect();
-        for done in futures::future::join_all(writes).await {
-            let done = done?;
-            report.bytes_written += done.bytes_written;
-            report.segments_written += done.segments_written;
-        }
-    }
-    if report.segments_written > 0 {
+    let (mut plan, mut report) = read_plan(files, config).await?;
+    let needed_bytes = needed_bytes(&plan);
+    report.bytes_written =
+        write(files, &mut plan).await.map_err(|error| explain_full(error, needed_bytes))?;
+    if report.bytes_written > 0 {
         norn_env::sometimes!("journal-played");
     }
     Ok((plan, report))
+}
+
+/// Takes the markers and operations out of the plan, and writes them. Returns the number of bytes written to segments.
+async fn write(files: &Files, plan: &mut ReplayPlan) -> Result<u64, DirError> {
+    let markers = std::mem::take(&mut plan.unverified).into_iter().map(|log| async move {
+        unverified::mark(&files.disk, &log).await.map_err(files.error("writing a marker into", &log))
+    });
+    concurrent::run(markers).await?;
+    segment_writes::write_all(files, std::mem::take(&mut plan.segments)).await
+}
+
+/// The disk space that the plan needs if the segments lack all of its bytes.
+fn needed_bytes(plan: &ReplayPlan) -> u64 {
+    let writes = plan.segments.values().flatten().map(FileOperation::written_bytes);
+    let markers = plan.unverified.len() as u64 * BLOCK_BYTES;
+    writes.map(|bytes| bytes + 2 * BLOCK_BYTES).sum::<u64>() + markers
+}
+
+/// Adds advice to the error of a full disk.
+fn explain_full(error: DirError, needed_bytes: u64) -> DirError {
+    match error {
+        DirError::Disk { operation, file, dir, source } if is_full(&source) => {
+            norn_env::sometimes!("rare: replay of the journal finds no space");
+            let kind = source.kind();
+            let cause = NoSpace { error: source, needed_mib: needed_bytes.div_ceil(1 << 20) };
+            DirError::Disk { operation, file, dir, source: io::Error::new(kind, cause) }
+        }
+        other => other,
+    }
 }
 
 /// Reads the journal and plans its replay. Changes no file.
@@ -71,16 +93,17 @@ pub(in crate::dir) async fn read_plan(
 ) -> Result<(ReplayPlan, ReplayReport), DirError> {
     let mut report = ReplayReport::default();
     if !files.disk.exists(DIR).await.map_err(files.error("looking up", DIR))? {
-        return Ok((ReplayPlan { next_sequence: 1, ..ReplayPlan::default() }, report));
+        return Ok((ReplayPlan::new(0), report));
     }
 
-    let JournalContent { frames, corruptions, newest, has_all_files } = read_files(files, config).await?;
-    report.has_all_files = has_all_files;
-    report.newest_file = newest.map(|(_, path)| path);
-    report.frames = frames.len() as u64;
-    let mut plan = replay_plan::plan(frames);
+    let mut content = read_files(files, config).await?;
+    report.has_all_files = content.has_all_files;
+    report.newest_file = content.newest.take().map(|(_, path)| path);
+    report.frames = content.frames.len() as u64;
+    let mut plan = content.plan(files)?;
     let counts = |found: &CorruptFrames| found.before > plan.live_from;
-    report.corrupt = corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
+    report.corrupt =
+        content.corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
     if !report.corrupt.is_empty() {
         outdated::remove(files, &mut plan).await?;
     }
@@ -97,11 +120,19 @@ struct CorruptFrames {
     before: u64,
 }
 
+/// A frame with a valid checksum, not yet decoded.
+struct StoredFrame {
+    frame: Frame,
+    file: Arc<str>,
+    /// After corrupt bytes, something that looks like a frame may be part of a producer's record.
+    follows_corruption: bool,
+}
+
 /// What the journal's files contain.
 #[derive(Default)]
 struct JournalContent {
-    /// The valid frames with their sequences, in order.
-    frames: Vec<(u64, JournalFrame)>,
+    /// The frames, in the order of their sequences.
+    frames: Vec<StoredFrame>,
     corruptions: Vec<CorruptFrames>,
     /// The sequence of the latest frame, and its file.
     newest: Option<(u64, String)>,
@@ -139,13 +170,14 @@ async fn read_files(files: &Files, config: JournalConfig) -> Result<JournalConte
             content.corruptions.push(CorruptFrames { file, at: 0, before: u64::MAX });
         }
     }
-    content.frames.sort_by_key(|(sequence, _)| *sequence);
+    content.frames.sort_by_key(|stored| stored.frame.sequence);
     Ok(content)
 }
 
 impl JournalContent {
     /// Adds the frames of a file from position `at` on. Whatever is before it is corrupt.
     fn add_file(&mut self, files: &Files, path: &str, bytes: &Bytes, mut at: usize) -> Result<(), DirError> {
+        let file: Arc<str> = path.into();
         let mut corrupt_from = (at > 0).then_some(0);
         loop {
             let scan = frames::scan(bytes, at, None);
@@ -164,24 +196,8 @@ impl JournalContent {
             let last = scan.frames.last().map(|last| (last.sequence, path.to_owned()));
             self.newest = self.newest.take().max(last);
 
-            // After corrupt bytes, something that looks like a frame may be part of a producer's record.
-            let is_from_start = at == 0;
-            for Frame { sequence, at, payload } in scan.frames {
-                match entry::decode(payload) {
-                    Some(Ok(decoded)) => self.frames.push((sequence, decoded)),
-                    Some(Err(UnknownKind(kind))) if is_from_start => {
-                        return Err(DirError::NewerJournalEntry {
-                            dir: files.dir(),
-                            file: path.to_owned(),
-                            kind,
-                        });
-                    }
-                    None | Some(Err(_)) => self.corruptions.push(CorruptFrames {
-                        file: path.to_owned(),
-                        at: at as u64,
-                        before: sequence + 1,
-                    }),
-                }
+            for frame in scan.frames {
+                self.frames.push(StoredFrame { frame, file: file.clone(), follows_corruption: at > 0 });
             }
             match scan.tail {
                 Tail::Clean | Tail::Torn => return Ok(()),
@@ -195,48 +211,30 @@ impl JournalContent {
             }
         }
     }
-}
 
-/// Performs the operations on a segment's file.
-pub(in crate::dir) async fn write_segment(
-    files: &Files,
-    key: &SegmentKey,
-    operations: &[FileOperation],
-    report: &mut ReplayReport,
-) -> Result<(), DirError> {
-    let (log, base) = key;
-    let path = segment::path(log, *base, segment::LOG_SUFFIX);
-    // The file's creation was durable before the journal had a range of it: a missing file was removed.
-    if !files.disk.exists(&path).await.map_err(files.error("looking up", &path))? {
-        return Ok(());
-    }
-
-    let file = files.disk.open_file(&path, Open::Write).await.map_err(files.error("opening", &path))?;
-    let mut length = file.len().await.map_err(files.error("reading", &path))?;
-    for operation in operations {
-        match operation {
-            FileOperation::Write { position, bytes } => {
-                if *position > length {
-                    // The file was shortened, and gets its length back with a gap. Without its index, recovery scans it.
-                    let index = segment::path(log, *base, segment::INDEX_SUFFIX);
-                    none_if_missing(files.disk.remove(&index).await)
-                        .map_err(files.error("removing", &index))?;
-                    files.disk.sync_dir(log).await.map_err(files.error("syncing", log))?;
+    /// Takes the frames, and plans their replay. Decodes one at a time, since the entries of small batches take several times as
+    /// much memory as their frames.
+    fn plan(&mut self, files: &Files) -> Result<ReplayPlan, DirError> {
+        let frames = std::mem::take(&mut self.frames);
+        let live_from = frames.iter().filter_map(|stored| entry::live_from(&stored.frame.payload)).max();
+        let mut plan = ReplayPlan::new(live_from.unwrap_or(0));
+        for StoredFrame { frame: Frame { sequence, at, payload }, file, follows_corruption } in frames {
+            match entry::decode(payload) {
+                Some(Ok(frame)) => plan.frame(sequence, frame),
+                Some(Err(UnknownKind(kind))) if !follows_corruption => {
+                    return Err(DirError::NewerJournalEntry {
+                        dir: files.dir(),
+                        file: file.to_string(),
+                        kind,
+                    });
                 }
-                report.bytes_written += bytes.len() as u64;
-                let write = || file.write_at(*position, vec![bytes.clone()]);
-                // Otherwise a full disk would keep the directory offline until the next startup.
-                let written = reserve::with(&files.disk, write).await;
-                written.map_err(files.error("writing", &path))?;
-                length = length.max(*position + bytes.len() as u64);
+                None | Some(Err(_)) => self.corruptions.push(CorruptFrames {
+                    file: file.to_string(),
+                    at: at as u64,
+                    before: sequence + 1,
+                }),
             }
-            FileOperation::Truncate { len } if *len < length => {
-                file.truncate(*len).await.map_err(files.error("truncating", &path))?;
-                length = *len;
-            }
-            FileOperation::Truncate { .. } => {}
         }
+        Ok(plan.finish())
     }
-    report.segments_written += 1;
-    file.sync_data().await.map_err(files.error("syncing", &path))
 }

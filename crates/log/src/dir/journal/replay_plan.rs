@@ -1,11 +1,12 @@
 //! Turns the journal's frames, in order, into the writes that each segment needs. Pure.
 //!
 //! An old range must never overwrite newer bytes. When a file was truncated, recreated or removed, the ranges recorded earlier
-//! are trimmed or dropped accordingly. The mutants `journal-replayed-over-newer` and `journal-reused-early` show what happens
-//! otherwise.
+//! are trimmed or dropped accordingly.
+//!
+//! Adjacent ranges of a segment become one write, so the cost of a replay depends on its bytes and not on its batches.
 
 use super::entry::{Change, Entry, JournalFrame};
-use super::ring::segments_of;
+use super::ring::{SegmentKey, segments_of};
 use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::durability::FileChange;
 use bytes::Bytes;
@@ -16,15 +17,27 @@ use std::sync::Arc;
 /// One operation on a segment's file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::dir) enum FileOperation {
-    Write { position: u64, bytes: Bytes },
+    Write { position: u64, bytes: Vec<u8> },
     Truncate { len: u64 },
 }
+
+impl FileOperation {
+    pub fn written_bytes(&self) -> u64 {
+        match self {
+            FileOperation::Write { bytes, .. } => bytes.len() as u64,
+            FileOperation::Truncate { .. } => 0,
+        }
+    }
+}
+
+/// The operations of each segment, in order.
+pub(in crate::dir) type SegmentOperations = BTreeMap<SegmentKey, Vec<FileOperation>>;
 
 /// The writes that startup must perform before it opens any log, and the logs' recorded states.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::dir) struct ReplayPlan {
-    /// Operations by log directory and segment, in order. Those on a missing file are skipped, since the file was removed.
-    pub segments: BTreeMap<(Arc<str>, Offset), Vec<FileOperation>>,
+    /// Operations on a missing file are skipped, since the file was removed.
+    pub segments: SegmentOperations,
     pub logs: LogStates,
     /// The high watermarks above flushed offsets. Unless there was a power loss, the logs contain these records too.
     pub written: BTreeMap<Arc<str>, Offset>,
@@ -43,30 +56,44 @@ pub(in crate::dir) fn plan(frames: Vec<(u64, JournalFrame)>) -> ReplayPlan {
         JournalFrame::Checkpoint { live_from, .. } => Some(*live_from),
         JournalFrame::GroupCommit(_) => None,
     });
-    let live_from = live_from.max().unwrap_or(0);
-    let mut plan = ReplayPlan { next_sequence: 1, live_from, ..ReplayPlan::default() };
+    let mut plan = ReplayPlan::new(live_from.max().unwrap_or(0));
     for (sequence, frame) in frames {
-        assert!(sequence >= plan.next_sequence, "journal frame {sequence} out of order");
-        plan.next_sequence = sequence + 1;
+        plan.frame(sequence, frame);
+    }
+    plan.finish()
+}
+
+impl ReplayPlan {
+    /// An empty plan, for a journal whose latest checkpoint has this `live_from`.
+    pub(super) fn new(live_from: u64) -> ReplayPlan {
+        ReplayPlan { next_sequence: 1, live_from, ..ReplayPlan::default() }
+    }
+
+    /// Adds the next frame.
+    pub(super) fn frame(&mut self, sequence: u64, frame: JournalFrame) {
+        assert!(sequence >= self.next_sequence, "journal frame {sequence} out of order");
+        self.next_sequence = sequence + 1;
         match frame {
             // The checkpoint includes the states from all frames before it.
             JournalFrame::Checkpoint { logs, .. } => {
-                plan.logs = logs;
-                plan.written = BTreeMap::new();
+                self.logs = logs;
+                self.written = BTreeMap::new();
             }
-            JournalFrame::GroupCommit(entries) if sequence >= live_from => {
+            JournalFrame::GroupCommit(entries) if sequence >= self.live_from => {
                 for entry in entries {
-                    plan.entry(entry);
+                    self.entry(entry);
                 }
             }
             JournalFrame::GroupCommit(_) => {}
         }
     }
-    plan.segments.retain(|_, operations| !operations.is_empty());
-    plan
-}
 
-impl ReplayPlan {
+    /// Drops the segments that truncations have left without operations.
+    pub(super) fn finish(mut self) -> ReplayPlan {
+        self.segments.retain(|_, operations| !operations.is_empty());
+        self
+    }
+
     /// Updates [`ReplayPlan::written`], whose values stay valid until a truncation.
     fn note_written(&mut self, log: &Arc<str>, change: &Change) {
         match change {
@@ -88,11 +115,7 @@ impl ReplayPlan {
         self.note_written(&log, &change);
         match change {
             Change::Range { segment, position, bytes } => {
-                let bytes = bytes.concat().into();
-                self.segments
-                    .entry((log, segment))
-                    .or_default()
-                    .push(FileOperation::Write { position, bytes });
+                add_write(self.segments.entry((log, segment)).or_default(), position, &bytes);
             }
             Change::Flushed(point) => {
                 self.logs.entry(log).or_default().flushed = point;
@@ -141,6 +164,20 @@ fn truncate(logs: &mut LogStates, log: &Arc<str>, to: RecoveryPoint) {
     }
 }
 
+/// Adds a write of the pieces, or extends the last operation if that is a write that ends at `position`.
+fn add_write(operations: &mut Vec<FileOperation>, position: u64, pieces: &[Bytes]) {
+    match operations.last_mut() {
+        Some(FileOperation::Write { position: start, bytes })
+            if position.checked_sub(*start) == Some(bytes.len() as u64) =>
+        {
+            for piece in pieces {
+                bytes.extend_from_slice(piece);
+            }
+        }
+        _ => operations.push(FileOperation::Write { position, bytes: pieces.concat() }),
+    }
+}
+
 /// Shortens earlier writes to what lies below `len`.
 fn shorten_writes(operations: &mut Vec<FileOperation>, len: u64) {
     operations.retain_mut(|operation| match operation {
@@ -173,6 +210,10 @@ mod tests {
         Change::File(FileChange::Truncated { segment: SEGMENT, len, end: Offset(len as i64) })
     }
 
+    fn write(position: u64, bytes: &[u8]) -> FileOperation {
+        FileOperation::Write { position, bytes: bytes.to_vec() }
+    }
+
     fn planned(changes: Vec<Change>) -> ReplayPlan {
         let entry = |change| JournalFrame::GroupCommit(vec![Entry { log: "t-0".into(), change }]);
         plan(changes.into_iter().enumerate().map(|(n, change)| (n as u64 + 1, entry(change))).collect())
@@ -201,6 +242,20 @@ mod tests {
     #[test]
     fn lost_ranges_are_written_back() {
         assert_eq!(on(b"", vec![range(0, b"abc"), range(3, b"def")]), b"abcdef");
+    }
+
+    #[test]
+    fn adjacent_ranges_become_one_write() {
+        let operations = |changes| planned(changes).segments.remove(&("t-0".into(), SEGMENT)).unwrap();
+        let with_gap = vec![range(0, b"ab"), range(2, b"cd"), range(9, b"x"), range(10, b"y")];
+        assert_eq!(operations(with_gap), [write(0, b"abcd"), write(9, b"xy")]);
+
+        let finished = vec![range(0, b"abcd"), truncating(2), truncated(2), range(2, b"XY")];
+        assert_eq!(operations(finished), [write(0, b"abXY")]);
+
+        let unfinished = vec![range(0, b"abcd"), truncating(2), range(2, b"XY")];
+        let truncation = FileOperation::Truncate { len: 2 };
+        assert_eq!(operations(unfinished), [write(0, b"ab"), truncation, write(2, b"XY")]);
     }
 
     #[test]
@@ -248,7 +303,7 @@ mod tests {
             (8, commit(Change::Flushed(flushed(12).flushed))),
         ];
         let plan = plan(frames);
-        let operations = vec![FileOperation::Write { position: 4, bytes: Bytes::from_static(b"live") }];
+        let operations = vec![write(4, b"live")];
         assert_eq!(plan.segments, [(("t-0".into(), SEGMENT), operations)].into());
         assert_eq!((plan.next_sequence, plan.logs.get("t-0")), (9, Some(&flushed(12))));
     }

@@ -11,6 +11,7 @@ use crate::dir::files::Files;
 use crate::dir::log_state::{LogState, LogStates};
 use crate::frames;
 use crate::observation::UnusedJournalFiles;
+use crate::reserve;
 use bytes::Bytes;
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{File, Open};
@@ -65,8 +66,9 @@ pub(in crate::dir) async fn open_ring(
     }
     if let Some(write) = ring.plan_rotation(None, || logs.clone()) {
         let path = write.file.path().to_owned();
-        let written = write.file.write_at(write.position, write.buffers.clone()).await;
-        written.map_err(files.error("writing", &path))?;
+        // The replay may have filled the disk, and a copy-on-write file system needs space even in a preallocated file.
+        let attempt = || write.file.write_at(write.position, write.buffers.clone());
+        reserve::with(&files.disk, attempt).await.map_err(files.error("writing", &path))?;
         write.file.sync_data().await.map_err(files.error("syncing", &path))?;
         ring.written(&write);
     }

@@ -77,7 +77,7 @@ mod tests {
     fn operation() -> impl Strategy<Value = FileOperation> {
         let bytes = prop::collection::vec(1..=255u8, 1..12);
         prop_oneof![
-            3 => (0..40u64, bytes).prop_map(|(position, bytes)| FileOperation::Write { position, bytes: bytes.into() }),
+            3 => (0..40u64, bytes).prop_map(|(position, bytes)| FileOperation::Write { position, bytes }),
             1 => (0..40u64).prop_map(|len| FileOperation::Truncate { len }),
         ]
     }
