@@ -6,6 +6,7 @@ use std::mem::DropGuard;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
+use bytes::Bytes;
 use tokio::sync::{Notify, Semaphore};
 
 use crate::pending::{self, PendingWork};
@@ -181,9 +182,25 @@ impl Permit {
         Permit { shared: self.shared.clone(), within, excess }
     }
 
+    /// Returns `bytes` in a form that keeps this permit until their last slice is dropped.
+    pub fn attach(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
+        Bytes::from_owner(Charged { bytes, _permit: self })
+    }
+
     /// The share of the limit that this permit holds.
     pub fn amount(&self) -> u64 {
         u64::from(self.within) + self.excess
+    }
+}
+
+struct Charged<T> {
+    bytes: T,
+    _permit: Permit,
+}
+
+impl<T: AsRef<[u8]>> AsRef<[u8]> for Charged<T> {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes.as_ref()
     }
 }
 

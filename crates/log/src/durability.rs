@@ -43,6 +43,15 @@ pub struct DirtyRange {
     pub bytes: Vec<Bytes>,
 }
 
+/// An append whose bytes are in the tail of their segment's file; see [`GroupCommit::defer_write`].
+#[derive(Debug)]
+pub struct DeferredWrite {
+    /// The tail's own copy of the bytes.
+    pub bytes: Bytes,
+    /// Whether the caller must [write the tail](File::write_tail) now.
+    pub is_tail_due: bool,
+}
+
 /// Ranges of one log that are to become durable.
 #[derive(Clone, Debug)]
 pub struct SyncRequest {
@@ -70,16 +79,18 @@ pub enum FileChange {
     Deleted { segment: Offset },
 }
 
-/// The reason why bytes cannot be made durable. The error is final for the log, which never retries.
+/// The reason why bytes cannot be made durable. The error is final for the open log, which never retries.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{reason}")]
 pub struct SyncError {
     pub reason: Arc<str>,
+    /// The disk had no space, and has lost nothing. The log may be opened again.
+    pub is_full: bool,
 }
 
 impl SyncError {
     pub fn new(reason: impl Into<Arc<str>>) -> SyncError {
-        SyncError { reason: reason.into() }
+        SyncError { reason: reason.into(), is_full: false }
     }
 
     /// Returns the error for a flush future whose directory closed before its group commit ran.
@@ -156,6 +167,17 @@ pub trait GroupCommit: Send + Sync + 'static {
     /// is copied into the journal instead.
     fn claim_early_sync(&self, _bytes: u64) -> bool {
         false
+    }
+    /// Adds a small append to the tail of its segment's file, if that pays off now. Otherwise the caller must write it. The segment
+    /// is given as its log's directory and its base offset. The caller must not acknowledge the append before it is durable.
+    fn defer_write(
+        &self,
+        _segment: (&Arc<str>, Offset),
+        _file: &File,
+        _position: u64,
+        _pieces: &[Bytes],
+    ) -> Option<DeferredWrite> {
+        None
     }
 }
 

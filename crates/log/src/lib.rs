@@ -38,16 +38,16 @@ pub use cleaning::{
 pub use config::{Cleanup, FlushMode, LogConfig};
 pub use decoding::Decoding;
 pub use durability::{
-    DirtyRange, EpochFuture, FileChange, FileChangeFuture, FlushFuture, GroupCommit, GroupCommitHandle,
-    LogKey, SyncError, SyncFuture, SyncRequest,
+    DeferredWrite, DirtyRange, EpochFuture, FileChange, FileChangeFuture, FlushFuture, GroupCommit,
+    GroupCommitHandle, LogKey, SyncError, SyncFuture, SyncRequest,
 };
 pub use error::{LogError, ReadError};
 pub use format_version::DirFormat;
 pub use log_id::{LogId, RenameReason};
 pub use observation::{LastProcessFound, Located, LogObservation, Observation, UnusedJournalFiles};
 pub use partition::{
-    Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered, Replacement,
-    Visit, Visitor, WrittenBatch,
+    Appended, Deleted, FilePosition, LastShutdown, LogSnapshot, LogView, OpenLog, PartitionLog, Recovered,
+    Replacement, Visit, Visitor, WrittenBatch,
 };
 pub use segment::Segment;
 pub use segment::reader::FileRange;

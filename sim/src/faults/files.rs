@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use norn_env::sim::DiskCtl;
 use norn_env::sim::disk::DiskFile;
-use norn_log::dir::ACCEPT_LOSS_FILE;
+use norn_log::dir::{ACCEPT_LOSS_FILE, LOCK, TAILS_MARK};
 use norn_log::frames;
 use serde::{Deserialize, Serialize};
 
@@ -55,8 +55,8 @@ impl FaultInjector {
         let losses = self.fault_log().losses.len();
         self.stop(broker, kind == FileKind::CleanShutdownMarker).await;
 
-        // After a power loss or a failed write, the journal may have the only copy of some records. Only the flushed offset,
-        // which the journal and the marker record, distinguishes a corrupt batch from a torn write.
+        // After a power loss, a failed write or a kill with tails, the journal may have the only copy of some records. Only the flushed
+        // offset, which the journal and the marker record, distinguishes a corrupt batch from a torn write.
         let fault_log = self.fault_log();
         let is_whole =
             fault_log.corrupted.is_empty() && fault_log.losses.len() == losses && !host.met_failing_disk();
@@ -67,7 +67,12 @@ impl FaultInjector {
         // For records that remain only in the object store, only a snapshot has the producer state.
         let has_all_batches =
             fault_log.newest.image().topic_by_name("t0").is_none_or(|topic| !topic.is_tiered());
-        if !is_whole || (kind == FileKind::ProducerSnapshot && !has_all_batches) {
+        let lock = |root: &String| disks.read_cached(host.key, &format!("{root}/{LOCK}"), 0, 1 << 10);
+        let had_tails = host.data_dirs().iter().any(|root| lock(root).ends_with(TAILS_MARK.as_bytes()));
+        if !is_whole
+            || (kind == FileKind::Journal && had_tails)
+            || (kind == FileKind::ProducerSnapshot && !has_all_batches)
+        {
             files.clear();
         }
         let corrupt = pick(&files, choice);

@@ -5,10 +5,30 @@ import time
 
 import confluent_kafka
 import pytest
-from broker import FULL, IS_OPTIMISED, Broker
-from load import create_topics
+from broker import FULL, IS_OPTIMISED, NORN, Broker
+from load import Load, assert_all_delivered, create_topics
+from waiting import wait_for
 
 START_MAX_S = 2 if IS_OPTIMISED else 5
+RELEASE = os.environ.get("NORN_TEST_LEVEL_8_BINARY")
+
+
+@pytest.mark.parametrize("successor", ["this build", "release"] if RELEASE else ["this build"])
+def test_records_in_unwritten_tails_survive_a_kill(tmp_path, successor):
+    with Broker(tmp_path, internal__feature__level__max=8) as broker:
+        create_topics(broker.bootstrap, "busy")
+        # One record per batch keeps the directory busy, however slow the machine is.
+        load = Load(broker.bootstrap, "busy", **{"enable.idempotence": True, "batch.num.messages": 1, "linger.ms": 0})
+        wait_for(lambda: "unwritten tails" in (broker.data / ".lock").read_text())
+        for _ in range(3):
+            load.await_ack()
+        broker.kill()
+
+        broker.binary = RELEASE if successor == "release" else NORN
+        broker.start()
+        load.await_ack()
+        load.stop()
+        assert_all_delivered(load, broker.bootstrap)
 
 
 @pytest.mark.timed

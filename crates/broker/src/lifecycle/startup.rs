@@ -23,6 +23,7 @@ use norn_env::{
     clock,
     task::{self, Handle, Shutdown},
 };
+use norn_log::dir::TailLimits;
 use norn_node::{
     budgets::{Budgets, MemoryPlan},
     component::Component,
@@ -139,7 +140,12 @@ async fn start_in_order(
 
     let tails = MemoryPlan::of(&config, dirs.dirs.len()).tails();
     let encryption = if tls.peers.has_tls() { Encryption::Tls } else { Encryption::Off };
-    let links = Links::new(TailMemory::new(tails as usize, encryption));
+    let tails = TailMemory::new(tails as usize, encryption);
+    let limits = TailLimits { memory: tails.budget().clone(), min_free_bytes: config.storage.min_free_bytes };
+    for dir in &dirs.dirs {
+        dir.defer_writes(limits.clone());
+    }
+    let links = Links::new(tails);
     let (partitions, manager) = partitions::prepare(&config, &dirs, &controller, links.clone(), logs);
     let logins = Logins::start(&config, logins, &controller, &partitions.metrics);
     let (stop_serving, stopping) = task::shutdown();

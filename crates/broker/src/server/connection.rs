@@ -27,12 +27,9 @@ use norn_env::{
     select,
     task::{self, Shutdown},
 };
-use norn_node::{
-    budgets::charged,
-    security::{
-        pending::{Evicted, LoginSlot},
-        sasl::{Authenticator, Disconnect, Verdict},
-    },
+use norn_node::security::{
+    pending::{Evicted, LoginSlot},
+    sasl::{Authenticator, Disconnect, Verdict},
 };
 use tokio::sync::{mpsc, watch};
 use tracing::{debug, info};
@@ -321,7 +318,7 @@ async fn admit(
             (in_flight, frame, FrameMemory::Call { _permit: memory })
         }
         Some(LargeRequest { in_flight, memory, .. }) => {
-            (in_flight, charged(frame, memory), FrameMemory::Buffer)
+            (in_flight, memory.attach(frame), FrameMemory::Buffer)
         }
         None => {
             let permit = admission.admit(&frame, frame.len()).await;

@@ -5,7 +5,7 @@ use std::{io, time::Duration};
 
 use bytes::Bytes;
 use norn_env::{budget::Budget, clock, disk::File, net::WriteHalf, select, task};
-use norn_node::budgets::{Holdings, charged};
+use norn_node::budgets::Holdings;
 use norn_partition::remote::Shortage;
 use norn_protocol::fetch::Part;
 
@@ -173,7 +173,7 @@ fn read_if_cached(file: &File, pos: u64, len: u64, budget: &Budget) -> Option<By
         return None;
     }
     let permit = budget.try_acquire(len)?;
-    Some(charged(bytes, permit))
+    Some(permit.attach(bytes))
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 
 use super::cache::{CachedFile, for_reader, removed};
 use super::descriptor::Descriptor;
+use super::tail::TailSplit;
 
 /// An open file. Clones share the descriptor. It remains usable after its path was renamed or removed; but see
 /// [`Disk::open_cached`](super::Disk::open_cached).
@@ -62,7 +63,10 @@ impl File {
 
     /// Makes [`File::take_loaded_from`] report the pages of a range that the page cache lacks. Never blocks.
     pub fn probe(&self, pos: u64, len: u64) {
-        if let Ok(Some(open)) = self.if_open() {
+        let len = self.tail_range().map_or(len, |tail| len.min(tail.start.saturating_sub(pos)));
+        if len > 0
+            && let Ok(Some(open)) = self.if_open()
+        {
             open.probe(pos, len);
         }
     }
@@ -79,6 +83,18 @@ impl File {
     /// Reads `len` bytes at `pos`; fewer only at the end of the file. Fails after a failed sync, see
     /// [`File::sync_data`].
     pub async fn read_at(&self, pos: u64, len: usize) -> io::Result<Bytes> {
+        let split = self.split_at_tail(pos, len as u64);
+        let written = match &split {
+            Some(TailSplit { written: 0, .. }) => Bytes::new(),
+            _ => self.read_written(pos, split.as_ref().map_or(len, |split| split.written as usize)).await?,
+        };
+        Ok(match split {
+            Some(split) => split.join(written),
+            None => written,
+        })
+    }
+
+    async fn read_written(&self, pos: u64, len: usize) -> io::Result<Bytes> {
         let read = move |open: Descriptor| async move { open.read_at(pos, len).await };
         let unverified = self.read(read).await?;
         if self.is_verified(pos, len as u64) {
@@ -128,8 +144,14 @@ impl File {
 
     /// Makes all completed writes, truncations and allocations durable, with the file's length (`fdatasync`). After
     /// an error their state is unknown, on the disk and in the cache. So all reads and syncs through this handle and its clones fail
-    /// from then on, also the syncs that were under way.
+    /// from then on, also the syncs that were under way. An error of [`File::write_tail`], which comes first, has no such effect.
     pub async fn sync_data(&self) -> io::Result<()> {
+        self.write_tail().await?;
+        self.sync_written().await
+    }
+
+    /// Like [`File::sync_data`], but leaves the tail in memory.
+    pub async fn sync_written(&self) -> io::Result<()> {
         match &self.0 {
             Kind::Kept(open) => open.sync_data().await,
             Kind::Cached(file) => file.sync_data().await,
@@ -158,27 +180,40 @@ impl File {
     /// The length in bytes, as all handles of this process see it.
     #[allow(clippy::len_without_is_empty)]
     pub async fn len(&self) -> io::Result<u64> {
-        self.read(|open| async move { open.len().await }).await
+        match self.tail_range() {
+            Some(tail) => Ok(tail.end),
+            None => self.read(|open| async move { open.len().await }).await,
+        }
     }
 
     /// Like [`File::read_at`], but never blocks: `None` if the file is closed, or the page cache does not have the bytes. The
     /// real disk also gives `None` for a range beyond the end of the file.
     pub fn read_cached(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
-        let read = match self.if_open() {
-            Ok(open) => open?.read_cached(pos, len)?,
-            Err(error) => Err(error),
-        };
-        if read.is_ok() && !self.is_verified(pos, len as u64) {
-            return None;
-        }
-        Some(read)
+        self.read_at_once(pos, len, |open, len| {
+            open.read_cached(pos, len).filter(|read| read.is_err() || self.is_verified(pos, len as u64))
+        })
     }
 
     /// Like [`File::read_cached`], but cheaper, for bytes that the caller has just [probed](File::probe). Ignores the verifier.
     pub fn read_probed(&self, pos: u64, len: usize) -> Option<io::Result<Bytes>> {
-        match self.if_open() {
-            Ok(open) => open?.read_probed(pos, len),
+        self.read_at_once(pos, len, |open, len| open.read_probed(pos, len))
+    }
+
+    /// Reads a range without blocking. `read` gets the length of the part before the tail.
+    fn read_at_once(
+        &self,
+        pos: u64,
+        len: usize,
+        read: impl FnOnce(Descriptor, usize) -> Option<io::Result<Bytes>>,
+    ) -> Option<io::Result<Bytes>> {
+        let read_written = |len| match self.if_open() {
+            Ok(open) => read(open?, len),
             Err(error) => Some(Err(error)),
+        };
+        match self.split_at_tail(pos, len as u64) {
+            None => read_written(len),
+            Some(split) if split.written == 0 => Some(Ok(split.join(Bytes::new()))),
+            Some(split) => Some(read_written(split.written as usize)?.map(|written| split.join(written))),
         }
     }
 
@@ -244,7 +279,10 @@ impl File {
     async fn begin_change(&self) -> io::Result<(Descriptor, Option<impl Sized + Send + '_>)> {
         match &self.0 {
             Kind::Kept(open) => Ok((Descriptor::clone(open), None)),
-            Kind::Cached(file) => file.begin_change().await.map(|(open, change)| (open, Some(change))),
+            Kind::Cached(file) => {
+                self.write_tail().await?;
+                file.begin_change().await.map(|(open, change)| (open, Some(change)))
+            }
             Kind::Closed(path) => Err(removed(path)),
         }
     }

@@ -23,6 +23,7 @@ mod early;
 mod file;
 pub(crate) mod pending_reads;
 mod root_sync;
+mod tail;
 
 #[cfg(not(madsim))]
 mod boot_id;
@@ -53,6 +54,7 @@ pub use file::{File, Verifier};
 #[cfg(not(madsim))]
 use real as back;
 use root_sync::RootSync;
+pub use tail::{TailSplit, TailState};
 
 #[cfg(madsim)]
 use crate::sim::disk as back;

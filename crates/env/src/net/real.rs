@@ -229,7 +229,16 @@ impl WriteHalf {
 
     pub(super) async fn send_file(&mut self, file: &disk::File, pos: u64, len: u64) -> io::Result<()> {
         let is_cached = false;
-        self.send_range(file, pos, len, is_cached).await
+        let Some(mut split) = file.split_at_tail(pos, len) else {
+            return self.send_range(file, pos, len, is_cached).await;
+        };
+        self.send_range(file, pos, split.written, is_cached).await?;
+        let unwritten: usize = split.unwritten.iter().map(Bytes::len).sum();
+        // The file was truncated after the range was found.
+        if split.written + (unwritten as u64) < len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.write_all(&mut split.unwritten).await
     }
 
     /// Sends a range of a file. `is_cached` means that the caller has just found the range in the page cache.

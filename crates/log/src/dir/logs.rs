@@ -37,6 +37,7 @@ impl LogDir {
     ) -> Result<(PartitionLog, Recovered), LogError> {
         self.require_name(&id).await?;
         let name: Arc<str> = id.dir_name().into();
+        self.write_tails(&name).await?;
         let (key, first) = self.queue.register(name.clone());
         let known = if first {
             self.logs.get(&name).cloned().unwrap_or_default()
@@ -89,6 +90,11 @@ impl LogDir {
             self.require_listed(path).await?;
         }
         opened
+    }
+
+    /// Writes what an earlier opening of the log has left in memory.
+    async fn write_tails(&self, name: &Arc<str>) -> Result<(), LogError> {
+        self.tails.write_of(name).await.map_err(LogError::io("write the newest records of", &**name))
     }
 
     /// Returns the state in which the previous process left a log. `first` means that this process has not opened the log yet.
@@ -167,6 +173,9 @@ impl LogDir {
     pub async fn rename_log(&self, id: &LogId, reason: RenameReason) -> Result<Option<String>, LogError> {
         let name = id.dir_name();
         let io = |operation| LogError::io(operation, name.as_str());
+        if reason == RenameReason::Stray {
+            self.write_tails(&name.as_str().into()).await?;
+        }
         // The journal must forget the log before its directory is renamed, or startup would replay its ranges into the next log
         // of that name.
         self.forget(name.as_str().into()).await?;

@@ -4,6 +4,7 @@
 //! journal into the segments, and starts the group commit task. This module does not read segments:
 //! [`crate::partition`] opens the logs and submits what they write.
 
+mod boot_note;
 mod clean_shutdown;
 mod epochs_lost;
 mod error;
@@ -24,10 +25,12 @@ mod migration;
 mod names;
 pub mod stored;
 mod strays;
+mod tails;
 #[cfg(test)]
 mod tests;
 
 pub use crate::format_version::FORMAT_VERSION;
+pub use boot_note::TAILS_MARK;
 pub use error::DirError;
 pub use group_commit::SyncTimes;
 pub use health::Health;
@@ -44,29 +47,32 @@ pub use migration::{
     ConvertSnapshot, MIGRATED_VERSION, OlderDir, OlderFrame, OlderLogs, RecoveryPoints, STAGED_METADATA_DIR,
     check_migratable, check_migrated,
 };
+pub use tails::TailLimits;
 
+use self::boot_note::is_boot_noted;
 use self::clean_shutdown::CleanShutdown;
 use self::files::Files;
-use self::group_commit::GroupCommitTask;
-use self::group_commit::queue::{Queue, Submission, Submit};
+use self::group_commit::queue::{Queue, Submission};
+use self::group_commit::{GroupCommitTask, Submit};
 use self::health::HealthSender;
 use self::log_state::LogStates;
 use self::lost_journal::JournalState;
 use self::names::Names;
+use self::tails::Tails;
 use crate::durability::{GroupCommitHandle, LogKey, SyncError};
 use crate::format_version::{DirFormat, META_FILE};
 use crate::log_id::LogId;
 use norn_env::budget::Budget;
-use norn_env::disk::{DirLock, Disk, Open};
+use norn_env::disk::{DirLock, Disk};
 use norn_env::sync::Mutex;
-use norn_env::task::{self, Handle, Shutdown, ShutdownTrigger};
+use norn_env::task::{self, Handle, ShutdownTrigger};
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{oneshot, watch};
 
-/// The file that a process keeps locked while it uses the directory, as in Kafka. It contains a [`Disk::boot_id`], from which
-/// startup detects a lost page cache; see [`LogDir::note_boot`]. A failed fsync empties the file, since that also loses unsynced writes.
+/// The file that a process keeps locked while it uses the directory, as in Kafka. From its content a startup detects that unsynced
+/// writes may be lost; see [`LogDir::note_boot`].
 pub const LOCK: &str = ".lock";
 
 /// How a data directory is opened.
@@ -135,6 +141,7 @@ pub struct LogDir {
     strays: Arc<Mutex<BTreeSet<String>>>,
     names: Names,
     queue: Arc<Queue>,
+    tails: Arc<Tails>,
     group_commit: GroupCommitHandle,
     creations: Budget,
     closes: Budget,
@@ -202,7 +209,7 @@ impl LogDir {
         // full disk may prevent the write. After a possible loss, the old boot id stays until the controller knows of the loss;
         // see `LogDir::note_boot`.
         if !may_hide_loss {
-            let _may_fail = note_boot(&files).await;
+            let _may_fail = boot_note::write(&files).await;
         }
 
         // The marker is removed after the journal has recorded its content, so that no crash loses both. It is removed
@@ -217,12 +224,12 @@ impl LogDir {
         let group_commits =
             GroupCommitTask::new(disk, config.journal, queue.clone(), ring, logs.clone(), closed.clone());
         let has_marker = Arc::default();
+        let tails = Arc::<Tails>::default();
         let task = run(
-            group_commits,
+            group_commits.run_with_tails(closing, tails.clone(), files.clone()),
             files.clone(),
             lock,
             health_sender,
-            closing,
             Arc::clone(&has_marker),
             may_hide_loss,
         );
@@ -241,8 +248,12 @@ impl LogDir {
             strays: Arc::default(),
             names,
             is_journal_corrupt,
-            group_commit: GroupCommitHandle::new(Arc::new(Submit(queue.clone()))),
+            group_commit: GroupCommitHandle::new(Arc::new(Submit {
+                queue: queue.clone(),
+                tails: tails.clone(),
+            })),
             queue,
+            tails,
             creations: Budget::of_pending_work("new logs", CREATIONS_MAX),
             closes: Budget::new("the logs that are being closed", CLOSES_MAX),
             health,
@@ -272,7 +283,12 @@ impl LogDir {
     /// once the controller knows of the possible loss. A directory that is closed before gets no clean-shutdown marker, which
     /// would hide the loss.
     pub async fn note_boot(&self) -> Result<(), DirError> {
-        note_boot(&self.files).await
+        boot_note::write(&self.files).await
+    }
+
+    /// Lets the logs keep small appends in memory for a moment, whenever the directory is busy.
+    pub fn defer_writes(&self, limits: TailLimits) {
+        self.tails.allow(limits);
     }
 
     async fn change_meta(&mut self, change: impl FnOnce(&mut Meta)) -> Result<(), DirError> {
@@ -384,24 +400,6 @@ async fn lock(files: &Files) -> Result<DirLock, DirError> {
     })
 }
 
-/// Returns whether the lock file contains the current boot id.
-async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
-    let noted = files.read(LOCK).await?;
-    Ok(noted.is_some_and(|noted| noted == files.disk.boot_id()))
-}
-
-/// Writes the current boot id into the lock file. It needs no fsync, since it only matters until the next reboot.
-async fn note_boot(files: &Files) -> Result<(), DirError> {
-    let id = files.disk.boot_id();
-    let write = async {
-        let file = files.disk.open_file(LOCK, Open::Write).await?;
-        let len = id.len() as u64;
-        file.write_at(0, vec![id.into()]).await?;
-        file.truncate(len).await
-    };
-    write.await.map_err(files.error("writing", LOCK))
-}
-
 /// Reads the clean-shutdown marker, or replays the journal.
 async fn last_process(
     files: &Files,
@@ -451,15 +449,14 @@ async fn close(files: &Files, marker: &CleanShutdown) -> Result<(), DirError> {
 
 /// The directory's task, which owns the lock: it runs the group commits, then writes the clean-shutdown marker.
 async fn run(
-    group_commits: GroupCommitTask,
+    group_commits: impl Future<Output = Result<Option<CleanShutdown>, SyncError>>,
     files: Files,
     lock: DirLock,
     health: HealthSender,
-    closing: Shutdown,
     has_marker: Arc<OnceLock<()>>,
     may_hide_loss: bool,
 ) -> DirExit {
-    let ended = match group_commits.run(closing).await {
+    let ended = match group_commits.await {
         Ok(Some(_)) if may_hide_loss && !is_boot_noted(&files).await.unwrap_or(false) => Ok(()),
         Ok(Some(marker)) => close(&files, &marker).await.map(|()| {
             let _ = has_marker.set(());

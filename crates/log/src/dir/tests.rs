@@ -13,7 +13,7 @@ use crate::durability::{DirtyRange, FileChange, SyncFuture, SyncRequest};
 use crate::log_id::{LogId, RenameReason};
 use crate::testing::run;
 use bytes::Bytes;
-use norn_env::disk::File;
+use norn_env::disk::{File, Open};
 use norn_env::testing::run_on_hanging_disk;
 use norn_protocol::types::{Offset, TopicId};
 use std::path::Path;

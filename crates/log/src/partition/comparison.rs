@@ -27,6 +27,20 @@ impl PartitionLog {
         (self.files.disk.root(), &*self.files.dir)
     }
 
+    /// Returns the `stored` content of the file with this name, with the bytes of its tail.
+    pub fn with_tail(&self, name: &str, stored: Bytes) -> Bytes {
+        let mut files = self.segments.iter().map(|segment| segment.file());
+        let file = files.rfind(|file| file.path().ends_with(name));
+        match file.and_then(|file| file.split_at_tail(0, u64::MAX)) {
+            // The tail's write may be in progress.
+            Some(split) if stored.len() as u64 >= split.written => {
+                let written = stored.slice(..split.written as usize);
+                split.join(written)
+            }
+            _ => stored,
+        }
+    }
+
     /// Compares the log with the files of these sorted names. `may_lag` says that the disk has ever failed a write of a checkpoint.
     pub fn compare_with_files(&self, names: &[&str], read: Read<'_>, may_lag: bool) -> Compared {
         // Recovery is about to complete an interrupted restart.

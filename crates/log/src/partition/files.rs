@@ -4,14 +4,17 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use norn_env::disk::Disk;
 use norn_protocol::types::Offset;
 
 use super::open::OpenLog;
-use crate::durability::{FileChange, GroupCommitHandle, LogKey};
+use crate::config::FlushMode;
+use crate::durability::{DeferredWrite, FileChange, GroupCommitHandle, LogKey};
 use crate::error::{LogError, is_full, none_if_missing};
 use crate::log_id::LogId;
 use crate::observation::LogObservation;
+use crate::segment::Segment;
 
 /// The reason why a log is offline, once set. The log shares it with its flush futures.
 #[derive(Clone, Default)]
@@ -71,6 +74,35 @@ impl LogFiles {
         } else {
             self.failed(operation, path, source)
         }
+    }
+
+    /// Adds `pieces` to a segment's file at its end, which is `position`. Returns the tail's copy of them, if their write was deferred.
+    pub async fn append(
+        &self,
+        segment: &Segment,
+        position: u64,
+        pieces: &[Bytes],
+        flush: FlushMode,
+    ) -> Result<Option<Bytes>, LogError> {
+        let file = segment.file();
+        let failed = |error| self.failed("write", file.path(), error);
+        // With `async`, an append must survive a kill without a group commit.
+        if flush == FlushMode::Sync {
+            if self.group_commit.claim_early_sync(pieces.iter().map(|piece| piece.len() as u64).sum()) {
+                Box::pin(file.write_and_begin_sync(position, pieces.to_vec())).await.map_err(failed)?;
+                return Ok(None);
+            }
+            let deferred = self.group_commit.defer_write((&self.dir, segment.base()), file, position, pieces);
+            if let Some(DeferredWrite { bytes, is_tail_due }) = deferred {
+                norn_env::sometimes!("append deferred, before its tail is written");
+                if is_tail_due {
+                    file.write_tail().await.map_err(failed)?;
+                }
+                return Ok(Some(bytes));
+            }
+        }
+        Box::pin(file.write_with_others(position, pieces.to_vec())).await.map_err(failed)?;
+        Ok(None)
     }
 
     pub async fn sync_dir(&self) -> Result<(), LogError> {

@@ -1,6 +1,6 @@
 //! The log of one partition. Only its owner writes its files.
 //!
-//! Appended records are visible through [`PartitionLog::view`] once their write has returned. They are durable once
+//! Appended records are visible through [`PartitionLog::view`] once the append has returned. They are durable once
 //! the flush future of a later [`PartitionLog::sync`] has resolved. After a failed write or sync the log is offline until
 //! it is opened again: what its files contain above the flushed offset is unknown, nothing is tried again, and no
 //! offset is used twice.
@@ -76,7 +76,7 @@ pub use producer_snapshots::{Visit, Visitor};
 pub use repair::Replacement;
 pub use retention::Deleted;
 pub use view::{FilePosition, LogSnapshot, LogView};
-pub use written::WrittenBatch;
+pub use written::{Appended, WrittenBatch};
 
 /// Kafka's name of the file with the leader-epoch cache.
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
@@ -213,13 +213,13 @@ impl PartitionLog {
         self.append_showing(batches, epoch, log_append_time, None).await
     }
 
-    /// Like [`PartitionLog::append`], and adds each batch to `observed` once it is written.
+    /// Like [`PartitionLog::append`], and adds the batches to `observed` once the log has them.
     pub async fn append_showing(
         &mut self,
         batches: &[(Batch, Offset)],
         epoch: LeaderEpoch,
         log_append_time: Option<i64>,
-        mut observed: Option<&mut Vec<WrittenBatch>>,
+        mut observed: Option<&mut Vec<Appended>>,
     ) -> Result<(), LogError> {
         let Some(&(_, first)) = batches.first() else { return Ok(()) };
         self.begin_operation()?;
@@ -253,7 +253,7 @@ impl PartitionLog {
         batches: &[(Batch, Offset)],
         epoch: LeaderEpoch,
         time: Option<i64>,
-        observed: Option<&mut Vec<WrittenBatch>>,
+        observed: Option<&mut Vec<Appended>>,
     ) -> Result<(), LogError> {
         let position = self.writer.segment().size();
         let mut headers = Vec::with_capacity(batches.len());
@@ -275,13 +275,19 @@ impl PartitionLog {
         self.assert_may_write(epoch, &headers);
         let keep_bytes = self.config.flush == FlushMode::Sync;
         let len: u64 = bytes.iter().map(|piece| piece.len() as u64).sum();
-        let sync_early = keep_bytes && self.files.group_commit.claim_early_sync(len);
-        let written = self.writer.append(&headers, bytes.clone(), sync_early).await;
-        let segment = self.writer.segment();
-        written.map_err(|e| self.files.failed("write", segment.file().path(), e))?;
+        let in_tail = self.files.append(self.writer.segment(), position, &bytes, self.config.flush).await?;
+        self.writer.appended(&headers).await;
 
+        let segment = self.writer.segment();
         if let Some(observed) = observed {
-            observed.extend(written::from_write(segment.file(), position, &headers, &bytes));
+            observed.push(match &in_tail {
+                Some(bytes) => Appended::InTail { start: self.end, end, epoch, bytes: bytes.clone() },
+                None => Appended::Written(written::from_write(segment.file(), position, &headers, &bytes)),
+            });
+        }
+        if let Some(in_tail) = in_tail {
+            bytes.clear();
+            bytes.push(in_tail);
         }
         let at = FilePosition { segment: segment.base(), byte: position + len };
         self.recent.push(end, at);
@@ -300,7 +306,7 @@ impl PartitionLog {
     /// new flushed offset, which the owner passes to [`PartitionLog::synced`].
     pub fn sync(&mut self) -> SyncFuture {
         if let Some(reason) = self.fault() {
-            return SyncFuture::new(async { Err(SyncError { reason }) });
+            return SyncFuture::new(async { Err(SyncError::new(reason)) });
         }
 
         let ranges = self.dirty.take();
@@ -314,7 +320,7 @@ impl PartitionLog {
             if let Ok(end) = &flushed {
                 norn_env::observe!(Observation::Log(topic_id, partition, LogObservation::Flushed(*end)));
             }
-            flushed.map_err(|error| SyncError { reason: fault.set(&error.reason) })
+            flushed.map_err(|error| SyncError { reason: fault.set(&error.reason), ..error })
         })
     }
 
@@ -427,6 +433,9 @@ impl PartitionLog {
         self.begin_operation()?;
         self.epochs.flush(&self.files).await?;
         let end = self.sync().await?;
+        for file in self.segments.iter().map(|segment| segment.file()) {
+            file.write_tail().await.map_err(|e| self.files.failed("write", file.path(), e))?;
+        }
         self.writer.seal().await;
         log_start::retry_save(&mut self.files, self.start).await?;
         Ok(end)

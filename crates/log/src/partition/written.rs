@@ -3,6 +3,20 @@
 use bytes::Bytes;
 use norn_env::disk::File;
 use norn_protocol::batch::BatchHeader;
+use norn_protocol::types::{LeaderEpoch, Offset};
+
+/// Consecutive batches of one append.
+#[derive(Clone, Debug)]
+pub enum Appended {
+    /// The tail of the segment's file has these bytes, and its budget counts them.
+    InTail {
+        start: Offset,
+        end: Offset,
+        epoch: LeaderEpoch,
+        bytes: Bytes,
+    },
+    Written(Vec<WrittenBatch>),
+}
 
 /// A batch as it is in the log.
 #[derive(Clone, Debug)]
@@ -17,15 +31,16 @@ pub struct WrittenBatch {
 }
 
 /// The batches of one write at `position`. `bytes` has two pieces for each.
-pub(super) fn from_write<'a>(
-    file: &'a File,
+pub(super) fn from_write(
+    file: &File,
     mut position: u64,
-    headers: &'a [BatchHeader],
-    bytes: &'a [Bytes],
-) -> impl Iterator<Item = WrittenBatch> + 'a {
-    headers.iter().zip(bytes.as_chunks::<2>().0).map(move |(header, bytes)| {
+    headers: &[BatchHeader],
+    bytes: &[Bytes],
+) -> Vec<WrittenBatch> {
+    let batches = headers.iter().zip(bytes.as_chunks::<2>().0).map(|(header, bytes)| {
         let batch = WrittenBatch { header: *header, bytes: bytes.clone(), file: file.clone(), position };
         position += header.total_len() as u64;
         batch
-    })
+    });
+    batches.collect()
 }

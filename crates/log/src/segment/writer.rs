@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use norn_env::clock;
 use norn_env::disk::{Disk, Open};
 use norn_protocol::batch::{Batch, BatchHeader};
@@ -89,22 +88,8 @@ impl Writer {
         batches.iter().take_while(fits).count()
     }
 
-    /// Writes batches at the segment's end with one write and makes them visible to readers. `headers` are those of
-    /// the batches in `bytes`, with their final offsets. With `sync_early` the segment's sync begins with the write.
-    pub async fn append(
-        &mut self,
-        headers: &[BatchHeader],
-        bytes: Vec<Bytes>,
-        sync_early: bool,
-    ) -> io::Result<()> {
-        let file = self.segment.file();
-        let position = self.segment.size();
-        if sync_early {
-            Box::pin(file.write_and_begin_sync(position, bytes)).await?;
-        } else {
-            file.write_with_others(position, bytes).await?;
-        }
-
+    /// Makes the batches that were added at the end of the segment's file visible to readers. `headers` have their final offsets.
+    pub async fn appended(&mut self, headers: &[BatchHeader]) {
         let entries = self.segment.publish(headers.iter().copied());
         if self.first_ts.is_none() {
             let first = headers.iter().find(|header| !header.is_empty());
@@ -113,7 +98,6 @@ impl Writer {
         if entries >= self.index_entries_kept() + BLOCK_ENTRIES {
             Box::pin(self.keep_index(false)).await;
         }
-        Ok(())
     }
 
     /// Closes the segment: completes its index file, so that the next startup need not scan the segment.

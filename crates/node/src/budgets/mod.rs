@@ -14,7 +14,7 @@ pub use decoded::{Charge, ConnectionMemory};
 pub(crate) use holdings::Held;
 pub use holdings::Holdings;
 pub use long_responses::{LongResponses, Reservation};
-use norn_env::budget::{Budget, Permit};
+use norn_env::budget::Budget;
 use norn_log::Decoding;
 pub use plan::MemoryPlan;
 pub(crate) use plan::{COORDINATOR_STATE_SETTING, PRODUCER_STATE_SETTING};
@@ -178,13 +178,13 @@ impl Budgets {
         &self.0.decoding
     }
 
-    /// Charges records to the log directory `dir` until their last slice is dropped. Waits while the budget is exhausted, so
-    /// the caller sets a deadline.
+    /// Charges records to the log directory `dir` until their last slice is dropped, which is when the log and the journal no longer
+    /// need that buffer. Waits while the budget is exhausted, so the caller sets a deadline.
     pub async fn charge(&self, dir: usize, records: Bytes) -> Bytes {
         match self.data(dir) {
             Some(budget) => {
                 let permit = budget.acquire(records.len()).await;
-                charged(records, permit)
+                permit.attach(records)
             }
             None => records,
         }
@@ -211,23 +211,6 @@ impl Budgets {
             classes.map(|(class, budget)| (class, dir.as_str(), budget))
         });
         single.into_iter().map(|(class, budget)| (class, "", budget)).chain(data)
-    }
-}
-
-/// Bytes with their permit, which is released when their last slice is dropped. For records, that is when they are written
-/// and the disk's journal has a durable copy if it needs one.
-pub fn charged(bytes: Bytes, permit: Permit) -> Bytes {
-    Bytes::from_owner(Charged { bytes, _permit: permit })
-}
-
-struct Charged {
-    bytes: Bytes,
-    _permit: Permit,
-}
-
-impl AsRef<[u8]> for Charged {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
     }
 }
 

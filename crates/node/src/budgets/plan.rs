@@ -184,7 +184,7 @@ impl MemoryPlan {
         (2 * self.unit / self.dirs).max(DIR_BYTES_MIN.min(self.unit))
     }
 
-    /// The memory for records that leaders cache for their followers.
+    /// The memory for the newest records of logs: those that are not in their segments yet, and those that followers wait for.
     pub fn tails(&self) -> u64 {
         self.unit / 2
     }

@@ -288,6 +288,7 @@ impl PartitionState {
                 self.log.flushed(end);
                 self.step(Event::Flushed { end });
             }
+            Err(cause) if cause.is_full => self.take_offline(Failure::DiskFull, &cause),
             Err(cause) => self.take_offline(Failure::Lasting, &cause),
         }
     }

@@ -8,7 +8,8 @@
 //! Keeping the request's own buffer would avoid a copy. That buffer counts against the producers' memory
 //! budget, however, which one slow follower could then exhaust. So the tail has its own budget:
 //!
-//! - Small batches are copied once, and all followers share the copy. With TLS, all batches are copied.
+//! - A deferred append is in the tail of its segment's file, whose copy the followers share.
+//! - Other small batches are copied once. With TLS, all batches are copied.
 //! - Of a large batch, only the header is kept. The rest leaves the page cache by sendfile.
 //!
 //! The file can change between the write and the sendfile. The header in memory has the original CRC, so the
@@ -24,8 +25,8 @@ use std::{collections::VecDeque, sync::Arc};
 use bytes::{Bytes, BytesMut};
 use norn_core::replica::EpochEnd;
 use norn_env::{budget::Budget, disk::File};
-use norn_log::WrittenBatch;
-use norn_node::{budgets::charged, peers::Piece};
+use norn_log::{Appended, WrittenBatch};
+use norn_node::peers::Piece;
 use norn_protocol::types::Offset;
 
 use super::LONG_BYTES;
@@ -61,9 +62,14 @@ impl TailMemory {
         let bytes = norn_env::limit!("memory for the tails of leaders", bytes_max, 1..4_000);
         let large = norn_env::limit!("batches that are copied for followers", SEND_FILE_BYTES_MIN, 70..500);
         TailMemory {
-            budget: Budget::new("the memory for the tails of leaders", bytes as u64),
+            budget: Budget::new("the memory for the tails of logs", bytes as u64),
             send_file_min: if encryption == Encryption::Tls { usize::MAX } else { large },
         }
+    }
+
+    /// The budget, which the tails of segment files share.
+    pub fn budget(&self) -> &Budget {
+        &self.budget
     }
 
     fn is_large(&self, batch: &WrittenBatch) -> bool {
@@ -98,13 +104,7 @@ impl TailMemory {
         }
 
         let last = EpochEnd { epoch: last.header.leader_epoch, end: last.header.next_offset() };
-        Some(Chunk {
-            start: first.header.base_offset,
-            last,
-            len,
-            bytes: charged(bytes.freeze(), permit),
-            rest,
-        })
+        Some(Chunk { start: first.header.base_offset, last, len, bytes: permit.attach(bytes), rest })
     }
 }
 
@@ -137,8 +137,18 @@ struct InFile {
 pub(crate) struct Tail(VecDeque<Arc<Chunk>>);
 
 impl Tail {
-    /// Adds the batches of a write, as far as there is memory for them.
-    pub fn add(&mut self, memory: &TailMemory, mut written: &[WrittenBatch]) {
+    /// Adds the batches of an append, as far as there is memory for them.
+    pub fn add(&mut self, memory: &TailMemory, appended: Appended) {
+        match appended {
+            Appended::InTail { start, end, epoch, bytes } => {
+                let last = EpochEnd { epoch, end };
+                self.0.push_back(Arc::new(Chunk { start, last, len: bytes.len(), bytes, rest: None }));
+            }
+            Appended::Written(batches) => self.add_written(memory, &batches),
+        }
+    }
+
+    fn add_written(&mut self, memory: &TailMemory, mut written: &[WrittenBatch]) {
         while !written.is_empty() {
             let mut len = 0;
             let is_copied = |batch: &&WrittenBatch| {
@@ -245,6 +255,7 @@ mod tests {
         let batches: Vec<_> = lengths.iter().zip(0..).map(batch).collect();
         let mut written = vec![];
         log.append_showing(&batches, EPOCH, Some(1234), Some(&mut written)).await.unwrap();
+        let Some(Appended::Written(written)) = written.pop() else { panic!("no write is deferred") };
         let stored = written[0].file.read_at(0, log.view().size() as usize).await.unwrap();
         (written, stored)
     }
@@ -261,7 +272,7 @@ mod tests {
                 let memory = TailMemory::new(BYTES_MAX, encryption);
                 let mut tail = Tail::default();
                 let mut kept = vec![];
-                tail.add(&memory, &written);
+                tail.add_written(&memory, &written);
                 for chunk in &tail.0 {
                     kept.extend_from_slice(&chunk.bytes);
                     if let Some(InFile { file, position, len }) = &chunk.rest {
@@ -286,7 +297,7 @@ mod tests {
             let mut tail = Tail::default();
             for (offset, write) in written.chunks(1).enumerate() {
                 let _exhausted = (offset == 2).then(|| memory.budget.try_count(BYTES_MAX));
-                tail.add(&memory, write);
+                tail.add_written(&memory, write);
             }
             let chunks = tail.between(Offset(0), Offset(4));
             let end = |from, bytes_max| next_pieces(&chunks, at(from), bytes_max).map(|(_, last)| last);

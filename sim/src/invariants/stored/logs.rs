@@ -48,11 +48,12 @@ impl LogCheck {
         if has_failed(disk) {
             return None;
         }
-        self.replay(disk, &id.dir_name(), end)
+        let dir = id.dir_name();
+        self.replay(&dir, end, &|name| disk.read(&dir, name))
     }
 
-    fn replay(&self, disk: DiskView<'_>, dir: &str, end: Offset) -> Option<Breach> {
-        let how = self.journal.contradiction(dir, end, &|name| disk.read(dir, name))?;
+    fn replay(&self, dir: &str, end: Offset, read: &dyn Fn(&str) -> Option<Bytes>) -> Option<Breach> {
+        let how = self.journal.contradiction(dir, end, read)?;
         Some(breach("replaying the journal would not reproduce the current log", format!("{dir}: {how}")))
     }
 
@@ -68,7 +69,7 @@ impl LogCheck {
         let (_, dir) = log.directory();
         let cost = Cell::new(0_usize);
         let read = |name: &str| {
-            let content = disk.read(dir, name);
+            let content = disk.read(dir, name).map(|stored| log.with_tail(name, stored));
             cost.set(cost.get() + BYTES_PER_FILE + content.as_ref().map_or(0, Bytes::len));
             content
         };
@@ -78,7 +79,7 @@ impl LogCheck {
         let Err((subject, how)) = compared else {
             self.comparisons += 1;
             let is_due = is_fresh || self.comparisons.is_multiple_of(COMPARISONS_PER_REPLAY);
-            return if is_due { self.replay(disk, dir, log.end()) } else { None };
+            return if is_due { self.replay(dir, log.end(), &read) } else { None };
         };
         Some(breach(
             &format!("a log's state in memory differs from its files: {subject}"),

@@ -74,6 +74,11 @@ impl OrderCheck {
                 return false;
             }
 
+            // A tail with earlier appends may be written during any operation. `log_rests` checks the names before each append.
+            if step.kind == Append && is_segment(name) && change.path != step.path {
+                return false;
+            }
+
             // Recovery may use unsynced data of a killed process, but must not discard records because of it.
             let is_relied_on = change.path == step.path || (change.kind == Renaming && removes_segment);
             (is_own(disk, change) || is_relied_on)

@@ -15,7 +15,7 @@ use norn_env::{
     disk::File,
 };
 use norn_log::{FilePosition, FileRange, LogView, ReadError};
-use norn_node::budgets::{Budgets, charged};
+use norn_node::budgets::Budgets;
 use norn_protocol::{
     batch::{Batch, BatchHeader, BatchIter, EndMarker, HEADER_LEN, empty_batch, verify_crc},
     fetch::Part,
@@ -233,7 +233,7 @@ fn copy(bytes: &[u8], runs: Vec<Range<usize>>, reserved: Option<Permit>, budget:
         Some(mut reserved) => reserved.split(joined.len()),
         None => budget.acquire_beyond(joined.len()),
     };
-    charged(joined.into(), permit)
+    permit.attach(joined)
 }
 
 /// The result of filtering stored batches for a consumer.

@@ -17,7 +17,7 @@ use norn_env::{
     rand,
 };
 use norn_log::ReadError;
-use norn_node::budgets::{Budgets, charged};
+use norn_node::budgets::Budgets;
 use norn_partition::partition::Partition;
 use norn_protocol::{
     ErrorCode,
@@ -304,7 +304,7 @@ impl Stored<'_> {
         };
         let permit = budget.acquire(len).await;
         match file.read_at(pos, len).await {
-            Ok(bytes) => Ok(charged(bytes, permit)),
+            Ok(bytes) => Ok(permit.attach(bytes)),
             Err(error) => {
                 self.log_error(error);
                 Err(ErrorCode::KafkaStorageError)

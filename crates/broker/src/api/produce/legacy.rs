@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use norn_core::{Millis, producer::ProduceError};
 use norn_env::clock;
-use norn_node::budgets::{Budgets, charged};
+use norn_node::budgets::Budgets;
 use norn_partition::partition::Partition;
 use norn_protocol::{
     ErrorCode,
@@ -43,7 +43,7 @@ pub(super) async fn convert(
         let now = clock::wall_ms();
         let work = move || {
             let batch = up_convert(&messages, now, reserved);
-            batch.map(|batch| Batch { bytes: charged(batch.bytes, permit), ..batch })
+            batch.map(|batch| Batch { bytes: permit.attach(batch.bytes), ..batch })
         };
         match budgets.decoding().convert(set.len(), decoder_memory, work).await {
             Ok(batch) => return Ok((batch, Millis(now))),

@@ -31,6 +31,7 @@ use tokio::sync::Notify;
 use self::table::{FailedSync, Id, Table};
 use super::Open;
 use super::descriptor::{Descriptor, Opener, untrusted};
+use super::tail::Tail;
 use crate::budget::Budget;
 use crate::sync::{Mutex, MutexGuard};
 use crate::{descriptors, task};
@@ -221,6 +222,7 @@ pub(super) struct CachedFile {
     pub path: Arc<str>,
     /// The mode in which the file is reopened.
     how: Open,
+    pub tail: Tail,
 }
 
 impl CachedFile {
@@ -232,7 +234,7 @@ impl CachedFile {
     ) -> io::Result<CachedFile> {
         let id = cache.table().add(path.clone());
         let again = if how == Open::Read { Open::Read } else { Open::Write };
-        let file = CachedFile { cache, opener, id, path, how: again };
+        let file = CachedFile { cache, opener, id, path, how: again, tail: Tail::default() };
         let _permit = file.cache.opens.acquire(1).await;
         file.cache.open(&file.opener, id, &file.path, how).await?;
         Ok(file)
@@ -250,6 +252,11 @@ impl CachedFile {
     /// Returns whether a background fsync has failed, which the cache started without the file's owner.
     pub fn has_failed_write_back(&self) -> bool {
         self.cache.table().get(self.id).is_some_and(|slot| slot.failed == Some(FailedSync::WriteBack))
+    }
+
+    /// Returns whether this process has removed, renamed or replaced the file.
+    pub fn is_unnamed(&self) -> bool {
+        self.cache.table().get(self.id).is_some_and(|slot| slot.is_unnamed)
     }
 
     pub fn has_failed_sync(&self) -> bool {

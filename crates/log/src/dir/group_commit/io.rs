@@ -4,23 +4,27 @@ use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, FutureExt, OptionFuture};
+use futures::future::{BoxFuture, FutureExt, OptionFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt};
 use norn_env::clock::{self, Duration};
 use norn_env::disk::{Disk, File};
 use norn_env::watched_task::WatchedTask;
 
 use super::background::BackgroundDone;
-use super::planner::{Action, Event, Synced};
+use super::planner::{Action, Event, SyncFailure, Synced};
 use super::sync_times::SyncTimes;
 use super::syncs::SYNCS_MAX;
 use crate::dir::journal::ring::{BackgroundTask, SegmentKey};
 use crate::dir::journal::ring_files;
 use crate::durability::{LogKey, SyncError};
+use crate::error::is_full;
 use crate::observation::Observation;
 
 /// The longest that the syncs of a set wait for its write-back to start, since any of the files may hang.
 const SET_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The pause before a background sync tries again to write a tail.
+const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
 
 /// The I/O in flight on one disk. The planner bounds it.
 pub(super) struct InFlight {
@@ -69,7 +73,12 @@ impl InFlight {
         let deadline = clock::now() + SET_TIMEOUT;
         let disk = self.disk.clone();
         let write_back = async move {
-            let _may_hang = clock::wait_until(deadline, disk.start_write_back(&files)).await;
+            let start = async {
+                // Each sync repeats a failed write, and reports its error.
+                let _failed = join_all(files.iter().map(File::write_tail)).await;
+                disk.start_write_back(&files).await;
+            };
+            let _may_hang = clock::wait_until(deadline, start).await;
         };
         let write_back = write_back.boxed().shared();
 
@@ -124,7 +133,24 @@ impl InFlight {
 
 /// Syncs a segment in place.
 async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
-    Synced { log, key, before, result: file.sync_data().await }
+    let result = match file.write_tail().await {
+        Err(error) if is_full(&error) => Err(SyncFailure::NoSpace(error)),
+        Err(error) => Err(SyncFailure::Final(error)),
+        Ok(()) => file.sync_written().await.map_err(SyncFailure::Final),
+    };
+    Synced { log, key, before, result }
+}
+
+/// Syncs a segment whose ranges are durable in the journal, which keeps them for as long as a full disk refuses the tail.
+async fn sync_in_background(file: File) -> io::Result<()> {
+    loop {
+        match file.write_tail().await {
+            Err(error) if is_full(&error) => clock::idle_for(FULL_DISK_PAUSE).await,
+            written => break written?,
+        }
+        norn_env::sometimes!("rare: journal keeps a tail that a full disk refuses");
+    }
+    file.sync_written().await
 }
 
 /// Writes to the journal, followed by an fdatasync if `synced`.
@@ -140,7 +166,7 @@ async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
             BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)
         }
         BackgroundTask::Sync { before, key, file } => {
-            BackgroundDone::Synced { before, key, result: file.sync_data().await }
+            BackgroundDone::Synced { before, key, result: sync_in_background(file).await }
         }
     }
 }

@@ -46,6 +46,7 @@ mod pause;
 mod planner;
 pub(super) mod queue;
 mod ring_growth;
+mod submit;
 mod sync_times;
 mod syncs;
 mod task;
@@ -53,5 +54,6 @@ mod task;
 mod tests;
 mod unrecorded;
 
+pub(super) use submit::Submit;
 pub use sync_times::SyncTimes;
 pub(super) use task::GroupCommitTask;

@@ -2,8 +2,9 @@
 //! fail. After each step the test examines what a kill or a power loss at that moment would leave.
 
 use super::background::BackgroundDone;
-use super::planner::{Action, Event, Planner, Synced};
-use super::queue::{Queue, Submit};
+use super::planner::{Action, Event, Planner, SyncFailure, Synced};
+use super::queue::Queue;
+use super::submit::Submit;
 use crate::dir::JournalConfig;
 use crate::dir::inspect::read_ring_file;
 use crate::dir::journal::replay_plan::{self, FileOperation};
@@ -167,7 +168,7 @@ impl World {
     }
 
     fn apply(&mut self, op: Op) {
-        let submit = Submit(self.queue.clone());
+        let submit = Submit::without_tails(&self.queue);
         match op {
             Op::Append { log, len, held } => {
                 let log = &mut self.logs[log];
@@ -230,7 +231,7 @@ impl World {
         let missing = log.changes.is_empty().then_some(EpochChange::Truncated { end: Offset::ZERO });
         for change in missing.into_iter().chain([started]) {
             log.changes.push(change);
-            let flush = Submit(self.queue.clone()).change_epochs(log.key, change);
+            let flush = Submit::without_tails(&self.queue).change_epochs(log.key, change);
             log.epoch_flushes.push_back((log.changes.len(), flush));
         }
     }
@@ -262,7 +263,7 @@ impl World {
         let event = match ended {
             Io::Sync { log, key, before, covers, version } => {
                 let result = self.segment_synced(&key, covers, version, fails);
-                Event::Synced(Synced { log, key, before, result })
+                Event::Synced(Synced { log, key, before, result: result.map_err(SyncFailure::Final) })
             }
             Io::Background { before, key, covers, version } => {
                 let result = self.segment_synced(&key, covers, version, fails);
@@ -335,7 +336,7 @@ impl World {
             let deadline = self.planner.next_deadline();
             assert!(deadline.is_none_or(|at| at > self.now), "the task would spin");
         }
-        let submit = Submit(self.queue.clone());
+        let submit = Submit::without_tails(&self.queue);
         for log in &mut self.logs {
             log.resume(&submit, self.is_offline);
         }

@@ -5,9 +5,10 @@
 //! has durably stays there until its segment is synced. A failed sync is final for its log.
 
 mod events;
+mod failures;
 mod invariants;
 
-pub(super) use events::{Action, Event, Synced};
+pub(super) use events::{Action, Event, SyncFailure, Synced};
 
 use super::background::{Background, BackgroundDone};
 use super::balance::Balance;
@@ -30,7 +31,6 @@ use norn_env::clock::Instant;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::sync::Arc;
 
 /// Epochs may fill 1/`EPOCHS_SHARE` of a journal file, in the checkpoint at its beginning.
@@ -227,17 +227,6 @@ impl Planner {
         }
     }
 
-    /// Fails a log that is about to be reopened, if a sync outside the group commits has failed for a segment with ranges in the
-    /// journal. A sync of the new handle could succeed without those ranges, and the journal would drop their only copy.
-    fn check_before_reopening(&mut self, log: &Arc<str>) {
-        if self.failed.contains_key(log) {
-            return;
-        }
-        for key in self.ring.with_failed_sync(log) {
-            self.fail(key, &io::Error::other("an fsync failed before the log was reopened"));
-        }
-    }
-
     /// Begins a group commit with all pending logs.
     fn begin_group(&mut self, now: Instant, actions: &mut Vec<Action>) -> Result<(), SyncError> {
         if self.pending.is_empty() {
@@ -392,7 +381,8 @@ impl Planner {
         self.balance.add_synced_copies(self.logs.take_copied_bytes(&key.0));
         match result {
             Ok(()) => self.ring.synced(&key, before),
-            Err(error) => self.fail(key, &error),
+            Err(SyncFailure::Final(error)) => self.fail(key, &error),
+            Err(SyncFailure::NoSpace(error)) => self.fail_until_reopened(key, &error),
         }
         self.io_done(log, now);
     }
@@ -405,32 +395,6 @@ impl Planner {
         if let Err((key, error)) = self.background.done(done, &mut self.ring, &self.dir) {
             self.fail(key, &error);
         }
-    }
-
-    /// Handles a failed fsync of a segment. The segment's durable content is unknown, so its log goes offline.
-    fn fail(&mut self, key: SegmentKey, error: &io::Error) {
-        let (name, segment) = &key;
-        tracing::error!(
-            code = "segment-sync-failed",
-            log = %name, segment = segment.0, %error,
-            "sync of a segment failed: its log is offline until the next startup"
-        );
-        let error = SyncError::new(format!("sync of segment {} of {name} failed: {error}", segment.0));
-        self.failed.insert(name.clone(), error.clone());
-        self.recovered.remove(name);
-
-        // A log remains in its group commit until its last I/O completes, so that its removal does not overtake that.
-        let of_log = |commit: &LogCommit| commit.log == *name && !commit.deletes;
-        for commit in in_order(&mut self.commits).filter(|commit| of_log(commit)) {
-            self.group.remove(&commit.key);
-            commit.fail(&error);
-        }
-        self.pending.append(&mut self.awaiting_journal);
-        for mut commit in self.pending.extract_if(.., |commit| of_log(commit)) {
-            self.busy.remove(&commit.key);
-            commit.fail(&error);
-        }
-        self.ring.sync_failed(key);
     }
 
     pub(super) fn io_done(&mut self, log: LogKey, now: Instant) {

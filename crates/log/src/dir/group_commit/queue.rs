@@ -8,9 +8,7 @@ use super::cost::FEW_FILES_BYTES_MAX;
 use super::sync_times::SyncTimes;
 use crate::dir::key_map::KeyMap;
 use crate::dir::log_state::{LogState, RecoveryPoint};
-use crate::durability::{
-    EpochFuture, FileChange, FileChangeFuture, GroupCommit, LogKey, SyncError, SyncFuture, SyncRequest,
-};
+use crate::durability::{FileChange, LogKey, SyncError, SyncRequest};
 use crate::epoch_changes::EpochChange;
 use norn_env::sync::{Mutex, MutexGuard};
 use norn_protocol::types::Offset;
@@ -129,8 +127,8 @@ pub(in crate::dir) struct Queue {
     added: Notify,
     /// Whether logs should write their epoch checkpoint files, because epochs use too much of the journal. Each append reads this
     /// flag.
-    should_save_epochs: AtomicBool,
-    submitted_bytes: AtomicU64,
+    pub(super) should_save_epochs: AtomicBool,
+    pub(super) submitted_bytes: AtomicU64,
     failure: OnceLock<SyncError>,
     /// The durations of syncs. The group commit task measures them, and the directory reports them.
     pub sync_times: SyncTimes,
@@ -235,7 +233,7 @@ impl Queue {
     }
 
     /// Commits pending changes of epochs at once.
-    fn commit_now(&self) {
+    pub fn commit_now(&self) {
         self.state().urgent = true;
         self.added.notify_one();
     }
@@ -303,7 +301,7 @@ impl Queue {
         std::mem::take(&mut self.state().high_watermarks)
     }
 
-    /// Set by the group commits' task; see [`GroupCommit::should_save_epochs`].
+    /// Set by the group commits' task; see [`should_save_epochs`](crate::GroupCommit::should_save_epochs).
     pub fn set_should_save_epochs(&self, crowded: bool) {
         self.should_save_epochs.store(crowded, Relaxed);
     }
@@ -313,9 +311,9 @@ impl Queue {
         self.state().busy = busy;
     }
 
-    /// See [`GroupCommit::claim_early_sync`]. A log that is the only writer saves the round trip to the group commit task. With
+    /// See [`claim_early_sync`](crate::GroupCommit::claim_early_sync). A log that is the only writer saves the round trip to the group commit task. With
     /// several writers, batching them saves more.
-    fn claim_early_sync(&self, bytes: u64) -> bool {
+    pub fn claim_early_sync(&self, bytes: u64) -> bool {
         let is_copied = bytes <= FEW_FILES_BYTES_MAX;
         if is_copied {
             return false;
@@ -353,46 +351,6 @@ impl Queue {
         while !self.is_empty() {
             drop(self.take(|_| true));
         }
-    }
-}
-
-/// The queue as logs see it.
-pub(in crate::dir) struct Submit(pub Arc<Queue>);
-
-impl GroupCommit for Submit {
-    fn submit(&self, request: SyncRequest) -> SyncFuture {
-        let (reply, flush) = SyncFuture::channel();
-        self.0.submitted_bytes.fetch_add(request.ranges.iter().map(|range| range.len).sum(), Relaxed);
-        self.0.push(request.log, Submission::Sync(request, reply));
-        flush
-    }
-
-    fn change_file(&self, log: LogKey, change: FileChange) -> FileChangeFuture {
-        let (reply, flush) = FileChangeFuture::channel();
-        self.0.push(log, Submission::FileChange(change, reply));
-        flush
-    }
-
-    fn change_epochs(&self, log: LogKey, change: EpochChange) -> EpochFuture {
-        let (reply, flush) = EpochFuture::channel();
-        self.0.push(log, Submission::Epochs(change, reply));
-        flush
-    }
-
-    fn commit_now(&self) {
-        self.0.commit_now();
-    }
-
-    fn should_save_epochs(&self) -> bool {
-        self.0.should_save_epochs.load(Relaxed)
-    }
-
-    fn set_high_watermark(&self, log: LogKey, to: Offset) {
-        self.0.set_high_watermark(log, to);
-    }
-
-    fn claim_early_sync(&self, bytes: u64) -> bool {
-        self.0.claim_early_sync(bytes)
     }
 }
 

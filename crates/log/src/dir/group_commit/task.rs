@@ -18,8 +18,10 @@ use super::planner::{Event, Planner};
 use super::queue::Queue;
 use crate::dir::JournalConfig;
 use crate::dir::clean_shutdown::CleanShutdown;
+use crate::dir::files::Files;
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::LogStates;
+use crate::dir::tails::Tails;
 use crate::durability::SyncError;
 
 /// How long epoch changes wait to be batched. Partitions whose leaders are elected together submit within this time.
@@ -52,9 +54,27 @@ impl GroupCommitTask {
         GroupCommitTask { queue, planner, in_flight, timer: None, gathering: None, watched_task }
     }
 
+    /// Like [`GroupCommitTask::run`], and writes the directory's tails meanwhile.
+    pub async fn run_with_tails(
+        self,
+        closing: Shutdown,
+        tails: Arc<Tails>,
+        files: Files,
+    ) -> Result<Option<CleanShutdown>, SyncError> {
+        let writer = task::spawn("tails", tails.clone().run(files.clone()));
+        let ended = self.run(closing).await;
+        drop(writer);
+        tails.stop();
+        // Without a marker, the shutdown does not wait for a disk that may hang.
+        if matches!(ended, Ok(Some(_))) {
+            tails.unmark(&files).await;
+        }
+        ended
+    }
+
     /// Runs until the directory is closed. Returns the clean-shutdown marker, or why the directory is offline. `None` means that
     /// there must be no marker, since a sync of a log failed or a log is still open: the next startup recovers.
-    pub async fn run(mut self, mut closing: Shutdown) -> Result<Option<CleanShutdown>, SyncError> {
+    async fn run(mut self, mut closing: Shutdown) -> Result<Option<CleanShutdown>, SyncError> {
         let mut closed = false;
         let pending_work = norn_env::pending::PendingWork::of("group commits");
         let ended = loop {

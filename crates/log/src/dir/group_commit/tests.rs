@@ -1,8 +1,9 @@
 //! Scripted histories of the planner: the test decides when syncs and background tasks end, and how.
 
 use super::background::BackgroundDone;
-use super::planner::{Action, Event, Planner, Synced};
-use super::queue::{Queue, Submission, Submit};
+use super::planner::{Action, Event, Planner, SyncFailure, Synced};
+use super::queue::{Queue, Submission};
+use super::submit::Submit;
 use crate::dir::journal::ring::Ring;
 use crate::dir::log_state::{LogStates, RecoveryPoint};
 use crate::dir::{JournalConfig, JournalDryRun};
@@ -59,7 +60,7 @@ impl Driven {
         };
         let end = Offset(segments[segments.len() - 1] + 1);
         let request = SyncRequest { log, ranges: segments.iter().map(range).collect(), end };
-        let flush = Submit(self.queue.clone()).submit(request);
+        let flush = Submit::without_tails(&self.queue).submit(request);
         self.step(Event::Tick);
         (log, flush)
     }
@@ -75,7 +76,7 @@ impl Driven {
 
     fn synced(&mut self, log: LogKey, segment: i64, result: io::Result<()>) {
         let key = (self.name.clone(), Offset(segment));
-        self.step(Event::Synced(Synced { log, key, before: 1, result }));
+        self.step(Event::Synced(Synced { log, key, before: 1, result: result.map_err(SyncFailure::Final) }));
     }
 
     /// Nothing is recorded or in flight for the log's name.
@@ -152,7 +153,7 @@ fn a_truncation_releases_the_files_of_the_segments_that_it_removes() {
         }
 
         let change = FileChange::Truncated { segment: Offset(10), len: 0, end: Offset(10) };
-        let flush = Submit(driven.queue.clone()).change_file(log, change);
+        let flush = Submit::without_tails(&driven.queue).change_file(log, change);
         driven.step(Event::Tick);
         driven.step(Event::JournalWritten(Ok(())));
         flush.await.unwrap();
@@ -174,7 +175,7 @@ fn a_restart_within_the_flushed_segment_lowers_the_flushed_offset_durably() {
             RecoveryPoint { segment: Offset(30), position: 584, end: Offset(35) };
 
         let change = FileChange::Truncating { segment: Offset(31), len: 0, end: Offset(31) };
-        let flush = Submit(driven.queue.clone()).change_file(log, change);
+        let flush = Submit::without_tails(&driven.queue).change_file(log, change);
         driven.step(Event::Tick);
         assert!(driven.planner.journal.is_some(), "the journal records the truncation");
         driven.step(Event::JournalWritten(Ok(())));
@@ -194,7 +195,7 @@ fn a_frame_with_the_end_of_an_opened_log_also_has_its_truncation() {
         let (reply, _recorded) = oneshot::channel();
         driven.queue.push(log, Submission::Epochs(EpochChange::Saved, reply));
         let change = FileChange::Truncating { segment, len: 2, end: Offset(2) };
-        let _flush = Submit(driven.queue.clone()).change_file(log, change);
+        let _flush = Submit::without_tails(&driven.queue).change_file(log, change);
         driven.step(Event::Tick);
 
         let [Action::WriteJournal { buffers, .. }] = &driven.actions[..] else {

@@ -25,7 +25,7 @@ use std::sync::Arc;
 pub(in crate::dir) type SegmentKey = (Arc<str>, Offset);
 
 /// The keys of a log's segments from this one on.
-pub(super) fn segments_of(log: &Arc<str>, from: Offset) -> RangeInclusive<SegmentKey> {
+pub(in crate::dir) fn segments_of(log: &Arc<str>, from: Offset) -> RangeInclusive<SegmentKey> {
     (log.clone(), from)..=(log.clone(), Offset(i64::MAX))
 }
 

@@ -9,7 +9,7 @@ use norn_core::{
     replica::{AlterOutcome, Body, Event, Message, Replica},
 };
 use norn_env::clock::{self, Duration, Instant};
-use norn_log::{LogSnapshot, WrittenBatch};
+use norn_log::{Appended, LogSnapshot};
 use norn_node::observation::ReplicaObservation;
 use norn_protocol::types::{BrokerEpoch, LeaderEpoch, NodeId, PartitionId};
 use tracing::trace;
@@ -59,8 +59,10 @@ impl Replication {
     }
 
     /// Keeps the batches that the leader has just written, until they have been sent to its followers.
-    pub fn keep(&mut self, context: &PartitionContext, written: &[WrittenBatch]) {
-        self.tail.add(context.links.tails(), written);
+    pub fn keep(&mut self, context: &PartitionContext, appended: Vec<Appended>) {
+        for appended in appended {
+            self.tail.add(context.links.tails(), appended);
+        }
     }
 
     pub fn has_tail(&self) -> bool {

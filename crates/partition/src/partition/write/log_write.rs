@@ -8,7 +8,7 @@ use norn_env::{
     budget::Permit,
     clock::{self, Duration},
 };
-use norn_log::{LogError, PartitionLog, WrittenBatch};
+use norn_log::{Appended, LogError, PartitionLog};
 use norn_node::observation::DerivedObservation;
 use norn_protocol::{
     batch::Batch,
@@ -68,7 +68,7 @@ pub(in crate::partition) struct LeaderWrite {
     epoch: LeaderEpoch,
     write: Write,
     /// The written batches, if a follower waits for them.
-    for_followers: Option<Vec<WrittenBatch>>,
+    for_followers: Option<Vec<Appended>>,
     /// Covers the memory of a mirror's records.
     _permit: Option<Arc<Permit>>,
 }
@@ -90,7 +90,7 @@ impl LeaderWrite {
             let batches = write.batches.clone();
             DerivedObservation::Appends { epoch, after, batches, log_append_time: write.log_append_time }
         });
-        let for_followers = state.replica.unsent().map(|_| Vec::with_capacity(write.batches.len()));
+        let for_followers = state.replica.unsent().map(|_| Vec::with_capacity(1));
         state.step(Event::WriteStarted);
         Some(LeaderWrite { epoch, write, for_followers, _permit: permit })
     }
@@ -107,7 +107,7 @@ impl LeaderWrite {
 
     /// Must be called once the log has the batches.
     fn finish(self, log: &PartitionLog, state: &mut PartitionState) {
-        state.replication.keep(&state.context, &self.for_followers.unwrap_or_default());
+        state.replication.keep(&state.context, self.for_followers.unwrap_or_default());
         appended(log, state, &self.write.batches);
         state.await_acks();
     }

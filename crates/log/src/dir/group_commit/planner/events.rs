@@ -17,7 +17,14 @@ pub(in crate::dir::group_commit) struct Synced {
     pub key: SegmentKey,
     /// The journal's next sequence when the sync began.
     pub before: u64,
-    pub result: io::Result<()>,
+    pub result: Result<(), SyncFailure>,
+}
+
+/// Why a segment's ranges are not durable.
+pub(in crate::dir::group_commit) enum SyncFailure {
+    /// The disk has refused the file's tail, and no fsync has begun.
+    NoSpace(io::Error),
+    Final(io::Error),
 }
 
 /// An event for the planner.
