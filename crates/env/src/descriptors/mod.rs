@@ -1,7 +1,7 @@
 //! File descriptors: how many this process may have open (`ulimit -n`), and which uses may take the last of them.
 //!
 //! Half of the descriptors are reserved for files, and the segment file caches stay within that half. A rejected client
-//! reconnects, but a log that cannot open a file goes offline. So each kind of connection is limited to a [`Share`] of the
+//! reconnects, but a log that cannot open a file stalls. So each kind of connection is limited to a [`Share`] of the
 //! descriptors, which leaves some for more important uses.
 //!
 //! Simulated nodes have no limit.

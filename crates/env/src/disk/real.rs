@@ -30,10 +30,7 @@ use crate::{clock, descriptors, sync::Mutex};
 const INLINE_READ_MAX: usize = 256 << 10;
 /// The largest write that is batched with others. A longer write takes more time than a thread switch, and would delay the batch.
 const ROUND_WRITE_MAX: usize = 64 << 10;
-/// How long an operation waits for a free descriptor. Waiting is worthwhile, because a failure may take a partition offline and
-/// connections close all the time. The wait is bounded, because pending requests have deadlines.
-const DESCRIPTOR_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 300 } else { 5000 });
-/// Delay before the next attempt.
+/// The pause between two attempts to get a descriptor.
 const DESCRIPTOR_PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
@@ -295,7 +292,8 @@ impl Disk {
     }
 
     /// Like [`Disk::run`], for an `op` that begins by opening a file. If no descriptor is free, `op` has done nothing yet, and is
-    /// tried again for a while.
+    /// tried again until one is. A failure would take a log offline until the next startup. Callers bound this wait as they do for
+    /// a disk that hangs.
     async fn run_opening<T: Send + 'static>(
         &self,
         kind: QueueKind,
@@ -303,21 +301,19 @@ impl Disk {
     ) -> io::Result<T> {
         let op = Arc::new(op);
         let short = &self.0.out_of_descriptors;
-        let mut deadline = None;
+        let mut has_waited = false;
         loop {
             let this_time = op.clone();
             let error = match self.run(kind, move || this_time()).await {
                 Err(error) if descriptors::ran_out(&error) => error,
                 done => {
-                    if deadline.is_some() {
+                    if has_waited {
                         short.store(false, Ordering::Relaxed);
                     }
                     return done;
                 }
             };
-            if clock::now() >= *deadline.get_or_insert_with(|| clock::now() + DESCRIPTOR_TIMEOUT) {
-                return Err(descriptors::explain(error));
-            }
+            has_waited = true;
             if !short.swap(true, Ordering::Relaxed) {
                 tracing::warn!(disk = %self.0.root.display(), "waiting to open files: {}", descriptors::explain(error));
             }

@@ -125,20 +125,12 @@ fn a_range_that_is_not_cached_is_detected() {
 
 #[test]
 fn an_open_is_repeated_only_for_lack_of_descriptors() {
-    let (outcome, tries) = tried(3, libc::EMFILE);
+    let (outcome, tries) = tried(10, libc::EMFILE);
     assert!(outcome.is_ok());
-    assert_eq!(tries, 4);
+    assert_eq!(tries, 11);
     let (outcome, tries) = tried(3, libc::EIO);
     assert_eq!(outcome.unwrap_err().raw_os_error(), Some(libc::EIO));
     assert_eq!(tries, 1);
-}
-
-#[test]
-fn an_open_without_a_descriptor_finally_fails_and_names_the_limit() {
-    let (outcome, tries) = tried(usize::MAX, libc::EMFILE);
-    let error = outcome.unwrap_err().to_string();
-    assert!(error.contains("ulimit -n"), "{error}");
-    assert!(tries > 2, "{tries}");
 }
 
 #[test]
