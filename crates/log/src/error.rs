@@ -50,6 +50,11 @@ impl LogError {
         matches!(self, LogError::Io { source, .. } if is_full(source))
     }
 
+    /// Returns whether the operation failed because the file system is read-only, as many become after an I/O error.
+    pub fn is_read_only(&self) -> bool {
+        matches!(self, LogError::Io { source, .. } if source.kind() == io::ErrorKind::ReadOnlyFilesystem)
+    }
+
     /// Returns whether the file system treats the log's name as another log's name.
     pub fn is_name_taken(&self) -> bool {
         let LogError::Io { source, .. } = self else { return false };

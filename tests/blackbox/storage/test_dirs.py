@@ -466,6 +466,17 @@ def test_a_new_partition_is_created_in_a_directory_with_free_space(tmp_path, sma
     stop(broker)
 
 
+def test_a_new_partition_is_not_created_in_a_read_only_directory(tmp_path, preload):
+    writable, read_only, flag = tmp_path / "writable", tmp_path / "read-only", tmp_path / "flag"
+    broker = with_dirs(tmp_path, writable, read_only)
+    broker.env = {**preload, "NORN_TEST_READ_ONLY": str(flag)}
+    with broker:
+        flag.write_text(f"{read_only}/orders")
+        create(broker, "orders", 2)
+        assert [name for name in names(writable) if "orders" in name] == ["orders-0", "orders-1"]
+        produce(broker, "orders", 1, 1)
+
+
 def wait_until_gone(directory, topic):
     wait_for(lambda: not any(topic in name for name in names(directory)))
 

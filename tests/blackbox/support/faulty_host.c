@@ -8,6 +8,7 @@
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
 // NORN_TEST_NO_INODES  While this file contains a text, the creation of files with that text in their paths finds the disk full.
+// NORN_TEST_READ_ONLY  While this file contains a text, directories with that text in their paths cannot be created: EROFS.
 // NORN_TEST_VOLUME_MIB Each file system reports this size, and that all of it is free.
 // NORN_TEST_NO_UNLINK  While this file exists, manifests cannot be removed.
 // NORN_TEST_HANG_AT    While this file contains a text, opens and syncs of paths with that text do not return.
@@ -27,6 +28,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <sys/statvfs.h>
 #include <sys/uio.h>
 #include <unistd.h>
@@ -108,6 +110,12 @@ int open64(const char *path, int flags, ...) {
     int mode = flags & O_CREAT ? va_arg(rest, int) : 0;
     va_end(rest);
     return NEXT(open64)(path, flags, mode);
+}
+
+int mkdir(const char *path, mode_t mode) {
+    if (!is_selected("NORN_TEST_READ_ONLY", path)) return NEXT(mkdir)(path, mode);
+    errno = EROFS;
+    return -1;
 }
 
 int statvfs(const char *directory, struct statvfs *space) {

@@ -55,7 +55,7 @@ pub(super) struct LogOpening {
 
 impl LogOpening {
     /// Prepares to open a log. If the log exists, `dirs` contains only its directory. Otherwise the log is created in the
-    /// first of `dirs` that has space and can give it its name. `dirs` is never empty.
+    /// first of `dirs` that is writable, has space and can give it its name. `dirs` is never empty.
     pub fn new(dirs: Vec<(usize, LogDir)>, replica: ReplicaToOpen, log: LogId, config: TopicConfig) -> Self {
         let id = log.clone();
         let first_dir = dirs[0].0;
@@ -96,7 +96,7 @@ async fn open_in_first(
         let opened = open_or_replace(&dir, replica, id, config).await;
         let cause = match &opened {
             Err(cause) if cause.is_name_taken() && dirs.peek().is_some() => continue,
-            Err(cause) if has_choice && cause.is_full() => cause,
+            Err(cause) if has_choice && (cause.is_full() || cause.is_read_only()) => cause,
             _ => return (index, opened),
         };
 
@@ -110,7 +110,7 @@ async fn open_in_first(
             return (index, opened);
         }
         let root = dir.disk().root().display();
-        warn!(log = %id, "{root} has no space for a new log; trying the next data directory: {cause}");
+        warn!(log = %id, "{root} cannot take a new log; trying the next data directory: {cause}");
     }
 }
 
