@@ -4,7 +4,7 @@
 //! destroyed the bytes that replaced them, nothing on the disk can tell. Leader epochs cannot either: outdated records may end
 //! up before newer ones, and a recreated topic repeats the epochs of its predecessor.
 //!
-//! So a marked replica is copied again. A log without other replicas keeps the records, once the operator has accepted the
+//! So a marked replica is copied again. The last replica that may lead keeps the records, once the operator has accepted the
 //! loss of the journal. The marker is a file in the log's directory, because it must survive the journal, and must not outlive the log.
 
 use std::io;

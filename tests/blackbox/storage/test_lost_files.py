@@ -75,6 +75,24 @@ def test_the_last_replica_does_not_start_without_its_journal(tmp_path, remedy):
         assert Commands(broker.bootstrap).values("orders") == ["one"]
 
 
+def test_the_last_replica_leads_with_unverified_records_once_their_loss_is_accepted(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        first, second, third = cluster.nodes
+        admin = admin_of(first.bootstrap)
+        topic = NewTopic("orders", 1, replica_assignment=[[1, 2]], config={"min.insync.replicas": "1"})
+        admin.create_topics([topic])["orders"].result(TIMEOUT_S)
+        write(first, "one")
+        assert second.stop() == 0
+        assert first.stop() == 0
+        (first.data / "orders-0" / "unverified-replay").touch()
+        copy_without_hidden_files(first)
+        (first.data / "accept-lost-records").touch()
+
+        start(first, second)
+        wait_for(lambda: len(orders(third).isrs) == 2)
+        assert Commands(third.bootstrap).values("orders") == ["one"]
+
+
 def is_acknowledged(node):
     errors = []
     producer = Producer({"bootstrap.servers": node.bootstrap, "retries": 0, "log_level": 0})

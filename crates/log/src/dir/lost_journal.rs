@@ -11,7 +11,9 @@ use super::files::Files;
 use super::journal::replay::ReplayReport;
 use super::log_state::LogStates;
 use super::{DirReport, LogDir};
-use crate::reserve;
+use crate::error::none_if_missing;
+use crate::log_id::LogId;
+use crate::{reserve, unverified};
 
 const MARKER_FILE: &str = ".norn-journal-lost";
 
@@ -81,6 +83,15 @@ pub(super) async fn note(
 }
 
 impl LogDir {
+    /// Lets a replica keep the records that a corrupt journal has restored, since the operator has accepted the loss. Call it
+    /// before [`LogDir::forget_lost_journal`].
+    pub async fn accept_replay(&self, log: &LogId) -> Result<(), DirError> {
+        let name = log.dir_name();
+        let unmarked = unverified::unmark(&self.files.disk, &name).await;
+        none_if_missing(unmarked).map_err(self.files.error("removing a marker from", &name))?;
+        Ok(())
+    }
+
     /// Durably removes the evidence for [`DirReport::lost_journal`], and the operator's acceptance. Call it before
     /// [`LogDir::note_boot`], and before any log is opened.
     pub async fn forget_lost_journal(&self) -> Result<(), DirError> {

@@ -95,6 +95,9 @@ pub async fn resign_untrusted(
                 return Err(lost_journal(dir, &last));
             }
             log_lost_journal(dir, logs, index, &last);
+            for log in last {
+                dir.accept_replay(log).await?;
+            }
         }
         dir.forget_lost_journal().await?;
     }
