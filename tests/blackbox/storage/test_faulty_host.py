@@ -2,6 +2,7 @@
 
 import pathlib
 import socket
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 
 import compaction
@@ -33,6 +34,23 @@ def test_a_cluster_forms_though_the_first_address_of_each_node_is_dead(tmp_path,
             ends.enter_context(socket.create_connection(dead.getsockname()))
         start_all(brokers)
         assert_replicates(brokers)
+
+
+def test_a_journal_that_finds_the_disk_full_waits_for_space(tmp_path, preload):
+    """On a copy-on-write file system, a write into a preallocated file needs space too."""
+    full = tmp_path / "full"
+    with Broker(tmp_path, env={**preload, "NORN_TEST_FULL_AT": str(full)}) as broker:
+        create(broker, "t", [broker.id])
+        copied = f'norn_journal_copied_bytes_total{{log_directory="{broker.data}"}}'
+        wait_for(lambda: produce(broker, "t", [10]) or broker.metric(copied))
+
+        full.write_text("/.journal/")
+        with ThreadPoolExecutor() as pool:
+            produced = pool.submit(produce, broker, "t", [10])
+            broker.wait_for_log("the journal waits for free space")
+            full.unlink()
+            produced.result()
+        assert "offline" not in broker.log()
 
 
 def test_a_read_that_ends_too_early_truncates_nothing(tmp_path, preload):

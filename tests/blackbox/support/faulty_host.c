@@ -6,6 +6,7 @@
 // NORN_TEST_CLOSES     The name of each thread that closes a removed segment is added to this file.
 // NORN_TEST_LISTINGS   The path of each directory that is listed is added to this file.
 // NORN_TEST_FULL_FOR   Writes to files whose paths end with this text find the disk full.
+// NORN_TEST_FULL_AT    While this file contains a text, so do writes to paths with that text.
 // NORN_TEST_CRAMPED    While a directory has a file of this name, its file system reports one free block.
 // NORN_TEST_NO_INODES  While this file contains a text, the creation of files with that text in their paths finds the disk full.
 // NORN_TEST_READ_ONLY  While this file contains a text, directories with that text in their paths cannot be created: EROFS.
@@ -60,11 +61,15 @@ static int hangs_at(const char *path) {
     return is_selected("NORN_TEST_HANG_AT", path);
 }
 
-static int is_cold(int fd) {
-    if (!getenv("NORN_TEST_COLD_AT")) return 0;
+static int is_file_selected(const char *variable, int fd) {
+    if (!getenv(variable)) return 0;
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
-    return readlink(link, path, sizeof path - 1) > 0 && is_selected("NORN_TEST_COLD_AT", path);
+    return readlink(link, path, sizeof path - 1) > 0 && is_selected(variable, path);
+}
+
+static int is_cold(int fd) {
+    return is_file_selected("NORN_TEST_COLD_AT", fd);
 }
 
 ssize_t pread(int fd, void *bytes, size_t count, off_t at) {
@@ -143,13 +148,13 @@ static int is_full_for(int fd) {
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", fd);
     ssize_t start = readlink(link, path, sizeof path - 1) - (ssize_t)strlen(suffix);
-    if (start < 0 || strcmp(path + start, suffix)) return 0;
-    errno = ENOSPC;
-    return 1;
+    return start >= 0 && !strcmp(path + start, suffix);
 }
 
 ssize_t pwritev(int fd, const struct iovec *slices, int count, off_t at) {
-    return is_full_for(fd) ? -1 : NEXT(pwritev)(fd, slices, count, at);
+    if (!is_full_for(fd) && !is_file_selected("NORN_TEST_FULL_AT", fd)) return NEXT(pwritev)(fd, slices, count, at);
+    errno = ENOSPC;
+    return -1;
 }
 
 int close(int fd) {

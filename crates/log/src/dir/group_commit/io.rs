@@ -55,7 +55,7 @@ impl InFlight {
             }
             Action::WriteJournal { file, position, buffers, synced } => {
                 norn_env::observe!(self.writes_journal(&file, position, &buffers));
-                let write = write_journal(file, position, buffers, synced);
+                let write = ring_files::write(self.disk.clone(), file, position, buffers, synced);
                 let write = if synced { self.times.clone().measure(write).boxed() } else { write.boxed() };
                 self.journal = Some(write);
             }
@@ -151,11 +151,6 @@ async fn sync_in_background(file: File) -> io::Result<()> {
         norn_env::sometimes!("rare: journal keeps a tail that a full disk refuses");
     }
     file.sync_written().await
-}
-
-/// Writes to the journal, followed by an fdatasync if `synced`.
-async fn write_journal(file: File, position: u64, buffers: Vec<Bytes>, synced: bool) -> io::Result<()> {
-    if synced { file.write_and_sync(position, buffers).await } else { file.write_at(position, buffers).await }
 }
 
 /// Frees or prepares the next file of the journal's ring.

@@ -27,6 +27,8 @@ const PREPARE_SYNC_BYTES: u64 = 1 << 20;
 /// If one fsync takes longer than this, the rest of the file is synced in one go. The first writes to a new directory wait for
 /// the whole file.
 const PREPARE_SYNC_SLOW: Duration = Duration::from_millis(100);
+/// The pause before a write that has found the disk full is repeated.
+const FULL_DISK_PAUSE: Duration = Duration::from_millis(100);
 
 pub(super) fn path(index: usize) -> String {
     format!("{DIR}/{index:04}")
@@ -173,6 +175,37 @@ async fn open_files(
     }
     disk.sync_dir(DIR).await.map_err(files.error("syncing", DIR))?;
     Ok(OpenFiles { found, outgrown })
+}
+
+/// Writes to a file of the ring, followed by an fdatasync if `synced`.
+///
+/// On a copy-on-write file system, even a preallocated file needs new blocks. A write that finds none frees the reserve, and is
+/// repeated until there is space. To the logs that wait for it, the disk hangs meanwhile. A failed fsync is never repeated.
+pub(in crate::dir) async fn write(
+    disk: norn_env::disk::Disk,
+    file: File,
+    position: u64,
+    buffers: Vec<Bytes>,
+    synced: bool,
+) -> std::io::Result<()> {
+    let mut has_waited = false;
+    loop {
+        let written = if synced {
+            file.write_and_sync(position, buffers.clone()).await
+        } else {
+            file.write_at(position, buffers.clone()).await
+        };
+        if !written.as_ref().is_err_and(crate::error::is_full) || file.has_failed_sync() {
+            return written;
+        }
+
+        if !has_waited {
+            tracing::warn!(dir = %disk.root().display(), "the disk is full, so the journal waits for free space");
+            has_waited = true;
+        }
+        let _may_fail = crate::reserve::free(&disk).await;
+        clock::sleep(FULL_DISK_PAUSE).await;
+    }
 }
 
 /// Takes a file out of use, durably.
