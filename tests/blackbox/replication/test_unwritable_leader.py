@@ -81,7 +81,8 @@ def test_an_only_replica_whose_log_does_not_open_is_reported_and_fails_alone(tmp
         hang.write_text("alone-0")
         create(second, "alone", [1])
         first.wait_for_log("have not opened within log.dir.stall.timeout.ms")
-        wait_for(lambda: "1 partitions wait for a disk that does not respond" in first.get("/healthz")[1])
+        issue = f"1 partitions wait for a disk that does not respond (alone-0 in {first.data}: the log has not opened"
+        wait_for(lambda: issue in first.get("/healthz")[1])
         assert produce_once(first, "alone", "healthy") == [KAFKA_STORAGE_ERROR, 0]
 
         hang.unlink()

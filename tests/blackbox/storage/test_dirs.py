@@ -1,5 +1,6 @@
 """Tests of data directories that are reordered, removed, added back, or full: no acknowledged record may be lost."""
 
+import itertools
 import os
 import re
 import shutil
@@ -475,6 +476,26 @@ def test_a_new_partition_is_not_created_in_a_read_only_directory(tmp_path, prelo
         create(broker, "orders", 2)
         assert [name for name in names(writable) if "orders" in name] == ["orders-0", "orders-1"]
         produce(broker, "orders", 1, 1)
+
+
+def test_health_names_a_directory_without_inodes_and_its_broker_gets_no_new_partitions(tmp_path, preload):
+    cluster = Cluster(2, tmp_path)
+    first, second = cluster.nodes
+    no_inodes = tmp_path / "no-inodes"
+    no_inodes.write_text("/orders-")
+    first.env = {**preload, "NORN_TEST_NO_INODES": str(no_inodes)}
+    with cluster:
+        admin = admin_of(second.bootstrap)
+        admin.create_topics([NewTopic("orders", 1, replica_assignment=[[1]])])
+        wait_for(lambda: f"1 partitions are offline (orders-0 in {first.data}: " in first.get("/healthz")[1])
+        assert "No space left on device" in first.get("/healthz")[1]
+
+        def leaders_of_new_topic(name):
+            admin.create_topics([NewTopic(name, 2, 1)])[name].result(20)
+            return [partition.leader for partition in partitions_of(admin, name).values()]
+
+        numbers = itertools.count()
+        wait_for(lambda: leaders_of_new_topic(f"t{next(numbers)}") == [2, 2])
 
 
 def wait_until_gone(directory, topic):

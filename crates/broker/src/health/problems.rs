@@ -10,25 +10,27 @@ use norn_core::{
     nodes::InternalFactors,
 };
 use norn_env::descriptors;
-use norn_log::dir::Health;
+use norn_log::dir::{Health, LogDir};
 use norn_node::{
     controller::Controller, effective_config::OverruledRetention, levels::AWAITING_UPGRADE, metrics::Metrics,
     security::tls::NodeTls, status::SharedStatus,
 };
 use norn_partition::{
-    data_dirs::{OpenDirs, UnavailableDirs},
+    data_dirs::{DirHealth, OpenDirs, UnavailableDirs},
     objects::Objects,
 };
 use norn_protocol::types::NodeId;
 use norn_quorum::Status;
 use tokio::sync::watch;
 
+use crate::lifecycle::Partitions;
+
 /// Reads what the components publish, and keeps none of them alive.
 pub(crate) struct Problems {
     node: NodeId,
     metrics: Arc<Metrics>,
     /// Open data directories.
-    dirs: Vec<(String, watch::Receiver<Health>)>,
+    dirs: Vec<(DirHealth, watch::Receiver<Health>)>,
     /// Data directories that could not be opened, with the reasons.
     lost: UnavailableDirs,
     tls: Arc<NodeTls>,
@@ -45,25 +47,20 @@ impl Problems {
         config: &Config,
         dirs: &OpenDirs,
         controller: &Controller,
-        metrics: Arc<Metrics>,
-        shared_status: Arc<SharedStatus>,
+        partitions: &Partitions,
         tls: Arc<NodeTls>,
         objects: Objects,
     ) -> Problems {
         Problems {
             node: controller.node(),
-            metrics,
-            dirs: dirs
-                .dirs
-                .iter()
-                .map(|dir| (dir.disk().root().display().to_string(), dir.health()))
-                .collect(),
+            metrics: partitions.metrics.clone(),
+            dirs: partitions.dir_health.iter().cloned().zip(dirs.dirs.iter().map(LogDir::health)).collect(),
             lost: UnavailableDirs { at_start: dirs.unavailable.clone(), images: controller.images() },
             tls,
             objects,
             quorum: controller.quorum_status(),
             images: controller.images(),
-            shared_status,
+            shared_status: partitions.shared_status.clone(),
             factors: config.internal_factors(),
             protocol_warning: peer_protocol_warning(config),
         }
@@ -89,14 +86,18 @@ impl Problems {
     /// Adds the failures of disks, logs, coordinators and keys.
     fn add_components(&self, issues: &mut IssueList) {
         let offline = self.dirs.iter().filter_map(|(dir, health)| match &*health.borrow() {
-            Health::Offline(reason) => Some(format!("data directory {dir} is offline: {reason}")),
+            Health::Offline(reason) => Some(format!("data directory {} is offline: {reason}", dir.root())),
             Health::Online | Health::Closed => None,
         });
         let lost = self.lost.iter().map(|(dir, reason)| format!("data directory {dir} is offline: {reason}"));
         issues.add(Subject::OfflineDirectory, offline.chain(lost));
 
         let metrics = &self.metrics;
-        issues.count(Subject::OfflineReplicas, metrics.offline_partitions(), "partitions are offline");
+        issues.count(
+            Subject::OfflineReplicas,
+            metrics.offline_partitions(),
+            &self.with_dirs("partitions are offline", DirHealth::describe_offline),
+        );
         issues.count(
             Subject::IncompleteReplicas,
             metrics.incomplete_logs.get(),
@@ -110,16 +111,24 @@ impl Problems {
         issues.count(
             Subject::StalledPartitions,
             metrics.stalled.get(),
-            "partitions wait for a disk that does not respond",
+            &self.with_dirs("partitions wait for a disk that does not respond", DirHealth::describe_waiting),
         );
+        let name_if_low = |dir: &DirHealth| dir.is_low_on_space().then(|| dir.root().to_owned());
         issues.count(
             Subject::LowOnSpace,
             metrics.low_on_space_dirs(),
-            "data directories have too little free space: producers are rejected",
+            &self.with_dirs(
+                "data directories have too little free space: producers are rejected",
+                name_if_low,
+            ),
         );
         if self.quorum.borrow().is_stalled {
-            let text = "the metadata log waits for a disk that does not respond: clients are rejected";
-            issues.push(Subject::StalledMetadataLog, 1, text.to_owned());
+            let (dir, _) = &self.dirs[0];
+            let root = dir.root();
+            let text = format!(
+                "the metadata log waits for a disk that does not respond: clients are rejected ({root})"
+            );
+            issues.push(Subject::StalledMetadataLog, 1, text);
         }
         issues.count(
             Subject::OverdueMarkers,
@@ -138,6 +147,15 @@ impl Problems {
         issues.add(Subject::OAuthKeys, metrics.jwks.health_issues());
         issues.add(Subject::DescriptorShortage, descriptors::shortage().map(|shortage| shortage.to_string()));
         issues.add(Subject::TlsKeys, self.tls.health_issues());
+    }
+
+    /// Appends what the affected data directories say about an issue to its description.
+    fn with_dirs(&self, description: &str, describe: impl Fn(&DirHealth) -> Option<String>) -> String {
+        let details: Vec<String> = self.dirs.iter().filter_map(|(dir, _)| describe(dir)).collect();
+        if details.is_empty() {
+            return description.to_owned();
+        }
+        format!("{description} ({})", details.join(", and "))
     }
 
     /// Adds the reasons why clients are rejected or mirrored records are missing, although this node's components work.

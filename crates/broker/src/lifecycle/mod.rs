@@ -21,4 +21,5 @@ mod upgrade;
 
 pub use broker::Broker;
 pub use identity::clear_refusal;
+pub(crate) use partitions::Partitions;
 pub use startup::{start, start_with_loggers};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use norn_config::Config;
 use norn_env::task::{self, ShutdownTrigger};
-use norn_log::LogId;
+use norn_log::{LogId, dir::LogDir};
 use norn_node::{
     budgets::MemoryPlan,
     component::Component,
@@ -16,7 +16,7 @@ use norn_node::{
 };
 use norn_partition::{
     cleaner::{self, CleanerSetup},
-    data_dirs::{DirStalls, LogsOnDisk, OpenDirs},
+    data_dirs::{DirHealth, LogsOnDisk, OpenDirs},
     partition::{
         CleanerInbox, CloseReport, ManagerSetup, PartitionManager, PartitionService, PartitionTable,
     },
@@ -31,13 +31,14 @@ use crate::{
 };
 
 /// The state that the partition manager shares with request handlers.
-pub(super) struct Partitions {
+pub(crate) struct Partitions {
     pub table: watch::Receiver<Arc<PartitionTable>>,
     pub service: Arc<PartitionService>,
     pub shared_status: Arc<SharedStatus>,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
-    pub metadata_dir_stalls: DirStalls,
+    /// One for each open data directory.
+    pub dir_health: Vec<DirHealth>,
     pub suspected: Arc<tokio::sync::Notify>,
     pub tier_context: Arc<TierContext>,
 }
@@ -64,8 +65,11 @@ pub(super) fn prepare(
     metrics.register_collector(StateMetrics(shared_status.clone()));
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
-    let stalls: Vec<_> = dirs.dirs.iter().map(|_| DirStalls::default()).collect();
-    let metadata_dir_stalls = stalls[0].clone();
+    let health_of = |dir: &LogDir| {
+        let root = dir.disk().root().display().to_string();
+        DirHealth::new(root, config.storage.min_free_bytes, metrics.clone())
+    };
+    let dir_health: Vec<_> = dirs.dirs.iter().map(health_of).collect();
     let cleaners: Vec<[CleanerInbox; 2]> = dirs.dirs.iter().map(|_| Default::default()).collect();
     let suspected = Arc::new(tokio::sync::Notify::new());
     let setup = ManagerSetup {
@@ -76,7 +80,7 @@ pub(super) fn prepare(
         shared_status: shared_status.clone(),
         effective_config: effective_config.clone(),
         metrics: metrics.clone(),
-        stalls,
+        health: dir_health.clone(),
         links,
         cleaners: cleaners.clone(),
         suspected: suspected.clone(),
@@ -103,7 +107,7 @@ pub(super) fn prepare(
         shared_status,
         effective_config,
         metrics,
-        metadata_dir_stalls,
+        dir_health,
         suspected,
         tier_context: Arc::new(tier_context),
     };

@@ -386,15 +386,7 @@ fn context(
         metrics,
     ));
     let fetch_slots = Budget::of_pending_work("fetch sessions", config.network.fetch_session_slots as u64);
-    let problems = Problems::new(
-        &config,
-        dirs,
-        &controller,
-        partitions.metrics.clone(),
-        partitions.shared_status.clone(),
-        tls.clone(),
-        objects.clone(),
-    );
+    let problems = Problems::new(&config, dirs, &controller, partitions, tls.clone(), objects.clone());
     Context {
         cluster_id: controller.image().cluster_id().unwrap_or_default().to_owned(),
         topic_creator: TopicCreator::new(
@@ -423,7 +415,7 @@ fn context(
         controller,
         shared_status: partitions.shared_status.clone(),
         metrics: partitions.metrics.clone(),
-        metadata_dir_stalls: partitions.metadata_dir_stalls.clone(),
+        metadata_dir: partitions.dir_health[0].clone(),
         budgets,
         logins,
         tls,

@@ -218,12 +218,13 @@ impl Acceptor {
 /// Waits until the metadata log hangs. If a partition in the same directory has already stalled, its resignation may be the log's
 /// first write to the hung disk. A slow write is then evidence enough, which saves clients a second timeout.
 async fn until_stalled(ctx: &Context) {
+    let mut dir = ctx.metadata_dir.watch_status();
     loop {
         until_quorum(ctx, |status| status.is_slow).await;
         select! {
             () = until_quorum(ctx, |status| !status.is_slow) => {}
             () = until_quorum(ctx, |status| status.is_stalled) => return,
-            () = ctx.metadata_dir_stalls.until_any() => return,
+            _ = dir.wait_for(|status| status.has_stalled_log) => return,
         }
     }
 }

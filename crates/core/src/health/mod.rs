@@ -1,12 +1,14 @@
-//! A node's health: the kinds of health issues (`subject`), the tracking of those with a grace period (`issues`), and whether
-//! the node can be stopped safely (`stopping`).
+//! A node's health: the kinds of health issues (`subject`), the tracking of those with a grace period (`issues`), the state
+//! of a data directory (`disk`), and whether the node can be stopped safely (`stopping`).
 
+mod disk;
 mod issues;
 mod stopping;
 mod subject;
 #[cfg(test)]
 mod tests;
 
+pub use disk::{DirState, DirStatus, LogCondition, LogIssue};
 pub use issues::{Change, Facts, HealthIssues, Link};
 pub use stopping::{Obstacle, Peers, obstacles};
 pub use subject::{HealthIssue, Subject, Visibility};

@@ -135,9 +135,9 @@ pub enum Event {
     OperationStarted,
     /// That operation has ended. If it had stalled, a follower tells its leader that the disk responds again.
     OperationEnded,
-    /// True: the whole data directory hangs, so the disk counts as stalled before the stall timeout. False: that stall has ended.
-    /// The disk counts as slow afterwards only if an operation took the full timeout.
-    StalledEarly(bool),
+    /// Whether the whole data directory counts as hung, which shortens the timeout of writes and flushes. The disk counts as slow
+    /// afterwards only if an operation took the full timeout.
+    DirectoryHung(bool),
     /// The disk has failed a read. It counts as slow, so a leader resigns if enough healthy replicas remain.
     ReadFailed,
     /// A read that hangs or fails on this node's disk blocks the messages to `follower`. A leader that waits for this follower

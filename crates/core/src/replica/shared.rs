@@ -14,6 +14,11 @@ use super::message::{Action, Settings};
 use super::successors::Handovers;
 use crate::metadata::{FlushMode, Partition};
 
+/// The stall timeout is divided by this number in a hung directory.
+const HUNG_TIMEOUT_DIVISOR: u32 = 10;
+/// The minimum of that shorter timeout. A busy disk that works may need almost this long.
+const HUNG_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
 /// The state that is independent of the replica's role.
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
@@ -31,8 +36,8 @@ pub(super) struct Shared {
     pub headroom: Headroom,
     /// The start time of the operation that is running on the log. `log` times the writes.
     pub busy_since: Option<Instant>,
-    /// When the partition reported a stall before [`Settings::write_time_max`], if that stall still lasts.
-    pub stalled_early_at: Option<Instant>,
+    /// Since when the data directory counts as hung.
+    pub dir_hung_since: Option<Instant>,
     /// The value of the last [`super::Event::Repairing`].
     pub is_repairing: bool,
     pub handovers: Handovers,
@@ -71,13 +76,23 @@ impl Shared {
         self.partition.as_ref().is_some_and(|partition| partition.isr.len() >= self.min_isr())
     }
 
+    /// The start of the oldest write, flush or other operation in progress.
+    pub fn waits_since(&self) -> Option<Instant> {
+        self.log.oldest_operation().into_iter().chain(self.busy_since).min()
+    }
+
     /// When the disk begins to count as stalled, unless the oldest operation or flush ends before.
+    ///
+    /// A client that uses several partitions of a hung directory in turn must not wait the full timeout for each. So writes and
+    /// flushes have a shorter one there. Other operations may have much to do on a healthy disk, and keep the full timeout.
     pub fn stalls_at(&self) -> Option<Instant> {
-        if self.stalled_early_at.is_some() {
-            return self.stalled_early_at;
-        }
-        let oldest = self.log.oldest_operation().into_iter().chain(self.busy_since).min()?;
-        Some(oldest + self.settings.write_time_max)
+        let timeout = self.settings.write_time_max;
+        let deadline = self.waits_since()? + timeout;
+        let (Some(hung_since), Some(began)) = (self.dir_hung_since, self.log.oldest_operation()) else {
+            return Some(deadline);
+        };
+        let short_timeout = HUNG_TIMEOUT_MIN.max(timeout / HUNG_TIMEOUT_DIVISOR);
+        Some(deadline.min(began.max(hung_since) + short_timeout))
     }
 
     pub fn raise_high_watermark(&mut self, to: Offset, actions: &mut Vec<Action>) {

@@ -31,10 +31,7 @@ use super::{
         tiering::Tiering,
     },
     context::PartitionContext,
-    disk::{
-        availability::{Availability, Failure},
-        stall::StallDetector,
-    },
+    disk::availability::{Availability, Failure},
     leadership::{changes::Leadership, replication::Replication, status::LeaderStatus},
     mailbox::{control::ControlMailbox, inbox::Messages},
     producers::{
@@ -49,7 +46,7 @@ use super::{
         pending_acks::{DELETION_TIMEOUT, PendingAcks},
     },
 };
-use crate::data_dirs::DirStalls;
+use crate::data_dirs::DirHealth;
 
 /// The arguments from which a partition's state is created.
 pub(super) struct StateSetup {
@@ -58,7 +55,7 @@ pub(super) struct StateSetup {
     pub control: Arc<ControlMailbox>,
     pub queue: Messages,
     pub published: Arc<PublishedView>,
-    pub dir_stalls: DirStalls,
+    pub dir_health: DirHealth,
 }
 
 /// The components of a partition.
@@ -94,12 +91,11 @@ pub(super) struct PartitionState {
 impl PartitionState {
     /// The state of a partition whose log was just opened.
     pub fn new(setup: StateSetup, log: &PartitionLog) -> Self {
-        let StateSetup { context, mut producers, control, queue, published, dir_stalls } = setup;
+        let StateSetup { context, mut producers, control, queue, published, dir_health } = setup;
         forget_aborted(&mut producers, log);
         context.observe(|| ReplicaObservation::Opened);
         context.observe(|| ReplicaObservation::LogStart(log.start()));
         let settings = replica_settings(&context.config, context.limits);
-        let stalls = StallDetector::new(context.limits.stall, context.metrics.clone(), dir_stalls);
         PartitionState {
             replica: Replica::new(context.node, settings, opened_log(log))
                 .with_cleaned(stored_cleaned(log))
@@ -111,7 +107,7 @@ impl PartitionState {
             verifications: Verifications::default(),
             acks: PendingAcks::default(),
             log: LogState::new(log),
-            availability: Availability::new(stalls),
+            availability: Availability::new(dir_health),
             replication: Replication::default(),
             leadership: Leadership::default(),
             repairs: Repairs::default(),
@@ -280,10 +276,11 @@ impl PartitionState {
 
     /// Handles the completion of a group commit.
     pub fn sync_ended(&mut self, synced: Result<Offset, SyncError>) {
-        self.availability.sync_ended();
-        self.check_stall();
         match synced {
             Ok(end) => {
+                if let Some(began) = self.replica.flush_began() {
+                    self.availability.dir.flushed(began);
+                }
                 debug!(log = %self.context.id, flushed = %end, "log flushed");
                 self.log.flushed(end);
                 self.step(Event::Flushed { end });
@@ -310,6 +307,10 @@ impl PartitionState {
         self.step(Event::StorageFailed);
         self.acks.reject_writing(ErrorCode::KafkaStorageError, |_| true);
         self.reject_unverified(ErrorCode::KafkaStorageError);
+        // An election need not wait for the operation in progress any more, which may never end.
+        if let Some(partition) = self.leadership.take_deferred() {
+            self.assign(partition);
+        }
     }
 
     /// Renews the snapshot of the log. Must be called after each operation that changed the log.
@@ -422,6 +423,7 @@ impl PartitionState {
 
     /// Updates the components from the replica's state. Then publishes a new view, unless the current one is up to date.
     pub fn publish(&mut self) {
+        self.check_stall_ended();
         self.decline_election_if_stalled();
         self.appender.count_producers(&self.context, &self.producers);
 

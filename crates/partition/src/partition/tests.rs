@@ -62,7 +62,7 @@ use super::{
     },
 };
 use crate::{
-    data_dirs::{DirStalls, FreeSpace},
+    data_dirs::{DirHealth, FreeSpace},
     replication::Links,
 };
 
@@ -202,7 +202,7 @@ async fn set_up(root: &std::path::Path, batches: usize) -> (ActorSetup, Senders)
         control: control.clone(),
         queue: Messages::new(queue.clone()),
         published: published.clone(),
-        dir_stalls: DirStalls::default(),
+        dir_health: DirHealth::new(String::new(), 0, Metrics::new(&[])),
     };
     let setup = ActorSetup {
         log,

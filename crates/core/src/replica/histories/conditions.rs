@@ -13,7 +13,7 @@ use crate::replica::{Event, Handover, Headroom, Replica};
 pub(super) struct Conditions {
     pub operation: Option<Operation>,
     pub headroom: Headroom,
-    is_stalled_early: bool,
+    dir_hung_since: Option<Instant>,
     /// The offset of the committed record that is being repaired.
     repairing: Option<Offset>,
     /// The last epoch in which the replica resigned without naming a successor.
@@ -48,7 +48,7 @@ impl World {
         }
         match self.dice.below(12) {
             0..3 => self.begin_operation(at),
-            3 => self.stall_early(at),
+            3 => self.hang_dir(at),
             4 => self.event(at, Event::ReadFailed),
             5 => self.event(at, Event::ReplicationStalled { follower: other }),
             6 | 7 => {
@@ -103,20 +103,21 @@ impl World {
         self.event(at, Event::LogStartMoved { start })
     }
 
-    fn stall_early(&mut self, at: usize) -> Result<(), String> {
+    fn hang_dir(&mut self, at: usize) -> Result<(), String> {
+        let now = self.now();
         let node = &mut self.nodes[at];
-        if !node.is_busy() || node.disk_responds(self.now_ms) || node.conditions.is_stalled_early {
+        if !node.is_busy() || node.disk_responds(self.now_ms) {
             return Ok(());
         }
-        node.conditions.is_stalled_early = true;
-        self.event(at, Event::StalledEarly(true))
+        node.conditions.dir_hung_since.get_or_insert(now);
+        self.event(at, Event::DirectoryHung(true))
     }
 
-    pub fn end_early_stall(&mut self, at: usize) -> Result<(), String> {
-        if !std::mem::take(&mut self.nodes[at].conditions.is_stalled_early) {
+    pub fn end_dir_hang(&mut self, at: usize) -> Result<(), String> {
+        if self.nodes[at].conditions.dir_hung_since.take().is_none() {
             return Ok(());
         }
-        self.event(at, Event::StalledEarly(false))
+        self.event(at, Event::DirectoryHung(false))
     }
 
     /// Checks a node that has no tick due. If it leads with a stalled disk, and another replica is in sync, it has resigned.
@@ -125,8 +126,10 @@ impl World {
         let Some(replica) = &node.replica else { return Ok(()) };
         let Some(epoch) = replica.leads_in() else { return Ok(()) };
         let is_overdue = |operation: Operation| operation.began + self.settings.write_time_max <= self.now();
-        let is_stalled =
-            node.conditions.is_stalled_early || node.conditions.operation.is_some_and(is_overdue);
+        let has_hung_long = |since: Instant| since + Duration::from_secs(1) <= self.now();
+        let is_write_overdue =
+            replica.is_writing() && node.conditions.dir_hung_since.is_some_and(has_hung_long);
+        let is_stalled = is_write_overdue || node.conditions.operation.is_some_and(is_overdue);
         let has_successor = replica.partition().is_some_and(|partition| partition.isr.len() > 1);
         if !is_stalled || !has_successor {
             return Ok(());

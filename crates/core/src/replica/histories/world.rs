@@ -359,7 +359,7 @@ impl World {
         if !self.nodes[at].disk_responds(self.now_ms) {
             return Ok(());
         }
-        self.end_early_stall(at)?;
+        self.end_dir_hang(at)?;
         if let Some(operation) = self.nodes[at].conditions.operation.take() {
             return self.end_operation(at, operation);
         }
@@ -388,7 +388,7 @@ impl World {
         if !self.nodes[at].disk_responds(self.now_ms) {
             return Ok(());
         }
-        self.end_early_stall(at)?;
+        self.end_dir_hang(at)?;
         match self.nodes[at].disk.end_flush() {
             Some(event) => self.event(at, event),
             None => Ok(()),

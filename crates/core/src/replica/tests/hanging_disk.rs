@@ -28,27 +28,39 @@ fn a_follower_that_has_all_records_leaves_the_isr_until_the_operation_ends() {
 }
 
 #[test]
-fn a_leader_resigns_at_an_early_stall() {
-    let mut node = Node::leading(sync(), &[1, 2], &[1, 2]);
-    node.acked(2, 5, 0);
-    node.step(Event::OperationStarted);
-    node.now = node.at(1_000);
-    node.step(Event::StalledEarly(true));
-    assert_eq!(node.replica.next_deadline(), Some(node.now));
-    assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: LeaderEpoch(5), log: LogStatus::Online }]);
+fn a_write_in_a_hung_directory_gets_a_tenth_of_the_timeout_but_at_least_a_second_and_never_more() {
+    for (timeout_ms, short_ms) in [(60_000, 6_000), (3_000, 1_000), (500, 500)] {
+        let settings = Settings { write_time_max: Duration::from_millis(timeout_ms), ..sync() };
+        let mut node = Node::leading(settings, &[1, 2], &[1, 2]);
+        node.acked(2, 5, 0);
+        node.step(Event::DirectoryHung(true));
+        node.step(Event::WriteStarted);
+        assert_eq!(node.replica.stalls_at(), Some(node.at(short_ms)));
+
+        node.now = node.at(short_ms);
+        let resign = Action::Resign { epoch: LeaderEpoch(5), log: LogStatus::Online };
+        assert_eq!(node.step(Event::Tick), [resign]);
+    }
 }
 
 #[test]
-fn a_follower_leaves_the_isr_only_while_an_early_stall_lasts() {
-    let mut all = Replicas::new(sync());
-    all.step(2, Event::OperationStarted);
-    all.wait(sync().write_time_max / 10);
-    all.step(2, Event::StalledEarly(true));
-    assert_eq!(all.isr, [1, 3]);
+fn only_writes_and_flushes_get_the_shorter_timeout_and_only_while_the_directory_is_hung() {
+    let mut node = Node::leading(sync(), &[1], &[1]);
+    let full_deadline = node.now + sync().write_time_max;
+    node.step(Event::OperationStarted);
+    node.step(Event::DirectoryHung(true));
+    assert_eq!(node.replica.stalls_at(), Some(full_deadline));
 
-    all.step(2, Event::OperationEnded);
-    all.step(2, Event::StalledEarly(false));
-    assert_eq!(all.isr, [1, 2, 3]);
+    node.step(Event::FlushStarted);
+    node.step(Event::DirectoryHung(false));
+    assert_eq!(node.replica.stalls_at(), Some(full_deadline));
+
+    node.now += Duration::from_secs(3);
+    node.step(Event::DirectoryHung(true));
+    assert_eq!(node.replica.stalls_at(), Some(node.now + Duration::from_secs(1)));
+
+    node.step(Event::StorageFailed);
+    assert_eq!(node.replica.stalls_at(), None);
 }
 
 #[test]

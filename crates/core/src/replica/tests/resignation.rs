@@ -96,7 +96,7 @@ fn a_leader_whose_writes_hang_does_not_wait_for_a_successor() {
     let mut node = ahead(sync(), &[1, 2], &[1, 2]);
     block(&mut node);
     node.step(Event::OperationStarted);
-    node.step(Event::StalledEarly(true));
+    node.now += sync().write_time_max;
     assert_eq!(node.step(Event::Tick), [Action::Resign { epoch: EPOCH, log: LogStatus::Online }]);
 }
 

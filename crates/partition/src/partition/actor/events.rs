@@ -134,7 +134,8 @@ pub(in crate::partition) fn next_deadline(state: &PartitionState) -> Option<Inst
     let deadlines = [
         state.acks.next_deadline(),
         state.replica.next_deadline(),
-        state.availability.deadline(),
+        state.stall_deadline(),
+        state.availability.stop_deadline(),
         state.leader_status.deadline(),
         state.replication.deadline(),
     ];
@@ -151,7 +152,7 @@ pub(in crate::partition) fn tick(state: &mut PartitionState) {
     state.step(Event::Tick);
     state.resign_if_replication_stalled();
     state.acks.reject_writing(ErrorCode::RequestTimedOut, |request| request.deadline <= now);
-    state.check_stall();
+    state.check_stall_began(now);
 }
 
 fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
@@ -164,8 +165,8 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.publisher.invalidate();
         state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
     }
-    if messages.has_headroom_changed {
-        state.follow_headroom();
+    if messages.has_dir_changed {
+        state.follow_dir();
     }
     if messages.has_read_failed {
         state.step(Event::ReadFailed);

@@ -89,12 +89,8 @@ impl PartitionState {
         );
         assert!(!has_unverified || self.replica.leads_in().is_some(), "only a leader verifies batches");
 
-        let is_timed = self.availability.is_stalled() || self.availability.deadline().is_some();
-        assert_eq!(
-            is_timed,
-            self.log.sync_count() > 0,
-            "stall detection must be active exactly while an fsync is in progress"
-        );
+        let is_timed = self.replica.stalls_at().is_some() || self.availability.is_offline();
+        assert!(is_timed || self.log.sync_count() == 0, "an fsync in progress must be timed");
         assert!(!self.tiering.is_hidden, "the tier may be hidden only while a deletion is in progress");
         self.repairs.assert_at_rest();
     }

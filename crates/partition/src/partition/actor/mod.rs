@@ -118,7 +118,7 @@ impl Actor {
             state.repairs.begin_restoring(&state.context);
             state.step(Event::Repairing(true));
         }
-        state.follow_headroom();
+        state.follow_dir();
         state.tiering.follow(tier);
         complete_producers(&mut log, &mut state);
         state.assign(assignment);

@@ -2,14 +2,16 @@
 
 use std::fmt::Display;
 
-use norn_core::metadata::FlushMode;
+use norn_core::health::LogCondition;
 use norn_env::clock::{self, Duration, Instant};
 use norn_log::LogId;
 use norn_protocol::ErrorCode;
 use tracing::{error, info, warn};
 
-use super::stall::{Stall, StallDetector};
-use crate::partition::mailbox::control::StopReason;
+use crate::{
+    data_dirs::{DirHealth, ReportedIssue},
+    partition::mailbox::control::StopReason,
+};
 
 /// The timeout for a partition to stop, including its last write and fsync. The manager waits a little longer.
 pub(in crate::partition) const STOP_TIMEOUT: Duration = Duration::from_secs(25);
@@ -23,18 +25,29 @@ pub(in crate::partition) enum Failure {
     Lasting,
 }
 
-/// Tracks whether a partition's log has failed, is stalled or is being closed.
+/// Tracks whether a partition's log has failed, is stalled or is being closed, and reports that to its data directory.
 pub(in crate::partition) struct Availability {
+    pub dir: DirHealth,
     /// The first failure. Later ones may result from it.
     failure: Option<Failure>,
+    /// The report of that failure. The manager takes it over while the log is closed.
+    pub failure_issue: Option<Box<ReportedIssue>>,
     /// Why the task stops, and its deadline.
     stopping: Option<(StopReason, Instant)>,
-    stalls: StallDetector,
+    /// Whether an operation occupies the log.
+    is_busy: bool,
+    stall: Option<Box<Stall>>,
+}
+
+struct Stall {
+    /// The start of the oldest operation when the stall began.
+    since: Instant,
+    _issue: ReportedIssue,
 }
 
 impl Availability {
-    pub fn new(stalls: StallDetector) -> Self {
-        Availability { failure: None, stopping: None, stalls }
+    pub fn new(dir: DirHealth) -> Self {
+        Availability { dir, failure: None, failure_issue: None, stopping: None, is_busy: false, stall: None }
     }
 
     pub fn is_offline(&self) -> bool {
@@ -43,16 +56,15 @@ impl Availability {
 
     /// Whether an operation on the log is in progress.
     pub fn is_busy(&self) -> bool {
-        self.stalls.has_operation()
+        self.is_busy
+    }
+
+    pub fn set_busy(&mut self, is_busy: bool) {
+        self.is_busy = is_busy;
     }
 
     pub fn is_stalled(&self) -> bool {
-        self.stalls.is_stalled()
-    }
-
-    /// See [`StallDetector::is_stalled_early`].
-    pub fn is_stalled_early(&self) -> bool {
-        self.stalls.is_stalled_early()
+        self.stall.is_some()
     }
 
     pub fn is_stopping(&self) -> bool {
@@ -74,10 +86,11 @@ impl Availability {
             return;
         }
         self.failure = Some(failure);
-        let until = match failure {
-            Failure::DiskFull => "the disk has free space",
-            Failure::Lasting => "the broker is restarted",
+        let (condition, until) = match failure {
+            Failure::DiskFull => (LogCondition::Full, "the disk has free space"),
+            Failure::Lasting => (LogCondition::Failed, "the broker is restarted"),
         };
+        self.failure_issue = Some(Box::new(self.dir.report(log, condition, cause)));
         norn_env::sometimes!("log taken offline");
         error!(
             code = "log-offline",
@@ -107,54 +120,30 @@ impl Availability {
         self.stopping.is_some_and(|(_, deadline)| deadline <= clock::now())
     }
 
-    pub fn deadline(&self) -> Option<Instant> {
-        self.stalls.deadline().into_iter().chain(self.stopping.map(|(_, deadline)| deadline)).min()
+    pub fn stop_deadline(&self) -> Option<Instant> {
+        self.stopping.map(|(_, deadline)| deadline)
     }
 
-    pub fn operation_began(&mut self, now: Instant) {
-        self.stalls.operation_began(now);
+    /// Records that the log has waited for its disk for too long. `timeout` is the full stall timeout.
+    pub fn begin_stall(&mut self, log: &LogId, since: Instant, timeout: Duration) {
+        let has_timed_out = since + timeout <= clock::now();
+        let cause = if has_timed_out {
+            norn_env::sometimes!("partition stalled by its disk");
+            "an operation on the log takes longer than log.dir.stall.timeout.ms"
+        } else {
+            "a write waits in a data directory that has flushed nothing for log.dir.stall.timeout.ms"
+        };
+        warn!(%log, "the disk does not respond: {cause}. Producers of this partition wait; check the disk");
+
+        let condition = LogCondition::Stalled { since: has_timed_out.then_some(since) };
+        let issue = self.dir.report(log, condition, &cause);
+        self.stall = Some(Box::new(Stall { since, _issue: issue }));
     }
 
-    pub fn write_began(&mut self, now: Instant, flush_mode: FlushMode) {
-        self.stalls.write_began(now, flush_mode);
-    }
-
-    pub fn operation_ended(&mut self) {
-        self.stalls.operation_ended();
-    }
-
-    pub fn sync_began(&mut self) {
-        self.stalls.sync_began(clock::now());
-    }
-
-    pub fn sync_ended(&mut self) {
-        self.stalls.sync_ended();
-    }
-
-    /// Logs when the disk stops or resumes responding, and returns whether it did. The replica decides whether to resign.
-    pub fn check_stall(&mut self, log: &LogId) -> bool {
-        if self.stalls.is_idle() {
-            return false;
+    pub fn end_stall(&mut self, log: &LogId) {
+        let Some(stall) = self.stall.take() else { return };
+        if !self.is_offline() {
+            info!(%log, "the disk responds again, after {:?}", clock::now() - stall.since);
         }
-        match self.stalls.check(clock::now()) {
-            Some(Stall::Began) if self.stalls.is_stalled_early() => {
-                warn!(
-                    %log,
-                    "the disk does not respond: a write waits in a data directory that has flushed nothing for \
-                     log.dir.stall.timeout.ms. Producers of this partition wait; check the disk"
-                );
-            }
-            Some(Stall::Began) => {
-                norn_env::sometimes!("partition stalled by its disk");
-                warn!(
-                    %log,
-                    "the disk does not respond: an operation on the log takes longer than log.dir.stall.timeout.ms. Producers of this \
-                     partition wait; check the disk"
-                );
-            }
-            Some(Stall::Ended(after)) => info!(%log, "the disk responds again, after {after:?}"),
-            None => return false,
-        }
-        true
     }
 }

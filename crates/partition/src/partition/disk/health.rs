@@ -1,7 +1,10 @@
-//! Reports the disk's behaviour to a partition's replica and its stall detector. Every operation on the log is timed here.
+//! Connects a partition's replica, which times every operation on the log, with the health of its data directory.
 
-use norn_core::replica::{Event, Headroom};
-use norn_env::clock::{self, Duration};
+use norn_core::{
+    metadata::FlushMode,
+    replica::{Event, Headroom},
+};
+use norn_env::clock::{self, Duration, Instant};
 use tracing::{debug, warn};
 
 use crate::partition::state::PartitionState;
@@ -9,7 +12,7 @@ use crate::partition::state::PartitionState;
 impl PartitionState {
     /// Must be called before each operation that occupies the log, other than a write.
     pub fn operation_began(&mut self) {
-        self.availability.operation_began(clock::now());
+        self.availability.set_busy(true);
         // No other event may follow until the operation ends.
         if self.report(Event::OperationStarted) {
             self.publish();
@@ -17,19 +20,24 @@ impl PartitionState {
     }
 
     pub fn operation_ended(&mut self) {
-        self.availability.operation_ended();
+        self.availability.set_busy(false);
         self.report(Event::OperationEnded);
-        self.check_stall();
+        self.check_stall_ended();
     }
 
-    /// Like [`Self::operation_began`], for a write of records. The replica knows of the write already, and times it.
+    /// Like [`Self::operation_began`], for a write of records. The replica knows of the write already.
     pub fn write_began(&mut self) {
-        self.availability.write_began(clock::now(), self.context.config.flush_mode);
+        self.availability.set_busy(true);
     }
 
+    /// Must be called before the replica learns of the end. Under `flush.mode=async`, the write itself counts as the flush.
     pub fn write_ended(&mut self) {
-        self.availability.operation_ended();
-        self.check_stall();
+        self.availability.set_busy(false);
+        if self.context.config.flush_mode == FlushMode::Async
+            && let Some(began) = self.replica.write_began()
+        {
+            self.availability.dir.flushed(began);
+        }
     }
 
     /// Like [`Self::step`], for an event that rarely has consequences. Returns whether it had any.
@@ -42,22 +50,34 @@ impl PartitionState {
         has_actions
     }
 
-    pub fn check_stall(&mut self) {
-        let was_early = self.availability.is_stalled_early();
-        let has_changed = self.availability.check_stall(&self.context.id);
-        self.publisher.invalidate_if(has_changed);
+    /// When the next tick must check for a stall.
+    pub fn stall_deadline(&self) -> Option<Instant> {
+        if self.availability.is_stalled() { None } else { self.replica.stalls_at() }
+    }
 
-        // The replica applies the full timeout itself, but does not know the state of its directory.
-        let is_early = self.availability.is_stalled_early();
-        if is_early != was_early {
-            self.step(Event::StalledEarly(is_early));
+    pub fn check_stall_began(&mut self, now: Instant) {
+        if self.stall_deadline().is_some_and(|deadline| deadline <= now)
+            && let Some(since) = self.replica.waits_since()
+        {
+            self.availability.begin_stall(&self.context.id, since, self.context.limits.stall);
+            self.publisher.invalidate();
         }
     }
 
-    /// Passes the latest measurement of the free space to the replica.
-    pub fn follow_headroom(&mut self) {
+    pub fn check_stall_ended(&mut self) {
+        if self.availability.is_stalled() && self.replica.stalls_at().is_none_or(|at| clock::now() < at) {
+            self.availability.end_stall(&self.context.id);
+            self.publisher.invalidate();
+        }
+    }
+
+    /// Passes the state of the data directory to the replica.
+    pub fn follow_dir(&mut self) {
         let headroom = self.context.free_space.headroom();
         self.report(Event::HeadroomMeasured(headroom));
+
+        let is_hung = self.availability.dir.status().is_hung;
+        self.report(Event::DirectoryHung(is_hung));
     }
 
     /// Resigns if an in-sync follower waits for a read that hangs. The read may be of another log in the same data directory.

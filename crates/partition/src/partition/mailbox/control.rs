@@ -68,8 +68,8 @@ pub(in crate::partition) struct ControlMessages {
     /// Messages of other replicas, without records.
     pub received: Vec<(NodeId, ReplicaMessage)>,
     pub leader_status: StatusMessages,
-    /// Whether the free space of the data directory has crossed a limit.
-    pub has_headroom_changed: bool,
+    /// Whether the data directory's status or headroom has changed.
+    pub has_dir_changed: bool,
     /// Whether the disk has failed to read the log.
     pub has_read_failed: bool,
     /// A follower whose next records the disk has failed to read. One suffices, since the leader retries for each follower.
@@ -134,8 +134,8 @@ impl ControlMailbox {
         self.add(|messages| messages.stop = Some(reason));
     }
 
-    pub(in crate::partition) fn headroom_changed(&self) {
-        self.add(|messages| messages.has_headroom_changed = true);
+    pub(in crate::partition) fn dir_changed(&self) {
+        self.add(|messages| messages.has_dir_changed = true);
     }
 
     pub(in crate::partition) fn report_failed_read(&self) {

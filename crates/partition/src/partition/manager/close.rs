@@ -98,7 +98,7 @@ impl Closing<'_> {
                 self.report.failed.push(format!("partition {log}: {cause}"));
             }
             // In an offline data directory no log can be closed, whether or not the partition has noticed it before.
-            PartitionExit::Closed(Err(_)) | PartitionExit::DiskFull => {
+            PartitionExit::Closed(Err(_)) | PartitionExit::DiskFull(_) => {
                 self.report.offline.push(log.to_string())
             }
             PartitionExit::Closed(Ok(())) | PartitionExit::Deleted => {}

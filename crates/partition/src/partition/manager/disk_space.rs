@@ -4,10 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use norn_core::{
-    controller::{DiskReport, Request},
-    replica::Headroom,
-};
+use norn_core::controller::{DiskReport, Request};
 use norn_env::{
     clock::{self, Duration},
     select,
@@ -19,14 +16,12 @@ use tokio::sync::{Notify, watch};
 use tracing::debug;
 
 use super::ManagerSetup;
-use crate::data_dirs::FreeSpace;
 
 /// How long the shutdown waits until the reserves are freed. A disk that is slower than this would not close its logs either.
 const FREE_RESERVES_TIMEOUT: Duration = Duration::from_secs(1);
 
+#[derive(Default)]
 pub(super) struct DiskSpace {
-    /// One for each data directory.
-    free: Vec<FreeSpace>,
     watchers: Vec<Handle<()>>,
     changed: Arc<Notify>,
     /// Whether all data directories are short of space.
@@ -36,42 +31,28 @@ pub(super) struct DiskSpace {
 }
 
 impl DiskSpace {
-    pub fn new(setup: &ManagerSetup) -> Self {
-        let free = setup.dirs.iter().map(|_| FreeSpace::new(setup.storage.min_free_bytes)).collect();
-        DiskSpace {
-            free,
-            watchers: vec![],
-            changed: Arc::default(),
-            is_full: watch::Sender::new(false),
-            reporter: None,
-        }
-    }
-
-    pub fn for_dir(&self, dir: usize) -> FreeSpace {
-        self.free[dir].clone()
-    }
-
     /// Waits until the headroom of a data directory has changed. Cancel-safe.
     pub async fn changed(&self) {
         task::idle(|| "a change of the free space".into(), self.changed.notified()).await;
     }
 
-    /// Must be called after [`Self::changed`]. Informs the controller if all disks are full, or no longer are.
-    pub fn report(&mut self, controller: &Controller) {
-        let is_full = self.free.iter().all(|space| space.headroom() != Headroom::Enough);
-        self.is_full.send_replace(is_full);
+    /// Must be called after the health of a directory has changed. Informs the controller if all disks are full, or no longer are.
+    pub fn report(&mut self, setup: &ManagerSetup) {
+        let is_full = setup.health.iter().all(|dir| dir.is_low_on_space() || dir.status().is_full);
+        self.is_full.send_if_modified(|was_full| std::mem::replace(was_full, is_full) != is_full);
         if is_full && self.reporter.is_none() {
-            let reports = report_full_disks(controller.clone(), self.is_full.subscribe());
+            let reports = report_full_disks(setup.controller.clone(), self.is_full.subscribe());
             self.reporter = Some(task::spawn("reports of full disks", reports));
         }
     }
 
     /// Starts a task for each data directory that measures its free space.
     pub fn measure(&mut self, setup: &ManagerSetup) {
-        for (dir, space) in setup.dirs.iter().zip(&self.free) {
+        for (dir, health) in setup.dirs.iter().zip(&setup.health) {
+            let space = health.space().clone();
             let reserve_bytes = setup.storage.reserve_bytes;
             let measure =
-                space.clone().watch(dir.clone(), reserve_bytes, setup.metrics.clone(), self.changed.clone());
+                space.watch(dir.clone(), reserve_bytes, setup.metrics.clone(), self.changed.clone());
             self.watchers.push(task::spawn("free space", measure));
         }
     }
@@ -80,7 +61,8 @@ impl DiskSpace {
     pub async fn free_reserves(&mut self, setup: &ManagerSetup) {
         self.watchers.clear();
         self.reporter = None;
-        let full = setup.dirs.iter().zip(&self.free).filter(|(_, space)| !space.admits_clients());
+        let full =
+            setup.dirs.iter().zip(&setup.health).filter(|(_, health)| !health.space().admits_clients());
         let freed = full.map(|(dir, _)| reserve::free(dir.disk()));
         let _ = clock::timeout_at(clock::now() + FREE_RESERVES_TIMEOUT, join_all(freed)).await;
     }

@@ -54,7 +54,10 @@ use disk_space::DiskSpace;
 use futures::{FutureExt, StreamExt, stream};
 use logs::StoredLogs;
 use norn_config::Storage;
-use norn_core::metadata::{self, Image, Tier, TopicConfig};
+use norn_core::{
+    health::DirStatus,
+    metadata::{self, Image, Tier, TopicConfig},
+};
 use norn_env::{
     clock::{self, Duration},
     disk::Disk,
@@ -80,7 +83,7 @@ use tokio::sync::watch;
 
 use super::{CleanerInbox, PartitionTable};
 use crate::{
-    data_dirs::{DirStalls, FreeSpace},
+    data_dirs::{DirHealth, FreeSpace},
     replication::Links,
 };
 
@@ -96,7 +99,7 @@ pub struct ManagerSetup {
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
     /// One for each of `dirs`.
-    pub stalls: Vec<DirStalls>,
+    pub health: Vec<DirHealth>,
     /// Connections to other replicas.
     pub links: Links,
     /// For each of `dirs`, the inboxes of the cleaner for ordinary topics and of the cleaner for internal topics.
@@ -145,7 +148,7 @@ impl PartitionManager {
             open: OpenPartitions::new(&setup),
             starting: StartingPartitions::default(),
             offline: OfflinePartitions::default(),
-            disk_space: DiskSpace::new(&setup),
+            disk_space: DiskSpace::default(),
             background: Background::new(setup.controller.clone()),
             setup,
         };
@@ -184,7 +187,7 @@ impl PartitionManager {
 
     /// The free space of each data directory.
     pub fn free_space(&self) -> Vec<FreeSpace> {
-        (0..self.setup.dirs.len()).map(|dir| self.disk_space.for_dir(dir)).collect()
+        self.setup.health.iter().map(|dir| dir.space().clone()).collect()
     }
 
     /// Runs until shutdown, then closes all partitions.
@@ -202,6 +205,14 @@ impl PartitionManager {
             stream::unfold(dir.disk().clone(), next).boxed()
         };
         let mut failed_write_backs = stream::select_all(self.setup.dirs.iter().map(failures_of));
+        let changes_of = |dir: &DirHealth| {
+            let next = |mut status: watch::Receiver<DirStatus>| async move {
+                status.changed().await.ok()?;
+                Some(((), status))
+            };
+            stream::unfold(dir.watch_status(), next).boxed()
+        };
+        let mut status_changes = stream::select_all(self.setup.health.iter().map(changes_of));
         let mut hanging = hanging_reads::watch_reads(&self.setup);
         let shared_status = self.setup.shared_status.clone();
         let mut next_early_round = None;
@@ -233,10 +244,8 @@ impl PartitionManager {
                 () = self.starting.changed(), if self.starting.count() > 0 => {
                     self.starting.publish_started(&self.setup, &self.open, &mut self.table);
                 }
-                () = self.disk_space.changed() => {
-                    self.disk_space.report(&self.setup.controller);
-                    self.open.announce_headroom();
-                }
+                () = self.disk_space.changed() => self.dir_changed(),
+                Some(()) = status_changes.next() => self.dir_changed(),
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
                 Some(()) = failed_write_backs.next() => self.open.trigger_retention(&self.setup),
@@ -272,16 +281,10 @@ impl PartitionManager {
         ]
     }
 
-    fn report_unopened(&mut self) {
-        let Opener { queue, unopened, .. } = &mut self.opener;
-        unopened.report_stalled(
-            &self.setup,
-            &self.image,
-            queue,
-            &self.offline,
-            &mut self.table,
-            &mut self.background,
-        );
+    /// Passes a change of a data directory's health on to the controller and the partitions.
+    fn dir_changed(&mut self) {
+        self.disk_space.report(&self.setup);
+        self.open.announce_dir_change();
     }
 
     async fn close(mut self) -> CloseReport {

@@ -37,6 +37,11 @@ impl NameReservations {
         self.reserved.contains_key(&log.dir_name())
     }
 
+    /// The data directory in which the name of a log is reserved.
+    pub fn dir_of(&self, log: &LogId) -> Option<usize> {
+        self.reserved.get(&log.dir_name()).copied()
+    }
+
     /// Registers a partition that [`Self::release`] will return. It replaces an earlier one: only the newest topic of a name
     /// exists.
     pub fn wait_for(&mut self, log: &LogId) {

@@ -12,6 +12,7 @@ use norn_node::metrics::{PartitionCount, PartitionRole};
 use norn_protocol::types::{LeaderEpoch, PartitionId};
 
 use super::open_queue::OpenQueue;
+use crate::data_dirs::ReportedIssue;
 
 /// Pause before logs are opened again after a temporary cause.
 const REOPEN_PAUSE: Duration = Duration::from_secs(5);
@@ -44,6 +45,7 @@ pub(super) struct OfflinePartition {
     /// The last epoch in which this replica was elected and has resigned.
     resigned: Option<LeaderEpoch>,
     _count: PartitionCount,
+    _issue: Option<ReportedIssue>,
 }
 
 impl OfflinePartition {
@@ -63,13 +65,21 @@ pub(super) struct OfflinePartitions {
 }
 
 impl OfflinePartitions {
-    pub fn insert(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause, mut count: PartitionCount) {
+    pub fn insert(
+        &mut self,
+        log: LogId,
+        dir: Option<usize>,
+        cause: OfflineCause,
+        issue: Option<ReportedIssue>,
+        mut count: PartitionCount,
+    ) {
         count.set(PartitionRole::Offline);
         if cause.is_temporary() {
             self.reopen_at.get_or_insert_with(|| clock::now() + REOPEN_PAUSE);
         }
         let id = log.partition_id();
-        self.offline.insert(id, OfflinePartition { log, dir, cause, resigned: None, _count: count });
+        self.offline
+            .insert(id, OfflinePartition { log, dir, cause, resigned: None, _count: count, _issue: issue });
     }
 
     pub fn get(&self, id: PartitionId) -> Option<&OfflinePartition> {
@@ -164,7 +174,7 @@ mod tests {
     fn take_offline(offline: &mut OfflinePartitions, partition: i32, cause: OfflineCause) -> PartitionId {
         let log = LogId { topic: "t".into(), partition, topic_id: TopicId(Uuid::from_u128(1)) };
         let id = log.partition_id();
-        offline.insert(log, Some(0), cause, PartitionCount::new(Metrics::new(&[])));
+        offline.insert(log, Some(0), cause, None, PartitionCount::new(Metrics::new(&[])));
         id
     }
 

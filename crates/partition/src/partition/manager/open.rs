@@ -15,22 +15,19 @@ use norn_protocol::types::PartitionId;
 use tokio::sync::watch;
 
 use super::{ManagerSetup, log_opening::OpenedLog, starting::StartingPartitions, tier_of};
-use crate::{
-    data_dirs::FreeSpace,
-    partition::{
-        Partition,
-        actor::ActorSetup,
-        context::PartitionContext,
-        disk::shared_dir::SharedDir,
-        mailbox::{
-            control::{ControlMailbox, StopReason},
-            inbox::{Inbox, Messages},
-        },
-        read::view::{PublishedView, View},
-        settings::ReplicaLimits,
-        shard::{Shards, stop::PartitionExit},
-        state::StateSetup,
+use crate::partition::{
+    Partition,
+    actor::ActorSetup,
+    context::PartitionContext,
+    disk::shared_dir::SharedDir,
+    mailbox::{
+        control::{ControlMailbox, StopReason},
+        inbox::{Inbox, Messages},
     },
+    read::view::{PublishedView, View},
+    settings::ReplicaLimits,
+    shard::{Shards, stop::PartitionExit},
+    state::StateSetup,
 };
 
 /// A partition whose log is open and whose task runs.
@@ -85,7 +82,6 @@ pub(super) struct ReplicaToStart {
     pub opened: OpenedLog,
     pub assignment: Arc<metadata::Partition>,
     pub config: Arc<TopicConfig>,
-    pub free_space: FreeSpace,
 }
 
 pub(super) struct OpenPartitions {
@@ -131,7 +127,7 @@ impl OpenPartitions {
         replica: ReplicaToStart,
         starting: &mut StartingPartitions,
     ) {
-        let ReplicaToStart { log, dir, opened, assignment, config, free_space } = replica;
+        let ReplicaToStart { log, dir, opened, assignment, config } = replica;
         let id = log.partition_id();
         let view = View::before_start(&opened.log, RecordRules::of(&config));
         norn_env::observe!(view.positions(&log));
@@ -149,7 +145,7 @@ impl OpenPartitions {
             shared_status: setup.shared_status.clone(),
             metrics: setup.metrics.clone(),
             was_mirrored: image.topic(log.topic_id).is_some_and(|topic| topic.mirrored().is_some()),
-            free_space,
+            free_space: setup.health[dir].space().clone(),
             limits: ReplicaLimits {
                 stall: setup.storage.stall_timeout,
                 lag: setup.lag_time_max,
@@ -160,14 +156,13 @@ impl OpenPartitions {
             cleaner: setup.cleaners[dir][usize::from(partition.is_internal())].clone(),
             suspected: setup.suspected.clone(),
         };
-        let dir_stalls = setup.stalls[dir].clone();
         let state = StateSetup {
             context,
             producers: opened.producers,
             control,
             queue,
             published: published.clone(),
-            dir_stalls,
+            dir_health: setup.health[dir].clone(),
         };
         let tier = tier_of(image, id);
         let actor = Box::new(ActorSetup {
@@ -223,9 +218,10 @@ impl OpenPartitions {
         logs
     }
 
-    pub fn announce_headroom(&self) {
+    /// Tells all partitions to check the health of their data directories.
+    pub fn announce_dir_change(&self) {
         for open in self.all() {
-            open.partition.control.headroom_changed();
+            open.partition.control.dir_changed();
         }
     }
 

@@ -55,7 +55,7 @@ impl Opener {
 
         let origin = logs.origin(&log);
         if origin == Origin::New {
-            self.unopened.creation_began(id, first_dir, clock::now());
+            self.unopened.creation_began(id, clock::now());
         }
         let is_replicated = image.partition(id).is_some_and(|partition| partition.replicas.len() > 1);
         let replica = ReplicaToOpen::new(setup, origin, is_replicated);

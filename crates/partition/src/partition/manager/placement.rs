@@ -5,7 +5,7 @@ use norn_log::{LogId, dir::Health};
 use norn_protocol::types::LeaderEpoch;
 use uuid::Uuid;
 
-use super::{ManagerSetup, disk_space::DiskSpace, logs::StoredLogs};
+use super::{ManagerSetup, logs::StoredLogs};
 use crate::data_dirs::is_outdated;
 
 /// The data directories in which a log is to be opened or created, best first. None if its directory is missing.
@@ -13,7 +13,6 @@ pub(super) fn dirs_to_open(
     setup: &ManagerSetup,
     image: &Image,
     logs: &StoredLogs,
-    space: &DiskSpace,
     log: &LogId,
 ) -> Vec<usize> {
     let mut dirs = match logs.dir_of(log) {
@@ -21,7 +20,7 @@ pub(super) fn dirs_to_open(
         Some(dir) => vec![dir],
         None => dirs_for_new_log(setup, image, logs, log),
     };
-    dirs.sort_by_key(|dir| setup.stalls[*dir].is_any() || !space.for_dir(*dir).admits_clients());
+    dirs.sort_by_key(|dir| !setup.health[*dir].suits_new_logs());
     dirs
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use norn_core::{
+    health::LogCondition,
     metadata::{FeatureLevel, Image, ImageDelta, RetentionDefaults, Topic, TopicConfig},
     replica::LogStatus,
 };
@@ -22,7 +23,7 @@ use super::{
     placement::{directory_in_image, dirs_for_new_log, dirs_to_open},
     tier_of,
 };
-use crate::partition::shard::stop::PartitionExit;
+use crate::{data_dirs::ReportedIssue, partition::shard::stop::PartitionExit};
 
 impl PartitionManager {
     /// Reconciles all partitions that changed between the last image and this one.
@@ -197,14 +198,14 @@ impl PartitionManager {
             }
 
             let config = self.config_of(topic);
-            let dirs = dirs_to_open(&self.setup, &image, &self.logs, &self.disk_space, &log);
+            let dirs = dirs_to_open(&self.setup, &image, &self.logs, &log);
             if dirs.is_empty() {
                 error!(
                     code = "log-directory-missing",
                     %log,
                     "the partition is offline: the data directory of its log is missing. Mount its disk and restart the broker"
                 );
-                self.take_offline(log, None, OfflineCause::Failed);
+                self.take_offline(log, None, OfflineCause::Failed, None);
             } else {
                 self.opener.begin(&self.setup, &image, &mut self.logs, log, dirs, config);
             }
@@ -237,8 +238,7 @@ impl PartitionManager {
         };
         self.logs.names.reserve(&log, dir);
         let config = self.config_of(topic);
-        let free_space = self.disk_space.for_dir(dir);
-        let replica = ReplicaToStart { log, dir, opened, assignment, config, free_space };
+        let replica = ReplicaToStart { log, dir, opened, assignment, config };
         self.open.start(&self.setup, &image, replica, &mut self.starting);
         if let Some(former) = former {
             norn_env::sometimes!("partition back after its disk was full");
@@ -270,7 +270,10 @@ impl PartitionManager {
                 "the log cannot be opened, its partition is offline: {error}"
             );
         }
-        self.take_offline(log.clone(), Some(dir), cause);
+
+        let condition = if error.is_full() { LogCondition::Full } else { LogCondition::Failed };
+        let issue = self.setup.health[dir].report(&log, condition, error);
+        self.take_offline(log.clone(), Some(dir), cause, Some(issue));
         self.release_name(&log);
         // The topic may have been deleted in the meantime.
         self.reconcile(log.partition_id());
@@ -280,36 +283,42 @@ impl PartitionManager {
     pub(super) fn task_ended(&mut self, id: PartitionId, exit: PartitionExit) {
         let Some(open) = self.open.remove(id) else { return };
         self.table.edit().remove(&open.log);
-        let cause = match exit {
+        let (cause, issue) = match exit {
             PartitionExit::Deleted => {
                 self.logs.begin_deletion(open.log, open.dir);
                 // The replica may have been added again.
                 return self.reconcile(id);
             }
-            PartitionExit::DiskFull => OfflineCause::DiskFull,
+            PartitionExit::DiskFull(issue) => (OfflineCause::DiskFull, issue.map(|issue| *issue)),
             PartitionExit::Closed(_) => {
                 error!(
                     code = "partition-task-ended",
                     log = %open.log, ?exit,
                     "the partition is offline: its task ended unexpectedly"
                 );
-                OfflineCause::Failed
+                (OfflineCause::Failed, None)
             }
         };
-        self.take_offline(open.log.clone(), Some(open.dir), cause);
+        self.take_offline(open.log.clone(), Some(open.dir), cause, issue);
         self.release_name(&open.log);
         self.reconcile(id);
     }
 
     /// Registers a partition as offline, and resigns its leadership.
-    fn take_offline(&mut self, log: LogId, dir: Option<usize>, cause: OfflineCause) {
+    fn take_offline(
+        &mut self,
+        log: LogId,
+        dir: Option<usize>,
+        cause: OfflineCause,
+        issue: Option<ReportedIssue>,
+    ) {
         let id = log.partition_id();
         self.opener.unopened.end_stall(id);
         // If the topic was deleted, its name may belong to a new one.
         if self.image.topic(log.topic_id).is_some() {
             self.table.edit().insert_offline(&log);
         }
-        self.offline.insert(log, dir, cause, PartitionCount::new(self.setup.metrics.clone()));
+        self.offline.insert(log, dir, cause, issue, PartitionCount::new(self.setup.metrics.clone()));
         self.resign_offline(id);
     }
 
@@ -374,6 +383,6 @@ impl PartitionManager {
     }
 }
 
-fn log_id(topic: &Topic, index: PartitionIndex) -> LogId {
+pub(super) fn log_id(topic: &Topic, index: PartitionIndex) -> LogId {
     LogId { topic: topic.name.clone(), partition: index.0, topic_id: topic.id }
 }

@@ -6,17 +6,13 @@
 
 use std::collections::BTreeMap;
 
-use norn_core::{metadata::Image, replica::LogStatus};
+use norn_core::{health::LogCondition, replica::LogStatus};
 use norn_env::clock::{self, Duration, Instant};
-use norn_node::metrics::GaugeShare;
 use norn_protocol::types::PartitionId;
 use tracing::warn;
 
-use super::{
-    ManagerSetup, assigned_to, background::Background, offline::OfflinePartitions, open_queue::OpenQueue,
-    table_publisher::TablePublisher,
-};
-use crate::data_dirs::DirStall;
+use super::{PartitionManager, assigned_to, opener::Opener, reconcile::log_id};
+use crate::data_dirs::ReportedIssue;
 
 /// The minimum timeout, whatever the stall timeout is. Opening a log takes several consecutive fsyncs.
 const TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -31,23 +27,9 @@ pub(super) struct UnopenedReplicas {
     /// When each data directory last began to open a log.
     progress: BTreeMap<usize, Instant>,
     check_at: Option<Instant>,
-    /// The new logs that are being created.
-    creations: BTreeMap<PartitionId, Creation>,
-    stalled: BTreeMap<PartitionId, Stalled>,
-}
-
-/// Where and since when a new log is being created.
-#[derive(Clone, Copy)]
-struct Creation {
-    dir: usize,
-    began: Instant,
-}
-
-/// Counts a partition as stalled until it is dropped.
-struct Stalled {
-    _in_metrics: GaugeShare,
-    /// Only a new log counts against its directory. The recovery of an existing log may take long on a healthy disk.
-    _in_dir: Option<DirStall>,
+    /// When the creation of each new log began.
+    creations: BTreeMap<PartitionId, Instant>,
+    stalled: BTreeMap<PartitionId, ReportedIssue>,
 }
 
 impl UnopenedReplicas {
@@ -76,8 +58,8 @@ impl UnopenedReplicas {
     }
 
     /// Records that the log that has begun to open is a new one.
-    pub fn creation_began(&mut self, id: PartitionId, dir: usize, now: Instant) {
-        self.creations.insert(id, Creation { dir, began: now });
+    pub fn creation_began(&mut self, id: PartitionId, now: Instant) {
+        self.creations.insert(id, now);
     }
 
     /// Stops counting a partition as stalled, since it no longer waits for its log.
@@ -95,7 +77,7 @@ impl UnopenedReplicas {
         }
     }
 
-    /// When to call [`Self::report_stalled`] next.
+    /// When to call [`PartitionManager::report_unopened`] next.
     pub fn check_at(&self) -> Option<Instant> {
         self.check_at
     }
@@ -124,62 +106,47 @@ impl UnopenedReplicas {
         self.check_at = oldest.map(|since| earliest.max(since + self.timeout));
         stalled
     }
+}
 
+impl PartitionManager {
     /// Marks each partition whose log has not opened in time as stalled, which the replication receiver reports to its leader.
     /// If this node is the leader, it resigns, provided that another replica is in sync.
-    pub fn report_stalled(
-        &mut self,
-        setup: &ManagerSetup,
-        image: &Image,
-        queue: &OpenQueue,
-        offline: &OfflinePartitions,
-        table: &mut TablePublisher,
-        background: &mut Background,
-    ) {
-        let stalled = self.take_stalled(clock::now(), |id| queue.awaited_dir(id));
-        let stalled_before = self.stalled.len();
-        let mut count = 0_usize;
-        for id in stalled {
-            let Some(partition) = assigned_to(image, id, setup.node) else { continue };
-            if offline.get(id).is_some() {
+    pub(super) fn report_unopened(&mut self) {
+        let node = self.setup.node;
+        let Opener { queue, unopened, .. } = &mut self.opener;
+        let stalled_before = unopened.stalled.len();
+        for id in unopened.take_stalled(clock::now(), |id| queue.awaited_dir(id)) {
+            let Some(topic) = self.image.topic(id.topic) else { continue };
+            let Some(partition) = assigned_to(&self.image, id, node) else { continue };
+            if self.offline.get(id).is_some() {
                 continue;
             }
 
-            table.edit().insert_stalled(id);
-            self.mark_stalled(setup, id);
-            if partition.leader != Some(setup.node) || partition.isr.len() < 2 {
-                continue;
+            self.table.edit().insert_stalled(id);
+            if partition.leader == Some(node) && partition.isr.len() > 1 {
+                norn_env::sometimes!("leader resigns because its log does not open");
+                self.background.resign(id, partition.leader_epoch, LogStatus::Online);
             }
 
-            background.resign(id, partition.leader_epoch, LogStatus::Online);
-            count += 1;
+            // Only a new log counts against its directory. The recovery of an existing log may take long on a healthy disk.
+            let condition = match unopened.creations.get(&id) {
+                Some(began) => LogCondition::Stalled { since: Some(*began) },
+                None => LogCondition::Waiting,
+            };
+            let log = log_id(topic, id.index);
+            if let Some(dir) = queue.awaited_dir(id).or_else(|| self.logs.names.dir_of(&log)) {
+                let cause = "the log has not opened within log.dir.stall.timeout.ms";
+                unopened.stalled.insert(id, self.setup.health[dir].report(&log, condition, &cause));
+            }
         }
+
+        let count = unopened.stalled.len() - stalled_before;
         if count > 0 {
-            norn_env::sometimes!("leader resigns because its log does not open");
             warn!(
-                "the logs of {count} partition(s) have not opened within log.dir.stall.timeout.ms, so other replicas take over as \
-                 leaders; check the disks"
+                "the logs of {count} partition(s) have not opened within log.dir.stall.timeout.ms, so their replicas on this \
+                 node are unavailable until they open. Other replicas in sync take over as leaders; check the disks"
             );
         }
-        let added = self.stalled.len() - stalled_before;
-        if added > count {
-            let others = added - count;
-            warn!(
-                "the logs of {others} partition(s) have not opened within log.dir.stall.timeout.ms, so their replicas on this \
-                 node are unavailable until they open; check the disks"
-            );
-        }
-    }
-
-    /// Shows the partition as stalled in the metrics and in its data directory.
-    fn mark_stalled(&mut self, setup: &ManagerSetup, id: PartitionId) {
-        let mut in_dir = None;
-        if let Some(Creation { dir, began }) = self.creations.get(&id).copied() {
-            setup.stalls[dir].timed_out(began);
-            in_dir = Some(setup.stalls[dir].begin());
-        }
-        let in_metrics = GaugeShare::new(&setup.metrics.stalled, 1);
-        self.stalled.insert(id, Stalled { _in_metrics: in_metrics, _in_dir: in_dir });
     }
 }
 

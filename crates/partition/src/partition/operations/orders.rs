@@ -65,7 +65,6 @@ pub(in crate::partition) fn update_log(
 
     complete_producers(log, state);
     if state.replica.needs_syncs() && state.log.submit_sync(log) {
-        state.availability.sync_began();
         state.step(Event::FlushStarted);
     }
     None

@@ -7,6 +7,7 @@ use norn_env::{
     task,
 };
 
+use crate::data_dirs::ReportedIssue;
 use crate::partition::{
     actor::Actor,
     disk::availability::STOP_TIMEOUT,
@@ -26,7 +27,7 @@ pub(in crate::partition) enum PartitionExit {
     /// The log's files can be deleted.
     Deleted,
     /// The log can be opened again once the disk has space.
-    DiskFull,
+    DiskFull(Option<Box<ReportedIssue>>),
 }
 
 /// The reason why the next startup has to recover a log.
@@ -52,7 +53,9 @@ pub(in crate::partition) async fn stop(mut actor: Box<Actor>, reason: StopReason
             actor.state.publisher.release_segments();
             return PartitionExit::Deleted;
         }
-        StopReason::DiskFull => return PartitionExit::DiskFull,
+        StopReason::DiskFull => {
+            return PartitionExit::DiskFull(actor.state.availability.failure_issue.take());
+        }
         StopReason::Shutdown => actor.dir.logs.permit_close().await,
     };
     let waited = clock::now() - began;

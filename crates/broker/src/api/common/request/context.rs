@@ -18,7 +18,7 @@ use norn_node::{
     security::{audit::Audit, authorizer::Authorizer, quotas::Quotas, sasl::Logins, tls::NodeTls},
     status::SharedStatus,
 };
-use norn_partition::data_dirs::{DataDirs, DirStalls};
+use norn_partition::data_dirs::{DataDirs, DirHealth};
 use norn_tier::TierAdmin;
 
 use crate::{
@@ -68,8 +68,8 @@ pub(crate) struct Context {
     pub quotas: Arc<Quotas>,
     pub tls: Arc<NodeTls>,
     pub metrics: Arc<Metrics>,
-    /// The stalled partitions in the data directory of the metadata log.
-    pub metadata_dir_stalls: DirStalls,
+    /// The health of the data directory of the metadata log.
+    pub metadata_dir: DirHealth,
     /// Signaled when the broker stops serving clients.
     pub stopping: Shutdown,
 }
