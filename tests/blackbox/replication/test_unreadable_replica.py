@@ -53,6 +53,9 @@ def test_a_coordinator_whose_load_hangs_hands_over(tmp_path: pathlib.Path, prelo
         second.wait_for_log("a read of __consumer_offsets-0 takes longer than log.dir.stall.timeout.ms")
         wait_for(lambda: leader(third, "__consumer_offsets") == 3)
         assert Commands(third.bootstrap).committed("g", "t") == [7]
+        assert f"__consumer_offsets-0 in {second.data}: a read" in second.get("/healthz")[1]
+        cold.unlink()
+        wait_for(lambda: second.metric("norn_stalled_partitions") == 0)
 
 
 @pytest.mark.full

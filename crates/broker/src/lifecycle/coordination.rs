@@ -36,7 +36,6 @@ pub(super) fn start(
     let Partitions { service: local, shared_status, metrics, .. } = partitions;
     let controller = &local.controller;
     let producer_ids = Arc::new(ProducerIds::start(controller.clone()));
-    let stall_timeout = config.storage.stall_timeout;
     let timeout_max = config.transactions.max_timeout;
     let id_expiration = config.transactions.id_expiration;
     let context = Arc::new(TxnContext {
@@ -50,10 +49,10 @@ pub(super) fn start(
         metrics: metrics.clone(),
     });
     let (txn_manager, coordinators) =
-        CoordinatorManager::<TxnMachine>::new(local, shared_status, stopping, stall_timeout, context);
+        CoordinatorManager::<TxnMachine>::new(local, shared_status, stopping, context);
     let context = Arc::new(GroupContext::new(group_config(config), controller.clone(), metrics.clone()));
     let (group_manager, groups) =
-        CoordinatorManager::<group::Coordinator>::new(local, shared_status, stopping, stall_timeout, context);
+        CoordinatorManager::<group::Coordinator>::new(local, shared_status, stopping, context);
     let transactions = Arc::new(TxnCoordinators {
         coordinators,
         groups: Arc::new(groups),
@@ -62,7 +61,7 @@ pub(super) fn start(
     });
     let context = ShareContext { controller: controller.clone(), metrics: metrics.clone() };
     let (share_manager, coordinators) =
-        CoordinatorManager::<ShareMachine>::new(local, shared_status, stopping, stall_timeout, context);
+        CoordinatorManager::<ShareMachine>::new(local, shared_status, stopping, context);
     let shares = Arc::new(ShareCoordinators { coordinators, controller: controller.clone() });
     let service = controller.calls().serve::<ShareCall>(shares);
     let managers = Component::spawn("coordinator manager", |shutdown| async move {

@@ -53,8 +53,6 @@ pub(crate) struct Setup<M: Machine> {
     pub context: M::Context,
     pub controller: Controller,
     pub shared_status: Arc<SharedStatus>,
-    /// `log.dir.stall.timeout.ms`.
-    pub stall_timeout: Duration,
     pub queue: mpsc::Receiver<Message<M>>,
     /// Set once the partition is read.
     pub loaded: watch::Sender<bool>,
@@ -113,10 +111,7 @@ pub(crate) async fn run<M: Machine>(setup: Setup<M>) -> CoordinatorEnd {
     let context = actor.setup.context.clone();
     let seat = actor.seat;
     let loader = move || M::loader(&context, &seat);
-    let guard =
-        load::StallGuard { controller: actor.setup.controller.clone(), timeout: actor.setup.stall_timeout };
-    let mut loading =
-        load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, guard, loader).boxed();
+    let mut loading = load::load::<M>(partition.clone(), epoch, actor.setup.incarnation, loader).boxed();
     let watched_task = WatchedTask::about("coordinator loads and timers", || partition.id());
     let end = loop {
         actor.show_pending();

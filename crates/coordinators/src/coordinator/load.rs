@@ -16,19 +16,15 @@
 //! A corrupt batch blocks the load while another replica may still repair it. After that, the state machine
 //! decides whether the batch may be skipped.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use norn_core::replica::LogStatus;
 use norn_env::{
     clock::{self, Duration},
-    select, task,
+    task,
 };
 use norn_log::ReadError;
-use norn_node::{
-    controller::Controller,
-    observation::{CoordinatorObservation, Observation},
-};
+use norn_node::observation::{CoordinatorObservation, Observation};
 use norn_partition::partition::{CoordinatorIncarnation, Partition, ReadySet, View};
 use norn_protocol::{
     ErrorCode,
@@ -50,37 +46,6 @@ const BLOCKED_PAUSE: Duration = Duration::from_secs(1);
 /// How long the partition may take to respond to the announcement. Then another coordinator is started.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The shortest time after which a read counts as stalled. It exceeds the pauses of a read that meets corrupt records.
-const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
-
-/// Resigns the partition's leadership if a read of the load hangs. The partition cannot detect that itself, since nothing is
-/// written during a load.
-pub(super) struct StallGuard {
-    pub controller: Controller,
-    /// `log.dir.stall.timeout.ms`.
-    pub timeout: Duration,
-}
-
-impl StallGuard {
-    /// Runs concurrently with one read, and resigns after each timeout. Without another eligible replica, this broker remains the
-    /// leader.
-    async fn watch(&self, partition: &Partition, epoch: LeaderEpoch) -> Infallible {
-        let timeout = self.timeout.max(STALL_TIMEOUT_MIN);
-        clock::idle_for(timeout).await;
-        norn_env::sometimes!("coordinator resigns because its load hangs");
-        warn!(
-            "a read of {}-{} takes longer than log.dir.stall.timeout.ms, so another replica becomes the coordinator if one is in \
-             sync; check the disk",
-            partition.topic(),
-            partition.index()
-        );
-        loop {
-            self.controller.resign_leadership(partition.id(), epoch, LogStatus::Online).await;
-            clock::idle_for(timeout).await;
-        }
-    }
-}
-
 /// Announces the coordinator to its partition, and reads the log up to the log end in the response. The partition accepts no
 /// append of an earlier coordinator after it. Reading starts when the high watermark has reached that log end, since records
 /// above the high watermark may still be lost.
@@ -88,7 +53,6 @@ pub(super) async fn load<M: Machine>(
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
     incarnation: CoordinatorIncarnation,
-    guard: StallGuard,
     new_loader: impl Fn() -> M::Loader + Sync,
 ) -> Result<M, ErrorCode> {
     let moved = Arc::new(ReadySet::default());
@@ -110,10 +74,7 @@ pub(super) async fn load<M: Machine>(
     let mut loader = new_loader();
     let mut offset = view.log_start;
     while offset < end {
-        let next = select! {
-            next = read_some::<M>(&partition, &view, offset, end, &mut loader) => next?,
-            never = guard.watch(&partition, epoch) => match never {},
-        };
+        let next = read_some::<M>(&partition, &view, offset, end, &mut loader).await?;
         let newest = view_in_epoch(&partition, epoch)?;
         if next == offset && !Arc::ptr_eq(&view.log.segments, &newest.log.segments) {
             // A repair may have replaced the corrupt segment, which this view does not show.

@@ -38,8 +38,6 @@ pub struct CoordinatorManager<M: Machine> {
     partitions: watch::Receiver<Arc<PartitionTable>>,
     controller: Controller,
     shared_status: Arc<SharedStatus>,
-    /// `log.dir.stall.timeout.ms`.
-    stall_timeout: Duration,
     context: M::Context,
     table: watch::Sender<Arc<CoordinatorTable<M>>>,
     running: BTreeMap<i32, CoordinatorHandle<M>>,
@@ -63,7 +61,6 @@ impl<M: Machine> CoordinatorManager<M> {
         service: &PartitionService,
         shared_status: &Arc<SharedStatus>,
         stopping: &Shutdown,
-        stall_timeout: Duration,
         context: M::Context,
     ) -> (Self, Coordinators<M>) {
         let PartitionService { controller, tables } = service;
@@ -72,7 +69,6 @@ impl<M: Machine> CoordinatorManager<M> {
             partitions: tables.clone(),
             controller: controller.clone(),
             shared_status: shared_status.clone(),
-            stall_timeout,
             context,
             table,
             running: BTreeMap::new(),
@@ -173,7 +169,6 @@ impl<M: Machine> CoordinatorManager<M> {
             let setup = Setup::<M> {
                 partition: partition.clone(),
                 epoch: view.epoch,
-                stall_timeout: self.stall_timeout,
                 incarnation: CoordinatorIncarnation(self.started),
                 context: self.context.clone(),
                 controller: self.controller.clone(),

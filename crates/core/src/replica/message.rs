@@ -140,6 +140,9 @@ pub enum Event {
     DirectoryHung(bool),
     /// The disk has failed a read. It counts as slow, so a leader resigns if enough healthy replicas remain.
     ReadFailed,
+    /// A read of the log has exceeded the stall timeout. The disk counts as slow, and a leader resigns if any healthy replica is in
+    /// sync, since its consumers or its coordinator cannot continue.
+    ReadHangs,
     /// A read that hangs or fails on this node's disk blocks the messages to `follower`. A leader that waits for this follower
     /// cannot commit, so it resigns once another replica has all acknowledged records.
     ReplicationStalled { follower: NodeId },

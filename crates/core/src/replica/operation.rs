@@ -58,6 +58,13 @@ impl Replica {
         self.shared.disk.check_stall(settings.write_time_max, settings, now);
     }
 
+    pub(super) fn read_hangs(&mut self, now: Instant) {
+        self.read_failed(now);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.resign_if_replaceable(&self.shared, now);
+        }
+    }
+
     pub(super) fn replication_stalled(&mut self, follower: NodeId, now: Instant) {
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.resign_if_awaiting(follower, &self.shared, now) {

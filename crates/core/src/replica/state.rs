@@ -281,6 +281,7 @@ impl Replica {
             Event::OperationEnded => self.operation_ended(now),
             Event::DirectoryHung(is_hung) => self.directory_hung(is_hung, now),
             Event::ReadFailed => self.read_failed(now),
+            Event::ReadHangs => self.read_hangs(now),
             Event::ReplicationStalled { follower } => self.replication_stalled(follower, now),
             Event::HeadroomMeasured(headroom) => self.shared.headroom = headroom,
             Event::DiscardStarted { start } => self.shared.log.discard_started(start),

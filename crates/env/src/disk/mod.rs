@@ -65,8 +65,18 @@ mod tests;
 /// Suffix of the temporary file that [`Disk::replace_file`] writes.
 pub const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// The pause between two searches for hanging reads, while any read is pending.
+/// The pause between two searches for hanging reads, while one hangs or if the timeout is shorter.
 const READ_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// The least time after which the opening of a cached file hangs. It takes several consecutive calls.
+const OPEN_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// The result of [`Disk::hanging_reads`].
+#[derive(Debug)]
+pub struct HangingReads {
+    pub paths: BTreeSet<Arc<str>>,
+    /// When to search again.
+    pub recheck_in: Duration,
+}
 
 /// The parts of a [`Disk::boot_id`].
 pub(crate) struct PageCacheId {
@@ -218,17 +228,18 @@ impl Disk {
         self.cache.write_back_failed.notified().await;
     }
 
-    /// Waits until reads have made no progress for `timeout`, and returns the paths of their files. Each call pauses first, so
-    /// the single caller can repeat it while the reads hang. Cancel-safe.
-    pub async fn hanging_reads(&self, timeout: Duration) -> BTreeSet<Arc<str>> {
-        loop {
-            self.back.pending_reads().until_any().await;
-            crate::clock::idle_for(READ_CHECK_PAUSE).await;
-            let paths = self.back.hanging_reads(timeout);
-            if !paths.is_empty() {
-                return paths;
-            }
-        }
+    /// Finds the files whose reads have made no progress for `timeout`, including those that wait for the file to open.
+    pub fn hanging_reads(&self, timeout: Duration) -> HangingReads {
+        let open_timeout = timeout.max(OPEN_TIMEOUT_MIN);
+        let opens = &self.cache.pending_opens;
+        // This comes first, so that a read that begins to hang in between is not missed.
+        let hangs_in = self.back.pending_reads().hangs_in(timeout).min(opens.hangs_in(open_timeout));
+        let mut paths = self.back.hanging_reads(timeout);
+        paths.extend(opens.hanging(open_timeout));
+
+        let recheck_in =
+            if hangs_in.is_zero() || timeout < READ_CHECK_PAUSE { READ_CHECK_PAUSE } else { hangs_in };
+        HangingReads { paths, recheck_in }
     }
 
     fn opener(&self) -> Opener {

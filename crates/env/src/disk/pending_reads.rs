@@ -3,35 +3,34 @@
 //! A caller cannot time its own reads reliably. It may also wait for a socket or for memory, give up early, or not be polled while
 //! its client is slow. So each read that misses the page cache is registered here, until the device has answered it.
 //!
-//! The queue of a saturated disk is long, but it moves. A queued read therefore hangs only if no other read ends either.
+//! The queue of a saturated disk is long, but it moves. A queued read therefore hangs only if no other read begins either.
+//!
+//! A read of a closed file first waits in another queue, for the file to open. That queue is registered in the same way.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tokio::sync::Notify;
-
 use crate::clock::{self, Duration, Instant};
 use crate::sync::Mutex;
 
-/// The reads of one disk that have not ended.
+/// The reads in one queue that have not ended.
 #[derive(Default)]
 pub(crate) struct PendingReads {
     state: Mutex<State>,
-    added: Notify,
 }
 
 #[derive(Default)]
 struct State {
     reads: BTreeMap<u64, Read>,
     next_id: u64,
-    /// When a thread last finished a read.
-    progressed_at: Option<Instant>,
+    /// When a read last left the queue.
+    moved_at: Option<Instant>,
 }
 
 struct Read {
     path: Arc<str>,
     queued_at: Instant,
-    /// When a thread took the read from the queue.
+    /// When the read left the queue.
     began_at: Option<Instant>,
 }
 
@@ -45,15 +44,7 @@ impl PendingReads {
     pub fn add(self: &Arc<Self>, path: &str) -> PendingRead {
         let read = Read { path: path.into(), queued_at: clock::now(), began_at: None };
         let id = self.state.lock().add(read);
-        self.added.notify_one();
         PendingRead { reads: self.clone(), id }
-    }
-
-    /// Waits until a read is pending. Wakes one caller.
-    pub async fn until_any(&self) {
-        while self.is_empty() {
-            self.added.notified().await;
-        }
     }
 
     /// The paths of the files with a read that has made no progress for `timeout`.
@@ -61,8 +52,12 @@ impl PendingReads {
         self.state.lock().hanging(timeout, clock::now())
     }
 
-    fn is_empty(&self) -> bool {
-        self.state.lock().reads.is_empty()
+    /// The least time until a present or future read hangs. Zero if one does.
+    pub fn hangs_in(&self, timeout: Duration) -> Duration {
+        let state = self.state.lock();
+        let now = clock::now();
+        let longest = state.reads.values().map(|read| state.waited(read, now)).max();
+        timeout.saturating_sub(longest.unwrap_or_default())
     }
 }
 
@@ -73,26 +68,27 @@ impl State {
         self.next_id
     }
 
+    /// How long a read has made no progress.
+    fn waited(&self, read: &Read, now: Instant) -> Duration {
+        let queue_moved_at = self.moved_at.map_or(read.queued_at, |at| at.max(read.queued_at));
+        now.saturating_duration_since(read.began_at.unwrap_or(queue_moved_at))
+    }
+
     fn hanging(&self, timeout: Duration, now: Instant) -> BTreeSet<Arc<str>> {
-        let hangs = |read: &&Read| {
-            let queue_moved_at = self.progressed_at.map_or(read.queued_at, |at| at.max(read.queued_at));
-            let since = read.began_at.unwrap_or(queue_moved_at);
-            now.saturating_duration_since(since) >= timeout
-        };
-        self.reads.values().filter(hangs).map(|read| read.path.clone()).collect()
+        let hanging = self.reads.values().filter(|read| self.waited(read, now) >= timeout);
+        hanging.map(|read| read.path.clone()).collect()
     }
 }
 
-#[cfg(not(madsim))]
 impl PendingRead {
-    /// Performs the read on a thread of the disk.
-    pub fn run<T>(self, operation: impl FnOnce() -> T) -> T {
-        if let Some(read) = self.reads.state.lock().reads.get_mut(&self.id) {
-            read.began_at = Some(clock::now());
+    /// Records that the read has left its queue.
+    pub fn begin(&self) {
+        let now = clock::now();
+        let mut state = self.reads.state.lock();
+        state.moved_at = Some(now);
+        if let Some(read) = state.reads.get_mut(&self.id) {
+            read.began_at = Some(now);
         }
-        let result = operation();
-        self.reads.state.lock().progressed_at = Some(clock::now());
-        result
     }
 }
 
@@ -116,7 +112,7 @@ mod tests {
             let mut state = State::default();
             state.add(Read { path: "queued".into(), queued_at: start, began_at: None });
             state.add(Read { path: "running".into(), queued_at: start, began_at: Some(start + TIMEOUT) });
-            state.progressed_at = Some(start + TIMEOUT * 2);
+            state.moved_at = Some(start + TIMEOUT * 2);
 
             let hanging = |timeouts: u32| -> Vec<String> {
                 let paths = state.hanging(TIMEOUT, start + TIMEOUT * timeouts);
@@ -141,12 +137,13 @@ mod tests {
             device.hang(root);
             let began = clock::now();
             assert!(clock::timeout_at(began + TIMEOUT / 10, file.read_at(0, 1)).await.is_err());
-            assert!(disk.hanging_reads(TIMEOUT).await.contains("f"));
-            assert!(clock::now() >= began + TIMEOUT);
+            assert!(disk.hanging_reads(TIMEOUT).paths.is_empty());
+            clock::sleep(TIMEOUT).await;
+            assert!(disk.hanging_reads(TIMEOUT).paths.contains("f"));
 
             device.go_on();
-            let deadline = clock::now() + TIMEOUT * 2;
-            assert!(clock::timeout_at(deadline, disk.hanging_reads(TIMEOUT)).await.is_err());
+            clock::sleep(TIMEOUT).await;
+            assert!(disk.hanging_reads(TIMEOUT).paths.is_empty());
         });
     }
 }

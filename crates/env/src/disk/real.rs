@@ -465,7 +465,11 @@ impl File {
     ) -> io::Result<T> {
         let pending = self.0.disk.0.reads.add(&self.0.path);
         let opened = self.0.clone();
-        self.0.disk.run(QueueKind::Read, move || pending.run(|| op(&opened))).await
+        let read = move || {
+            pending.begin();
+            op(&opened)
+        };
+        self.0.disk.run(QueueKind::Read, read).await
     }
 
     async fn run<T: Send + 'static>(

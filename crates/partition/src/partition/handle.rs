@@ -130,7 +130,7 @@ impl Partition {
     /// Reports that a read of the local log has not returned, so that a healthy replica can take over.
     pub fn report_hanging_read(&self) {
         norn_env::sometimes!("rare: hanging read reported to its partition");
-        self.control.report_failed_read();
+        self.control.report_hanging_read();
     }
 
     /// Reports that `follower` cannot be sent its next records.

@@ -49,6 +49,7 @@ impl World {
         match self.dice.below(12) {
             0..3 => self.begin_operation(at),
             3 => self.hang_dir(at),
+            4 if self.dice.one_in(2) => self.event(at, Event::ReadHangs),
             4 => self.event(at, Event::ReadFailed),
             5 => self.event(at, Event::ReplicationStalled { follower: other }),
             6 | 7 => {

@@ -17,8 +17,10 @@ use std::time::{Duration, Instant};
 use norn_protocol::types::{LeaderEpoch, NodeId};
 
 use super::Leader;
+use crate::replica::disk_space::{Headroom, is_responsive};
 use crate::replica::membership::is_excluded_as_slow;
 use crate::replica::message::{Action, LogStatus, ResignOutcome};
+use crate::replica::progress::Progress;
 use crate::replica::shared::Shared;
 
 /// How long a leader waits for a successor. Its producers with `acks=1` wait meanwhile.
@@ -89,6 +91,18 @@ impl Leader {
             self.resignation = Resignation::Draining { until: now + DRAIN_TIMEOUT };
         }
         begins
+    }
+
+    /// Begins a resignation if another member of the ISR is healthy. One with a slow or full disk would hand the partition back.
+    pub fn resign_if_replaceable(&mut self, shared: &Shared, now: Instant) {
+        let is_healthy = |member: &Progress| {
+            let is_slow = member.slow_until.is_some_and(|until| now < until);
+            !is_slow && member.headroom == Headroom::Enough && is_responsive(member, shared, now)
+        };
+        let has_successor = shared.isr().filter_map(|node| self.followers.get(node)).any(is_healthy);
+        if has_successor && self.resignation == Resignation::NotDue {
+            self.resignation = Resignation::Draining { until: now + DRAIN_TIMEOUT };
+        }
     }
 
     pub fn resignation_answered(&mut self, epoch: LeaderEpoch, outcome: ResignOutcome, now: Instant) {

@@ -73,6 +73,17 @@ fn a_leader_whose_disk_fails_a_read_resigns_if_enough_replicas_remain() {
 }
 
 #[test]
+fn a_leader_whose_read_hangs_resigns_if_any_healthy_replica_is_in_sync() {
+    let resigns = |isr: &[i32]| {
+        let mut node = Node::leading(sync(), isr, &[1, 2]);
+        node.acked(2, 5, 0);
+        node.step(Event::ReadHangs).iter().any(|action| matches!(action, Action::ResignTo { .. }))
+    };
+    assert!(resigns(&[1, 2]));
+    assert!(!resigns(&[1]));
+}
+
+#[test]
 fn a_leader_resigns_once_if_a_hanging_read_keeps_records_from_a_member_of_the_isr() {
     let resigns = |node: &mut Node, follower: i32| {
         let actions = node.step(Event::ReplicationStalled { follower: NodeId(follower) });

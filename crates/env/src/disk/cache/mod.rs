@@ -31,8 +31,9 @@ use tokio::sync::Notify;
 use self::table::{FailedSync, Id, Table};
 use super::Open;
 use super::descriptor::{Descriptor, Opener, untrusted};
+use super::pending_reads::{PendingRead, PendingReads};
 use super::tail::Tail;
-use crate::budget::Budget;
+use crate::budget::{Budget, Permit};
 use crate::sync::{Mutex, MutexGuard};
 use crate::{descriptors, task};
 
@@ -74,6 +75,8 @@ pub(super) struct Cache {
     size: CacheSize,
     table: Mutex<Table<Descriptor>>,
     opens: Budget,
+    /// The files that wait for a permit of `opens`, or have one.
+    pub pending_opens: Arc<PendingReads>,
     /// Limits the writes that wait for the number of dirty files to drop.
     write_backs: Budget,
     /// Wakes the waiting changes when a change or a sync has ended.
@@ -90,6 +93,7 @@ impl Cache {
             size,
             table: Mutex::new(Table::new()),
             opens: Budget::new("the files that are being opened", OPENS_MAX),
+            pending_opens: Arc::default(),
             write_backs: Budget::new("the syncs that make space among the open files", WRITE_BACKS_MAX),
             progress: Notify::new(),
             write_back_failed: Notify::new(),
@@ -125,6 +129,14 @@ impl Cache {
     /// This disk's share of the given number of descriptors.
     fn part(&self, of: Option<u64>) -> usize {
         of.and_then(|all| usize::try_from(all).ok()).map_or(usize::MAX, |all| all / self.size.disks.max(1))
+    }
+
+    /// Waits for a permit to open the file at `path`. The wait and the use of the permit are timed.
+    async fn permit_open(&self, path: &str) -> (Permit, PendingRead) {
+        let pending = self.pending_opens.add(path);
+        let permit = self.opens.acquire(1).await;
+        pending.begin();
+        (permit, pending)
     }
 
     /// Opens the file of a slot, and closes another if too many are open then. The caller has a permit of `opens`.
@@ -235,7 +247,7 @@ impl CachedFile {
         let id = cache.table().add(path.clone());
         let again = if how == Open::Read { Open::Read } else { Open::Write };
         let file = CachedFile { cache, opener, id, path, how: again, tail: Tail::default() };
-        let _permit = file.cache.opens.acquire(1).await;
+        let _permit = file.cache.permit_open(&file.path).await;
         file.cache.open(&file.opener, id, &file.path, how).await?;
         Ok(file)
     }
@@ -268,7 +280,7 @@ impl CachedFile {
     where
         F: Future<Output = io::Result<T>>,
     {
-        let _permit = self.cache.opens.acquire(1).await;
+        let _permit = self.cache.permit_open(&self.path).await;
         let (open, is_unnamed) = {
             let mut table = self.cache.table();
             (table.used(self.id), table.get(self.id).is_some_and(|slot| slot.is_unnamed))

@@ -171,6 +171,9 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
     if messages.has_read_failed {
         state.step(Event::ReadFailed);
     }
+    if messages.has_hanging_read {
+        state.step(Event::ReadHangs);
+    }
     if let Some(follower) = messages.blocked_follower {
         state.step(Event::ReplicationStalled { follower });
     }

@@ -72,6 +72,8 @@ pub(in crate::partition) struct ControlMessages {
     pub has_dir_changed: bool,
     /// Whether the disk has failed to read the log.
     pub has_read_failed: bool,
+    /// Whether a read of the log has exceeded its timeout.
+    pub has_hanging_read: bool,
     /// A follower whose next records the disk has failed to read. One suffices, since the leader retries for each follower.
     pub blocked_follower: Option<NodeId>,
 }
@@ -140,6 +142,10 @@ impl ControlMailbox {
 
     pub(in crate::partition) fn report_failed_read(&self) {
         self.add(|messages| messages.has_read_failed = true);
+    }
+
+    pub(in crate::partition) fn report_hanging_read(&self) {
+        self.add(|messages| messages.has_hanging_read = true);
     }
 
     pub(in crate::partition) fn report_blocked_follower(&self, follower: NodeId) {

@@ -213,7 +213,7 @@ impl PartitionManager {
             stream::unfold(dir.watch_status(), next).boxed()
         };
         let mut status_changes = stream::select_all(self.setup.health.iter().map(changes_of));
-        let mut hanging = hanging_reads::watch_reads(&self.setup);
+        let mut hanging = hanging_reads::HangingReads::new(&self.setup);
         let shared_status = self.setup.shared_status.clone();
         let mut next_early_round = None;
         let watched_task = WatchedTask::new("retention rounds");
@@ -253,7 +253,7 @@ impl PartitionManager {
                     next_early_round = Some(EarlyExpiry::next_round(self.open.count()));
                     self.open.trigger_retention(&self.setup);
                 }
-                Some(reads) = hanging.next() => reads.report(&self.open),
+                Some((dir, paths)) = hanging.next() => hanging.report(&self.setup, &self.open, dir, &paths),
                 _ = clock::idle_until(retention) => {
                     retention = clock::now() + self.setup.storage.retention_check_interval;
                     self.open.trigger_retention(&self.setup);
