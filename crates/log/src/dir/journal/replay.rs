@@ -18,6 +18,9 @@ use crate::unverified;
 /// A usual block of a file system. A write may need two more than its bytes fill, one at each end.
 const BLOCK_BYTES: u64 = 4 << 10;
 
+/// After this many bytes of frames, planning lets the other tasks of its thread run.
+const YIELD_BYTES: usize = 1 << 20;
+
 /// The cause of a failed replay if the disk stays full.
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -100,7 +103,7 @@ pub(in crate::dir) async fn read_plan(
     report.has_all_files = content.has_all_files;
     report.newest_file = content.newest.take().map(|(_, path)| path);
     report.frames = content.frames.len() as u64;
-    let mut plan = content.plan(files)?;
+    let mut plan = content.plan(files).await?;
     let counts = |found: &CorruptFrames| found.before > plan.live_from;
     report.corrupt =
         content.corruptions.into_iter().filter(counts).map(|found| (found.file, found.at)).collect();
@@ -214,11 +217,18 @@ impl JournalContent {
 
     /// Takes the frames, and plans their replay. Decodes one at a time, since the entries of small batches take several times as
     /// much memory as their frames.
-    fn plan(&mut self, files: &Files) -> Result<ReplayPlan, DirError> {
+    async fn plan(&mut self, files: &Files) -> Result<ReplayPlan, DirError> {
         let frames = std::mem::take(&mut self.frames);
         let live_from = frames.iter().filter_map(|stored| entry::live_from(&stored.frame.payload)).max();
         let mut plan = ReplayPlan::new(live_from.unwrap_or(0));
+        let mut bytes_since_yield = 0;
         for StoredFrame { frame: Frame { sequence, at, payload }, file, follows_corruption } in frames {
+            bytes_since_yield += payload.len();
+            if bytes_since_yield >= YIELD_BYTES {
+                bytes_since_yield = 0;
+                tokio::task::yield_now().await;
+            }
+
             match entry::decode(payload) {
                 Some(Ok(frame)) => plan.frame(sequence, frame),
                 Some(Err(UnknownKind(kind))) if !follows_corruption => {
