@@ -82,7 +82,7 @@ def test_more_segments_than_descriptors_roll_and_are_read_and_removed(limited):
     limited.start()
     assert_reads(limited, records)
     topic(limited, "trim", "t", "-p", "0", "--before", str(COUNT - 1))
-    assert len(list(log.glob("*.log"))) == 1
+    wait_for(lambda: len(list(log.glob("*.log"))) == 1)
     wait_for(lambda: limited.open_segments("t") <= 1)
     # The consumer has made the broker create the offsets topic, whose files may be open too.
     wait_for(lambda: metric(limited, "norn_log_open_files") == limited.open_segments("t") + limited.open_segments("__consumer_offsets"))

@@ -57,7 +57,7 @@ def full(tmp_path, preload, no_inodes):
 
 def test_delete_records_needs_no_new_file_and_is_durable(full):
     assert delete_records(full, 4) == 4
-    assert segments(full) == [3]
+    wait_for(lambda: segments(full) == [3])
 
     full.kill()
     full.start()

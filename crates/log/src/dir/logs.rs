@@ -63,6 +63,7 @@ impl LogDir {
             config,
             group_commit: self.group_commit.clone(),
             creations: self.creations.clone(),
+            removals: self.removals.clone(),
             format: self.format.clone(),
             last_shutdown,
             high_watermark,

@@ -117,6 +117,9 @@ pub type DirExit = Result<(), DirError>;
 
 /// The maximum number of logs that a directory creates concurrently. Creating files costs CPU time, which requests need too.
 const CREATIONS_MAX: u64 = 2;
+
+/// The maximum number of logs whose deleted segments a directory removes concurrently. A new segment waits behind these removals.
+const REMOVALS_MAX: u64 = 8;
 /// The logs that a directory closes at once: enough to fill group commits, but few enough to bound the memory.
 const CLOSES_MAX: u64 = 128;
 
@@ -144,6 +147,7 @@ pub struct LogDir {
     tails: Arc<Tails>,
     group_commit: GroupCommitHandle,
     creations: Budget,
+    removals: Budget,
     closes: Budget,
     health: watch::Receiver<Health>,
     /// Set once the clean-shutdown marker is durable.
@@ -255,6 +259,7 @@ impl LogDir {
             queue,
             tails,
             creations: Budget::of_pending_work("new logs", CREATIONS_MAX),
+            removals: Budget::of_pending_work("removals of segments", REMOVALS_MAX),
             closes: Budget::new("the logs that are being closed", CLOSES_MAX),
             health,
             has_marker,

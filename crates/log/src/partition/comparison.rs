@@ -49,10 +49,14 @@ impl PartitionLog {
         }
 
         let segments: Vec<_> = self.segments.iter().map(|segment| segment.name()).collect();
-        let stored: Vec<_> = names.iter().copied().filter_map(SegmentName::parse).collect();
+        // The files of deleted segments stay until the remover has ended.
+        let is_removing = self.remover.is_running();
+        let counts = |name: &SegmentName| !is_removing || name.base >= self.first_stored();
+        let stored: Vec<_> = names.iter().copied().filter_map(SegmentName::parse).filter(counts).collect();
         compare("segments", &segments, &stored)?;
         let mut indexes = names.iter().filter_map(|name| SegmentName::parse_with(name, INDEX_SUFFIX));
-        compare("an index without a segment", None, indexes.find(|index| !segments.contains(index)))?;
+        let orphan = indexes.find(|index| counts(index) && !segments.contains(index));
+        compare("an index without a segment", None, orphan)?;
         let snapshots: Vec<_> = names.iter().filter_map(|name| parse_name(name, SNAPSHOT_SUFFIX)).collect();
         compare("producer snapshots", self.snapshots.offsets(), snapshots.as_slice())?;
         self.compare_checkpoints(read, may_lag)?;

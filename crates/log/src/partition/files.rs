@@ -5,6 +5,7 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use norn_env::budget::Budget;
 use norn_env::disk::Disk;
 use norn_protocol::types::Offset;
 
@@ -32,6 +33,7 @@ impl Fault {
 }
 
 /// Where a log is stored. Its components borrow this to write their files.
+#[derive(Clone)]
 pub(super) struct LogFiles {
     pub id: LogId,
     /// The log's key in its disk's group commits.
@@ -40,6 +42,8 @@ pub(super) struct LogFiles {
     /// The log's directory, below the disk's root.
     pub dir: Arc<str>,
     pub group_commit: GroupCommitHandle,
+    /// See [`OpenLog::removals`].
+    pub removals: Budget,
     pub fault: Fault,
     /// Whether the checkpoint of the log start offset may be missing or outdated, because the disk was full.
     pub has_unsaved_start: bool,
@@ -55,6 +59,7 @@ impl LogFiles {
             disk: open.disk.clone(),
             dir: open.dir.clone(),
             group_commit: open.group_commit.clone(),
+            removals: open.removals.clone(),
             fault: Fault::default(),
             has_unsaved_start: false,
             start_markers: Vec::new(),

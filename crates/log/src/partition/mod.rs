@@ -28,6 +28,7 @@ mod open;
 mod positions;
 mod producer_snapshots;
 mod recent_ends;
+mod removal;
 mod repair;
 mod retention;
 mod rolling;
@@ -64,6 +65,7 @@ use files::LogFiles;
 use leader_epochs::LeaderEpochs;
 use producer_snapshots::ProducerSnapshots;
 use recent_ends::RecentEnds;
+use removal::SegmentRemover;
 use truncation_history::TruncationHistory;
 
 pub use metadata::read_topic_id;
@@ -106,6 +108,7 @@ pub struct PartitionLog {
     snapshots: ProducerSnapshots,
     cleaner: CleanerState,
     truncations: TruncationHistory,
+    remover: SegmentRemover,
 
     /// An operation that changes files is in progress, or was dropped before its end.
     in_operation: bool,
@@ -437,6 +440,7 @@ impl PartitionLog {
             file.write_tail().await.map_err(|e| self.files.failed("write", file.path(), e))?;
         }
         self.writer.seal().await;
+        self.stop_removals().await;
         log_start::retry_save(&mut self.files, self.start).await?;
         Ok(end)
     }
@@ -463,7 +467,7 @@ impl PartitionLog {
             self.files.fault.set("an operation on the log was cancelled before it completed");
         }
         match self.fault() {
-            Some(reason) => Err(LogError::Offline { reason }),
+            Some(reason) => Err(self.remover.offline_error(reason)),
             None => {
                 self.assert_at_rest();
                 self.in_operation = true;

@@ -16,6 +16,7 @@ use super::files::LogFiles;
 use super::leader_epochs::LeaderEpochs;
 use super::producer_snapshots::{ProducerSnapshots, SNAPSHOT_SUFFIX, Visitor};
 use super::recent_ends::RecentEnds;
+use super::removal::SegmentRemover;
 use super::segment_recovery::{RecoveredSegment, SegmentRecovery};
 use super::truncation_history::TruncationHistory;
 use super::{EPOCHS_FILE, METADATA_FILE, PartitionLog, START_FILE, log_start, metadata};
@@ -43,6 +44,8 @@ pub struct OpenLog {
     pub group_commit: GroupCommitHandle,
     /// Limits the number of logs that the disk creates concurrently.
     pub creations: Budget,
+    /// Limits the number of logs whose deleted segments the disk removes concurrently.
+    pub removals: Budget,
     pub format: DirFormat,
     pub last_shutdown: LastShutdown,
     /// The high watermark that the last process recorded.
@@ -328,8 +331,8 @@ impl LogOpener {
         Ok(epochs)
     }
 
-    /// Removes segments that lie before the log start offset: they had been removed, and a power loss has brought
-    /// them back. Returns the others.
+    /// Removes segments that lie before the log start offset: their removal was interrupted, or a power loss has
+    /// undone it. Returns the others.
     async fn remove_reappeared(
         &self,
         mut files: Vec<(Offset, u64)>,
@@ -390,6 +393,7 @@ impl LogOpener {
             snapshots: ProducerSnapshots::new(snapshots),
             cleaner: CleanerState::new(self.cleaning.checkpoint.clone(), format.clone()),
             truncations: TruncationHistory::default(),
+            remover: SegmentRemover::default(),
             in_operation: false,
         };
 

@@ -9,14 +9,16 @@
 //! the truncation. It records `Truncated` once the files are synced. From then on a replay does not truncate
 //! the file, which would destroy the records that were appended afterwards.
 //!
-//! At the start of the log, the new log start offset is saved before any segment is deleted. Recovery deletes
-//! the segments that reappear after a power loss. A full disk may have no space for that offset, and
-//! `remove_first_segments` describes the fallback.
+//! At the start of the log, the new log start offset is saved before any segment is deleted. The files are then
+//! removed in the background (`removal`), or else by recovery. A full disk may have no space for that offset,
+//! and `detach_first_segments` describes the fallback.
+
+use std::sync::Arc;
 
 use norn_protocol::types::Offset;
 
 use super::batch_search::{BatchEnd, batch_end_before, first_timestamp};
-use super::{Deleted, PartitionLog, log_start, retention};
+use super::{Deleted, PartitionLog, log_start, removal, retention};
 use crate::cleaning::checkpoint::CleanerCheckpoint;
 use crate::durability::FileChange;
 use crate::error::LogError;
@@ -64,6 +66,8 @@ impl PartitionLog {
     /// still reaches it, because its replica may be eligible as leader, and must not assign committed offsets to other records.
     pub async fn restart(&mut self, start: Offset) -> Result<(), LogError> {
         self.begin_operation()?;
+        // An earlier start offset would make deleted segments part of the log again.
+        self.finish_removals().await?;
         if *self.cleaning() != CleanerCheckpoint::default() {
             Box::pin(self.restart_cleaned(start)).await?;
             self.in_operation = false;
@@ -189,7 +193,8 @@ impl PartitionLog {
     }
 
     /// Raises the log start offset to `offset`, at most to the log end offset, and removes the segments that lie
-    /// completely before it (DeleteRecords, KIP-107). Durable when it returns. Returns the log start offset.
+    /// completely before it (DeleteRecords, KIP-107). Returns the log start offset, which is durable. The files may
+    /// be removed later.
     ///
     /// If a full disk has no checkpoint to overwrite, the segments are removed first. The call fails if that frees no space
     /// for the checkpoint yet, and the segments stay removed.
@@ -250,7 +255,7 @@ impl PartitionLog {
                 bytes -= self.writer.segment().size();
             }
         }
-        self.remove_first_segments(count).await?;
+        self.delete_first_segments(count).await?;
         self.unload_idle_indexes();
         self.in_operation = false;
         Ok(Deleted { segments: count, bytes, start: self.start })
@@ -283,49 +288,70 @@ impl PartitionLog {
     /// Removes the closed segments that lie completely before `offset`.
     async fn remove_segments_before(&mut self, offset: Offset) -> Result<(), LogError> {
         let count = self.segments[1..].partition_point(|next| next.base() <= offset);
-        self.remove_first_segments(count).await
+        self.delete_first_segments(count).await
     }
 
-    /// Removes the first `count` segments, but never the active one. Readers that have them open can continue to read.
-    pub(super) async fn remove_first_segments(&mut self, count: usize) -> Result<(), LogError> {
-        assert!(count < self.segments.len(), "the active segment of {} stays", self.id());
+    /// Deletes the first `count` segments, and leaves their files to the remover. Readers that have them open can continue to read.
+    async fn delete_first_segments(&mut self, count: usize) -> Result<(), LogError> {
         if count == 0 {
             return Ok(());
         }
-        let segments = self.segments.clone();
-        let (removed, kept) = segments.split_at(count);
-
-        // After a power loss some removed segments may reappear. The persisted log start offset tells recovery to delete them
-        // again. If a full disk prevents that, a marker tells recovery that the segments were not lost, and each removal is
-        // synced before the next, oldest first. The offset is then saved once there is space.
-        if self.start < kept[0].base() {
-            log_start::try_save(&mut self.files, kept[0].base()).await?;
+        let segments = self.detach_first_segments(count).await?;
+        if self.files.has_unsaved_start {
+            return self.remove_detached(segments).await;
         }
-        self.segments = kept.into();
-        self.start = self.start.max(kept[0].base());
+        self.remover.add(&self.files, segments);
+        Ok(())
+    }
+
+    /// Like [`PartitionLog::delete_first_segments`], but the files are durably removed when this returns.
+    pub(super) async fn remove_first_segments(&mut self, count: usize) -> Result<(), LogError> {
+        if count == 0 {
+            return Ok(());
+        }
+        let segments = self.detach_first_segments(count).await?;
+        self.remove_detached(segments).await
+    }
+
+    /// Takes the first `count` segments out of the log, but never the active one, and saves the log start offset after them.
+    ///
+    /// That offset tells recovery to delete the segments that it still finds. If a full disk prevents saving it, a marker tells
+    /// recovery that the missing segments were not lost. The offset is then saved once there is space.
+    async fn detach_first_segments(&mut self, count: usize) -> Result<Vec<Arc<Segment>>, LogError> {
+        assert!(count < self.segments.len(), "the active segment of {} stays", self.id());
+        let first_kept = self.segments[count].base();
+        if self.start < first_kept {
+            log_start::try_save(&mut self.files, first_kept).await?;
+        }
+        // The flushed offset must not pass unsynced records while their file exists.
+        if self.dirty.ranges().iter().any(|range| range.segment < first_kept) {
+            self.sync_in_background();
+        }
+
+        let detached = self.segments[..count].to_vec();
+        self.segments = self.segments[count..].into();
+        self.start = self.start.max(first_kept);
         self.epochs.truncate_from_start(self.start);
+        Ok(detached)
+    }
 
-        for segment in removed {
-            norn_env::sometimes!("oldest segment is removed");
-            self.dirty.remove(segment.base());
-            for suffix in [INDEX_SUFFIX, LOG_SUFFIX] {
-                self.files.remove_file(&segment.name().path(&self.files.dir, suffix)).await?;
-                if self.files.has_unsaved_start {
-                    self.files.sync_dir().await?;
-                }
-            }
-        }
-        self.files.sync_dir().await?;
-
-        // A removed file keeps its space while it is open.
-        let bases: Vec<Offset> = removed.iter().map(|segment| segment.base()).collect();
-        drop(segments);
+    /// Removes the files of detached segments now, after those of all older segments.
+    async fn remove_detached(&mut self, segments: Vec<Arc<Segment>>) -> Result<(), LogError> {
+        self.finish_removals().await?;
+        let bases = removal::remove_files(&self.files, segments).await?;
         log_start::retry_save(&mut self.files, self.start).await?;
+        removal::record_removed(&self.files, bases).await
+    }
 
-        // One group commit records them all, since appends wait meanwhile.
-        let deleted =
-            bases.into_iter().map(|segment| self.files.record_file_change(FileChange::Deleted { segment }));
-        futures::future::join_all(deleted.collect::<Vec<_>>()).await.into_iter().collect()
+    /// Waits until the files of all deleted segments are durably removed.
+    pub async fn finish_removals(&mut self) -> Result<(), LogError> {
+        self.remover.finish(&self.files).await
+    }
+
+    /// Leaves the remaining files of deleted segments to recovery. The owner awaits this or [`PartitionLog::finish_removals`] before
+    /// it drops the log, because a removal in progress could delete a file of the next log with this name.
+    pub async fn stop_removals(&mut self) {
+        self.remover.stop().await;
     }
 
     /// Begins a new segment if the last one must not be continued: it has lost durable records at its end, or the

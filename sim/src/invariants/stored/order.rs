@@ -2,6 +2,7 @@
 //!
 //! - The content of a file is durable before it is renamed.
 //! - A change of a name is durable before the next change in its directory, and before any write or removal below it.
+//!   A segment before the durable log start offset is exempt, because recovery removes it again.
 //! - Only appends to segments, which `flushed-durable` checks, may stay unsynced between two operations of a log, or for long.
 //! - Even those appends are durable once a directory is recovered, or gets its clean-shutdown marker.
 //! - A process fsyncs the data that a killed process left behind, before it relies on that data.
@@ -27,6 +28,7 @@ use super::files::{self, JOURNAL_DIR, split};
 use super::{Breach, SYNCED_WITHIN};
 
 const MARKER: &str = ".norn-clean-shutdown";
+const LOG_START: &str = "log-start-offset-checkpoint";
 /// A producer snapshot with this many newer ones is never read, so it may reappear after a power loss.
 const SNAPSHOTS_KEPT: usize = 2;
 
@@ -35,7 +37,7 @@ const SNAPSHOTS_KEPT: usize = 2;
 pub(super) struct OrderCheck {
     /// The directories that have had changes other than appends since their logs were last idle.
     touched: BTreeSet<String>,
-    /// The paths of the producer snapshots that were removed as surplus.
+    /// The paths of the producer snapshots, segments and indexes that were removed as surplus.
     surplus: BTreeSet<String>,
     /// The last time that a process finished the replay of the journal.
     recovered_at: Option<Instant>,
@@ -51,6 +53,13 @@ impl OrderCheck {
         let (dir, name) = split(&step.path);
         if step.kind != Append {
             self.touch(dir);
+        }
+        if step.kind == Removal && (is_segment(name) || name.ends_with(".index")) {
+            if is_before_durable_start(disk, dir, name) {
+                self.surplus.insert(step.path.clone());
+                return vec![];
+            }
+            self.surplus.remove(&step.path);
         }
         if files::is_disposable(name) {
             return vec![];
@@ -159,6 +168,22 @@ impl OrderCheck {
         }
         changes
     }
+}
+
+/// Whether a recovery after any power loss would remove this segment or index: a later segment begins by the log start offset.
+fn is_before_durable_start(disk: DiskView<'_>, dir: &str, name: &str) -> bool {
+    let Some(base) = leading_offset(name.as_bytes()) else { return false };
+    let Some(checkpoint) = disk.read_durable(dir, LOG_START, 0) else { return false };
+    let Some(start) = leading_offset(&checkpoint) else { return false };
+
+    let segments = disk.durable_names(dir).into_iter().filter(|other| is_segment(other));
+    let mut bases = segments.filter_map(|other| leading_offset(other.as_bytes()));
+    bases.any(|later| base < later && later <= start)
+}
+
+/// The offset with which a segment's name, or the checkpoint of the log start offset, begins.
+fn leading_offset(text: &[u8]) -> Option<i64> {
+    std::str::from_utf8(text.get(..20)?).ok()?.parse().ok()
 }
 
 fn name_of_directory(disk: DiskView<'_>, dir: &str) -> Vec<Unsynced> {

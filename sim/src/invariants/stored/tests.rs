@@ -135,6 +135,7 @@ fn files_are_removed_only_once_the_rename_that_permits_it_is_durable() {
         add_segment(&mut log).await;
         let segment = disk().read_file(FIRST_SEGMENT).await.unwrap().unwrap();
         log.delete_before(Offset(1)).await.unwrap();
+        log.finish_removals().await.unwrap();
         dir.close_log(log).await.unwrap();
         dir.close().await.unwrap();
 
@@ -183,6 +184,7 @@ fn a_log_start_that_is_not_stored_is_found() {
         let (_dir, _task, mut log) = open().await;
         add_segment(&mut log).await;
         log.delete_before(Offset(1)).await.unwrap();
+        log.finish_removals().await.unwrap();
         disk().remove(START_FILE).await.unwrap();
         disk().sync_dir("t-0").await.unwrap();
         for _ in 0..10 {

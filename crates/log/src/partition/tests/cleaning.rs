@@ -256,6 +256,7 @@ fn retention_removes_cleaned_segments_and_those_without_records_before_them() {
         log.set_config(LogConfig { retention_ms: Some(100), ..small() });
         assert_eq!(log.retain(1129, Offset(63)).await.unwrap().start, Offset(0));
         assert_eq!(log.retain(1130, Offset(63)).await.unwrap().start, Offset(30));
+        log.finish_removals().await.unwrap();
         assert_eq!(files(&root, ".log").await, [30, 45, 60].map(segment_name));
         assert_eq!(files(&root, ".index").await.len(), 2);
     });

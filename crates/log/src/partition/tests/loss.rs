@@ -75,6 +75,7 @@ async fn history(root: &Path, saves_epochs: bool) -> (Files, Vec<EpochStart>) {
         }
     }
     log.delete_before(Offset(20)).await.unwrap();
+    log.finish_removals().await.unwrap();
 
     let epochs = log.epochs().to_vec();
     dir.close_log(log).await.unwrap();

@@ -12,6 +12,7 @@ mod journal;
 mod loss;
 mod model;
 mod recovery;
+mod removal;
 mod repair;
 mod truncation;
 
@@ -46,6 +47,7 @@ fn options(root: &Path, config: &LogConfig, recovery_point: Option<i64>) -> Open
         config: config.clone(),
         group_commit: GroupCommitHandle::direct(),
         creations: Budget::new("new logs", 1),
+        removals: Budget::new("removals of segments", 1),
         format: DirFormat::new(FORMAT_VERSION_MAX),
         last_shutdown: match recovery_point {
             Some(durable) => LastShutdown::Unclean { flushed: Offset(durable) },

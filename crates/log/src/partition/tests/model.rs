@@ -269,6 +269,7 @@ impl World {
             }
             Op::Crash { left, torn } => {
                 let point = self.durable;
+                self.log().stop_removals().await;
                 self.log = None;
                 self.synced.1.lock().crash(usize::from(left));
                 self.lose_unsynced(left, torn).await;

@@ -239,6 +239,7 @@ fn missing_first_segments_are_a_loss_and_no_deletion() {
             assert!(matches!(read, Err(ReadError::Corrupt { next, .. }) if next.0 == bases[1]), "{read:?}");
             assert_eq!(offsets_from(&log, bases[1], 500).await, (bases[1]..end).collect::<Vec<_>>());
             log.delete_before(Offset(bases[2])).await.unwrap();
+            log.finish_removals().await.unwrap();
             log.close().await.unwrap();
         }
     });
@@ -451,6 +452,7 @@ fn removed_segments_that_reappear_after_a_power_loss_are_removed_again() {
         let end = log.end();
         let deleted = log.retain(0, end).await.unwrap();
         assert!(deleted.segments > 2);
+        log.finish_removals().await.unwrap();
         drop(log);
 
         // Only the first removed file has reappeared: there is a gap between it and the rest.

@@ -5,7 +5,7 @@ use norn_env::testing::run_on_hanging_disk;
 use super::*;
 use crate::config::Cleanup;
 
-async fn filled(root: &Path, config: &LogConfig) -> PartitionLog {
+pub(super) async fn filled(root: &Path, config: &LogConfig) -> PartitionLog {
     let (mut log, _) = open(root, config, None).await;
     for n in 0..40 {
         append_synced(&mut log, 2, 60, n / 10).await;
@@ -186,6 +186,9 @@ fn a_deletion_on_a_full_disk_frees_segments_and_is_durable() {
 
             disk.fill(root.path());
             let deleted = log.delete_before(start).await;
+            if deleted.is_ok() {
+                log.finish_removals().await.unwrap();
+            }
             assert_eq!(files(root.path(), ".log").await.len(), count - 2);
             drop(log);
             disk.free_space();
@@ -341,6 +344,7 @@ fn a_view_from_before_retention_is_still_readable() {
         let view = log.view();
         let end = limit(&log);
         log.delete_before(Offset(80)).await.unwrap();
+        log.finish_removals().await.unwrap();
         for at in 0..80 {
             assert!(!fetch(&view, at, 500, end).await.unwrap().is_empty());
         }
@@ -359,6 +363,7 @@ fn retention_by_size_keeps_at_least_what_is_configured() {
         assert!(deleted.segments > 0 && before - after == deleted.bytes);
         assert!((4500..6500).contains(&after), "{after}");
         assert_eq!((deleted.start, log.start()), (log.segments[0].base(), log.segments[0].base()));
+        log.finish_removals().await.unwrap();
         assert_eq!(files(&root, ".log").await.len(), log.segments.len());
         assert!(log.epochs.cache().epoch_at(log.start()).is_some());
 

@@ -51,9 +51,15 @@ pub(in crate::partition) async fn stop(mut actor: Box<Actor>, reason: StopReason
     let _permit = match reason {
         StopReason::Deleted => {
             actor.state.publisher.release_segments();
+            if let Some(log) = &mut actor.log {
+                let _may_hang = clock::timeout_at(deadline, log.stop_removals()).await;
+            }
             return PartitionExit::Deleted;
         }
         StopReason::DiskFull => {
+            if let Some(log) = &mut actor.log {
+                let _is_offline_anyway = clock::timeout_at(deadline, log.finish_removals()).await;
+            }
             return PartitionExit::DiskFull(actor.state.availability.failure_issue.take());
         }
         StopReason::Shutdown => actor.dir.logs.permit_close().await,
