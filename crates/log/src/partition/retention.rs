@@ -31,7 +31,7 @@ pub(super) fn expired(log: &LogView, config: &LogConfig, now_ms: i64, limit: Off
             break;
         }
 
-        let before_start = next.is_some() && segment_end <= log.start;
+        let before_start = segment_end <= log.start;
         let too_old = deletes
             && config
                 .retention_ms

@@ -210,7 +210,9 @@ impl PartitionLog {
         if self.files.has_unsaved_start {
             // A marker does not delete the records before `offset` in the first remaining segment. Only the checkpoint does.
             self.remove_segments_before(offset).await?;
-            log_start::raise(&mut self.files, offset).await?;
+            if self.start < offset {
+                log_start::raise(&mut self.files, offset).await?;
+            }
         }
         norn_env::sometimes!("log start saved, before segments go");
         self.start = offset;
@@ -219,19 +221,6 @@ impl PartitionLog {
         self.remove_segments_before(offset).await?;
         self.in_operation = false;
         Ok(self.start)
-    }
-
-    /// Like [`PartitionLog::delete_before`], for records that are stored elsewhere. Whole segments are always deleted
-    /// first. It removes the active segment too, if none of its records remain.
-    pub async fn discard_before(&mut self, offset: Offset) -> Result<Offset, LogError> {
-        self.begin_operation()?;
-        self.remove_segments_before(offset).await?;
-        if offset == self.end && self.writer.segment().base() < offset {
-            self.roll_segment().await?;
-            self.remove_first_segments(1).await?;
-        }
-        self.in_operation = false;
-        self.delete_before(offset).await
     }
 
     /// Returns whether a producer snapshot covers all records before `offset`.
@@ -285,8 +274,14 @@ impl PartitionLog {
         self.segments[0].base()
     }
 
-    /// Removes the closed segments that lie completely before `offset`.
+    /// Deletes the segments that lie completely before `offset`. If the disk is too full for a roll, the active segment stays
+    /// until a later run of retention.
     async fn remove_segments_before(&mut self, offset: Offset) -> Result<(), LogError> {
+        let active = self.writer.segment();
+        let is_emptied = offset == self.end && active.base() < offset;
+        if is_emptied {
+            self.roll_unless_full().await?;
+        }
         let count = self.segments[1..].partition_point(|next| next.base() <= offset);
         self.delete_first_segments(count).await
     }

@@ -72,6 +72,26 @@ fn a_restart_reuses_the_name_of_a_deleted_segment_only_after_its_removal() {
 }
 
 #[test]
+fn an_active_segment_without_remaining_records_is_removed() {
+    run(|root| async move {
+        let mut log = filled(&root, &small()).await;
+        log.delete_before(Offset(80)).await.unwrap();
+        log.finish_removals().await.unwrap();
+        assert_eq!(files(&root, ".log").await, [segment_name(80)]);
+
+        // A crash before the roll leaves the segment to retention.
+        append_synced(&mut log, 2, 60, 4).await;
+        log_start::save(&mut log.files, Offset(82)).await.unwrap();
+        drop(log);
+        let (mut log, _) = open(&root, &small(), Some(82)).await;
+        assert!(log.check_retention(0, log.end()).unwrap());
+        log.retain(0, log.end()).await.unwrap();
+        log.finish_removals().await.unwrap();
+        assert_eq!(files(&root, ".log").await, [segment_name(82)]);
+    });
+}
+
+#[test]
 fn a_failed_fsync_of_a_removal_takes_the_log_offline() {
     run_on_hanging_disk(|disk| async move {
         let root = tempfile::tempdir().unwrap();

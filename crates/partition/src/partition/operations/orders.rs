@@ -7,7 +7,7 @@ use super::{
     compact::{report_cleaned, roll, save_notes, unsaved_notes},
     follow::lack_of_space,
     repair::{finish_replay, repair, rewrite},
-    tier::{complete_producers, discard, pad},
+    tier::{complete_producers, discard, pad, renew_snapshot},
     truncate::{restart, truncate},
 };
 use crate::partition::{
@@ -127,6 +127,7 @@ async fn execute(
             let Some(deleted) = serve_during(state, log.delete_before(start)).await else { return Ok(()) };
             deleted?;
             state.log_start_changed(log);
+            renew_snapshot(log, state);
             state.search_missing_now();
             Ok(())
         }

@@ -7,7 +7,7 @@ use norn_node::observation::DerivedObservation;
 use norn_protocol::{ErrorCode, types::Offset};
 use tracing::info;
 
-use super::tier::{discard, renew_snapshot};
+use super::tier::renew_snapshot;
 use crate::partition::{
     actor::events::serve_during, state::PartitionState, write::pending_acks::DeletionReply,
 };
@@ -72,6 +72,7 @@ async fn delete_before(
     match deleted {
         Some(Ok(_)) => {
             state.log_start_changed(log);
+            renew_snapshot(log, state);
             Ok(log.start())
         }
         Some(Err(cause)) => {
@@ -113,9 +114,6 @@ pub(in crate::partition) fn check_retention(
     }
 
     expire_producers(log, state, producer_ttl);
-    if needs_discard(log, state) {
-        return true;
-    }
     renew_snapshot(log, state);
 
     let limit = retention_limit(log, state);
@@ -159,13 +157,6 @@ pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: 
     if is_retention_paused(state) {
         return;
     }
-    if needs_discard(log, state) {
-        let start = log.start();
-        if let Err(cause) = discard(log, state, start).await {
-            return state.log_failed(&cause);
-        }
-    }
-    renew_snapshot(log, state);
 
     let now = clock::wall_ms();
     let limit = retention_limit(log, state);
@@ -180,6 +171,7 @@ pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: 
                 "retention deleted segments"
             );
             state.log_start_changed(log);
+            renew_snapshot(log, state);
         }
         Some(Err(cause)) => state.log_failed(&cause),
         Some(Ok(_)) | None => {}
@@ -190,13 +182,6 @@ pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: 
 /// newest records seems older than it is.
 fn is_retention_paused(state: &PartitionState) -> bool {
     state.availability.is_offline() || state.repairs.is_restoring()
-}
-
-/// Returns whether the active segment must be discarded. A deletion from before the topic was tiered leaves that segment
-/// behind, and local retention sees no records in it.
-fn needs_discard(log: &PartitionLog, state: &PartitionState) -> bool {
-    let is_emptied = log.start() == log.end() && log.first_stored() < log.start();
-    state.tiering.is_on() && is_emptied && state.context.free_space.admits_clients()
 }
 
 /// Returns the offset from which all records must be kept. In a tiered partition, only the leader decides what expires, in

@@ -93,7 +93,7 @@ pub(super) async fn discard(
         let stored = log.store_producer_snapshot(state.producer_snapshot());
         serve_during(state, stored).await.transpose()?;
     }
-    if serve_during(state, log.discard_before(start)).await.transpose()?.is_some() {
+    if serve_during(state, log.delete_before(start)).await.transpose()?.is_some() {
         norn_env::sometimes!("local records of a tier deleted");
         debug!(log = %state.context.id, %start, "local start moved");
         state.log_start_changed(log);
@@ -102,11 +102,11 @@ pub(super) async fn discard(
     Ok(())
 }
 
-/// Schedules a snapshot if none has the producer state of the deleted records. A truncation may have removed that snapshot, or
-/// a full disk may have prevented it.
+/// Schedules a snapshot if none has the producer state of the deleted records. A restart would otherwise forget their producers,
+/// and accept a retried batch again.
 pub(super) fn renew_snapshot(log: &mut PartitionLog, state: &PartitionState) {
-    let is_needed =
-        state.tiering.is_on() && log.first_stored() > Offset::ZERO && !lacks_producers(log, state);
+    let has_state = state.tiering.is_on() || !state.producers.is_empty();
+    let is_needed = has_state && log.first_stored() > Offset::ZERO && !lacks_producers(log, state);
     if is_needed && !log.has_snapshot_from(log.first_stored()) && state.context.free_space.admits_clients() {
         log.make_snapshot_due();
     }
