@@ -282,7 +282,7 @@ const DEFS: &[ConfigDef] = &[
         Any,
         &[same("log.retention.bytes")],
         "How large a partition may grow before its oldest segments are deleted; negative: no \
-         limit.",
+         limit. An active segment beyond this size is closed early.",
     ),
     topic(
         "retention.ms",

@@ -5,6 +5,10 @@ use norn_protocol::types::Offset;
 
 use super::LogView;
 use crate::config::LogConfig;
+use crate::segment::Segment;
+
+/// An early roll must make at least this many bytes removable. The value is Kafka's lowest `segment.bytes`.
+const EARLY_ROLL_BYTES_MIN: u64 = 1 << 20;
 
 /// What one run of retention has removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,6 +17,19 @@ pub struct Deleted {
     pub bytes: u64,
     /// The log start offset afterwards.
     pub start: Offset,
+}
+
+/// Returns whether the active segment alone exceeds `retention.bytes`. Only whole segments are deleted, so without a roll the log
+/// would grow to `segment.bytes`.
+pub(super) fn is_oversized(active: &Segment, config: &LogConfig) -> bool {
+    let Some(keep) = config.retention_bytes else { return false };
+    config.cleanup.deletes() && active.size() > keep.max(EARLY_ROLL_BYTES_MIN)
+}
+
+/// Returns whether a log start offset within the active segment is worth a roll. Each further append would postpone the removal of
+/// the deleted records.
+pub(super) fn has_deleted_bytes(active: &Segment, start: Offset) -> bool {
+    start > active.base() && active.cached_boundary(start) >= EARLY_ROLL_BYTES_MIN
 }
 
 /// The number of expired segments, and their bytes. Records at or above `limit` stay.

@@ -243,6 +243,8 @@ impl PartitionLog {
                 count -= 1;
                 bytes -= self.writer.segment().size();
             }
+        } else if retention::is_oversized(self.writer.segment(), &self.config) {
+            self.roll_unless_full().await?;
         }
         self.delete_first_segments(count).await?;
         self.unload_idle_indexes();
@@ -250,8 +252,8 @@ impl PartitionLog {
         Ok(Deleted { segments: count, bytes, start: self.start })
     }
 
-    /// Returns whether [`PartitionLog::retain`] would remove a segment or save the log start offset. If not, this call has already
-    /// done the rest of its work without blocking.
+    /// Returns whether [`PartitionLog::retain`] would remove or roll a segment, or save the log start offset. If not, this call has
+    /// already done the rest of its work without blocking.
     pub fn check_retention(&mut self, now_ms: i64, limit: Offset) -> Result<bool, LogError> {
         self.begin_operation()?;
         let (count, _) = retention::expired(&self.view(), &self.config, now_ms, limit);
@@ -259,7 +261,8 @@ impl PartitionLog {
             self.unload_idle_indexes();
         }
         self.in_operation = false;
-        Ok(count > 0 || self.files.has_unsaved_start)
+        let is_oversized = retention::is_oversized(self.writer.segment(), &self.config);
+        Ok(count > 0 || is_oversized || self.files.has_unsaved_start)
     }
 
     fn unload_idle_indexes(&self) {
@@ -279,7 +282,7 @@ impl PartitionLog {
     async fn remove_segments_before(&mut self, offset: Offset) -> Result<(), LogError> {
         let active = self.writer.segment();
         let is_emptied = offset == self.end && active.base() < offset;
-        if is_emptied {
+        if is_emptied || retention::has_deleted_bytes(active, offset) {
             self.roll_unless_full().await?;
         }
         let count = self.segments[1..].partition_point(|next| next.base() <= offset);

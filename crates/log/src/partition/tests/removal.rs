@@ -91,6 +91,39 @@ fn an_active_segment_without_remaining_records_is_removed() {
     });
 }
 
+/// Appends 20 records of 100 kB each.
+async fn append_large(log: &mut PartitionLog) {
+    for _ in 0..20 {
+        append(log, 1, 100_000, 0).await;
+    }
+}
+
+#[test]
+fn retention_bytes_bounds_a_log_whose_segments_could_be_larger() {
+    run(|root| async move {
+        let config = LogConfig { segment_bytes: 1 << 30, retention_bytes: Some(1_500_000), ..small() };
+        let (mut log, _) = open(&root, &config, None).await;
+        for start in [0, 20, 40] {
+            append_large(&mut log).await;
+            assert!(log.check_retention(0, log.end()).unwrap());
+            assert_eq!(log.retain(0, log.end()).await.unwrap().start, Offset(start));
+            assert!(!log.check_retention(0, log.end()).unwrap());
+        }
+    });
+}
+
+#[test]
+fn deletions_that_never_reach_the_log_end_free_space() {
+    run(|root| async move {
+        let (mut log, _) = open(&root, &LogConfig { segment_bytes: 1 << 30, ..small() }, None).await;
+        for first_stored in [0, 20, 40] {
+            append_large(&mut log).await;
+            log.delete_before(log.end().plus(-1)).await.unwrap();
+            assert_eq!(log.first_stored(), Offset(first_stored));
+        }
+    });
+}
+
 #[test]
 fn a_failed_fsync_of_a_removal_takes_the_log_offline() {
     run_on_hanging_disk(|disk| async move {

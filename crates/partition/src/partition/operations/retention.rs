@@ -174,7 +174,9 @@ pub(in crate::partition) async fn delete_expired(log: &mut PartitionLog, state: 
             renew_snapshot(log, state);
         }
         Some(Err(cause)) => state.log_failed(&cause),
-        Some(Ok(_)) | None => {}
+        // The active segment may have rolled.
+        Some(Ok(_)) => state.log_changed(log),
+        None => {}
     }
 }
 
