@@ -48,6 +48,16 @@ pub struct LogConfig {
     pub flush: FlushMode,
 }
 
+impl LogConfig {
+    /// Returns whether retention may delete records that it keeps with the `former` settings.
+    pub fn retains_less_than(&self, former: &LogConfig) -> bool {
+        let is_shorter = self.retention_ms.unwrap_or(i64::MAX) < former.retention_ms.unwrap_or(i64::MAX);
+        let is_smaller =
+            self.retention_bytes.unwrap_or(u64::MAX) < former.retention_bytes.unwrap_or(u64::MAX);
+        self.cleanup.deletes() && (is_shorter || is_smaller || !former.cleanup.deletes())
+    }
+}
+
 impl Default for LogConfig {
     /// Kafka's defaults, with syncs.
     fn default() -> LogConfig {

@@ -77,7 +77,8 @@ pub(super) const STORAGE: [ConfigDef; 10] = [
         Long,
         "300000",
         Allowed::AtLeast(1),
-        "Interval between checks for segments that retention deletes.",
+        "Interval between checks for segments that retention deletes. A lower retention or a full disk \
+         starts a check at once.",
     ),
     dynamic(with_default(
         "log.segment.delete.delay.ms",

@@ -68,6 +68,8 @@ pub(in crate::partition) struct LogState {
     syncs: VecDeque<SyncFuture>,
     /// The log end offset at the last submitted fsync.
     sync_submitted: Offset,
+    /// Whether retention must be checked before its next periodic round.
+    is_retention_requested: bool,
 }
 
 impl LogState {
@@ -79,6 +81,7 @@ impl LogState {
             orders: VecDeque::new(),
             syncs: VecDeque::with_capacity(1),
             sync_submitted: log.flushed_offset(),
+            is_retention_requested: false,
         }
     }
 
@@ -104,6 +107,14 @@ impl LogState {
 
     pub fn configure(&mut self, config: LogConfig) {
         self.updates.config = Some(Box::new(config));
+    }
+
+    pub fn request_retention(&mut self) {
+        self.is_retention_requested = true;
+    }
+
+    pub fn take_retention_request(&mut self) -> bool {
+        std::mem::take(&mut self.is_retention_requested)
     }
 
     pub fn updates(&self) -> &LogUpdates {

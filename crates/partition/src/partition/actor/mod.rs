@@ -272,7 +272,7 @@ impl Actor {
             self.retention_permit = None;
             return Poll::Ready(Some(Operation::Retention(permit)));
         }
-        if self.retention.has_changed().unwrap_or(false) {
+        if state.log.take_retention_request() || self.retention.has_changed().unwrap_or(false) {
             let producer_ttl = *self.retention.borrow_and_update();
             let has_expired = check_retention(log, state, producer_ttl);
             if has_expired && self.retention_permit.is_none() {

@@ -87,6 +87,9 @@ use crate::{
     replication::Links,
 };
 
+/// The longest pause between two retention checks while a data directory is short of space.
+const FULL_DISK_RETENTION_PAUSE: Duration = Duration::from_secs(5);
+
 /// The arguments with which the manager starts.
 pub struct ManagerSetup {
     pub node: NodeId,
@@ -244,7 +247,12 @@ impl PartitionManager {
                 () = self.starting.changed(), if self.starting.count() > 0 => {
                     self.starting.publish_started(&self.setup, &self.open, &mut self.table);
                 }
-                () = self.disk_space.changed() => self.dir_changed(),
+                () = self.disk_space.changed() => {
+                    self.dir_changed();
+                    if self.setup.health.iter().any(DirHealth::is_low_on_space) {
+                        retention = clock::now();
+                    }
+                }
                 Some(()) = status_changes.next() => self.dir_changed(),
                 _ = clock::idle_until(unopened_at.unwrap_or(retention)), if unopened_at.is_some() => self.report_unopened(),
                 // Each partition checks its files first.
@@ -255,7 +263,7 @@ impl PartitionManager {
                 }
                 Some((dir, paths)) = hanging.next() => hanging.report(&self.setup, &self.open, dir, &paths),
                 _ = clock::idle_until(retention) => {
-                    retention = clock::now() + self.setup.storage.retention_check_interval;
+                    retention = clock::now() + self.retention_pause();
                     self.open.trigger_retention(&self.setup);
                 }
                 _ = clock::sleep_until(reopen_at.unwrap_or(retention)), if reopen_at.is_some() => self.offline.reopen_temporary(&mut self.opener.queue),
@@ -267,6 +275,15 @@ impl PartitionManager {
             }
         }
         self.close().await
+    }
+
+    fn retention_pause(&self) -> Duration {
+        let interval = self.setup.storage.retention_check_interval;
+        if self.setup.health.iter().any(DirHealth::is_low_on_space) {
+            interval.min(FULL_DISK_RETENTION_PAUSE)
+        } else {
+            interval
+        }
     }
 
     fn pending_work(&self) -> [(&'static str, usize); 7] {

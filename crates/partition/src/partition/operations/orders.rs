@@ -38,6 +38,9 @@ pub(in crate::partition) fn update_log(
 
     let LogUpdates { epoch, high_watermark, flushed, config } = state.log.take_updates();
     if let Some(config) = config {
+        if config.retains_less_than(log.config()) {
+            state.log.request_retention();
+        }
         log.set_config(*config);
     }
     if let Some(end) = flushed {
