@@ -21,6 +21,7 @@ mod cached_range;
 mod descriptor;
 mod early;
 mod file;
+mod file_times;
 pub(crate) mod pending_reads;
 mod root_sync;
 mod tail;
@@ -51,6 +52,7 @@ pub use cached_range::CachedRange;
 use descriptor::{CacheNote, Opener};
 use file::Kind;
 pub use file::{File, Verifier};
+pub use file_times::FileTimes;
 #[cfg(not(madsim))]
 use real as back;
 use root_sync::RootSync;
@@ -352,6 +354,14 @@ impl Disk {
         return self.wait("look up", _path, self.back.is_link(relative(_path)?)).await;
         #[cfg(madsim)]
         Ok(false)
+    }
+
+    /// Returns when a file was created and last written. A simulated disk stores no times.
+    pub async fn file_times(&self, _path: &str) -> io::Result<Option<FileTimes>> {
+        #[cfg(not(madsim))]
+        return self.wait("look up", _path, self.back.file_times(relative(_path)?)).await;
+        #[cfg(madsim)]
+        Ok(None)
     }
 
     /// Returns whether another process has deleted this file, or the NFS export that contains it.

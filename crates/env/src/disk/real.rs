@@ -260,6 +260,11 @@ impl Disk {
         self.run(QueueKind::Meta, move || Ok(fs::symlink_metadata(&path)?.is_symlink())).await
     }
 
+    pub(super) async fn file_times(&self, path: &str) -> io::Result<Option<super::FileTimes>> {
+        let path = self.0.root.join(path);
+        self.run(QueueKind::Meta, move || Ok(super::FileTimes::of(&fs::metadata(&path)?))).await
+    }
+
     pub(super) async fn space(&self) -> io::Result<Space> {
         let shared = self.0.clone();
         self.run(QueueKind::Meta, move || space(&shared.root)).await

@@ -204,6 +204,8 @@ impl LogOpener {
                 report: &mut self.report,
             };
             let recovered = recovery.segment(base, len, next).await?;
+            let aged = recovered.segment.recover_age().await;
+            aged.map_err(LogError::io("look up", recovered.segment.file().path()))?;
             let reached = recovered.segment.next_offset();
             segments.push(recovered);
 

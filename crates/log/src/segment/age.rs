@@ -1,8 +1,9 @@
 //! The age of a segment's records, which drives retention, segment rolls and compaction.
 //!
-//! For a record without a timestamp, the age is the time since this replica wrote it. That time is kept only in memory, so after a
-//! restart such records count as new. They may be retained longer than configured, but a segment of them is never deleted early.
+//! For a record without a timestamp, the age is the time since this replica wrote it. That time is kept only in memory. After a
+//! restart, a segment without any timestamp takes its age from the times of its file, as in Kafka.
 
+use std::io;
 use std::sync::Arc;
 
 use norn_env::clock;
@@ -67,6 +68,21 @@ impl Segment {
     pub(crate) fn is_ageless(&self) -> bool {
         let state = self.state();
         state.has_empty && state.max_ts < 0 && state.untimed.is_none()
+    }
+
+    /// Takes the arrival times from the segment's file, if none of its records has a timestamp. Must be called after recovery.
+    pub(crate) async fn recover_age(&self) -> io::Result<()> {
+        if self.size() == 0 || self.max_timestamp() >= 0 {
+            return Ok(());
+        }
+        let Some(times) = self.disk.file_times(self.file.path()).await? else { return Ok(()) };
+
+        // A time in the future would keep the records beyond their retention.
+        let last_ms = times.modified_ms.min(clock::wall_ms());
+        // A copy of the file may keep its modification time, but not its creation time.
+        let first_ms = times.created_ms.map_or(last_ms, |created_ms| created_ms.min(last_ms));
+        self.state().opened = Arrivals { first_ms, last_ms };
+        Ok(())
     }
 
     /// Inherits the arrival times of the segments that this one was made from.

@@ -78,7 +78,7 @@ struct State {
     index: Option<Index>,
     /// When its batches without a timestamp were written, if this process knows of any.
     untimed: Option<Arrivals>,
-    /// The time at which this process opened the segment. It is used in place of unknown arrival times.
+    /// Stands in for unknown arrival times: the times of the recovered file, or else when this process opened it.
     opened: Arrivals,
     /// Whether a reader has used the index since the last [`Segment::unload_idle_index`].
     used: bool,

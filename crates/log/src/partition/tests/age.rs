@@ -31,6 +31,30 @@ fn segments_without_timestamps_age_together_from_their_last_write() {
 }
 
 #[test]
+fn records_without_timestamps_keep_their_age_over_a_restart() {
+    run(|root| async move {
+        let config = LogConfig { retention_ms: Some(HOUR_MS), ..small() };
+        let (mut log, _) = open(&root, &config, None).await;
+        append_at(&mut log, -1).await;
+        log.roll().await.unwrap();
+        append_at(&mut log, -1).await;
+        let written_ms = clock::wall_ms();
+        let times = log.files.disk.file_times(log.segments[0].file().path()).await.unwrap();
+        log.close().await.unwrap();
+        if times.is_none() {
+            return;
+        }
+
+        clock::sleep(Duration::from_millis(50)).await;
+        for flushed in [None, Some(2)] {
+            let (mut log, _) = open(&root, &config, flushed).await;
+            assert!(log.segments.iter().all(|segment| segment.newest_time() <= written_ms), "{flushed:?}");
+            assert!(!log.check_retention(written_ms, log.end()).unwrap());
+        }
+    });
+}
+
+#[test]
 fn records_without_timestamps_close_a_segment_by_the_clock() {
     run(|root| async move {
         let (mut log, _) = open(&root, &LogConfig { segment_ms: HOUR_MS, ..small() }, None).await;
