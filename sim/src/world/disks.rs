@@ -98,7 +98,7 @@ pub(super) fn logs(broker: &BrokerHost) -> Vec<(String, String)> {
     let mut logs = vec![];
     for file in disks.files(broker.key) {
         let Some(dir) = file.path.strip_suffix("/partition.metadata") else { continue };
-        // At its start a broker keeps the logs of unknown topics as stray ones, like Kafka.
+        // A starting broker keeps a log as a stray if a snapshot has replaced the record of its topic's deletion.
         if dir.ends_with("-stray") {
             continue;
         }

@@ -272,6 +272,26 @@ def test_logs_with_a_corrupt_topic_id_are_found_in_all_directories(tmp_path):
     stop(broker)
 
 
+def test_a_node_deletes_the_logs_of_topics_that_were_deleted_while_it_was_down(tmp_path):
+    with Cluster(3, tmp_path) as cluster:
+        first, _, down = cluster.nodes
+        data = down.directory / "data"
+        admin = admin_of(first.bootstrap)
+        for name in "gone", "renewed":
+            admin.create_topics([NewTopic(name, 1, replica_assignment=[[1, 2, 3]])])[name].result(20)
+            produce(first, name, 5)
+        wait_for(lambda: (data / "gone-0").is_dir() and (data / "renewed-0").is_dir())
+        stop(down)
+        for name in "gone", "renewed":
+            delete(first, name)
+        admin.create_topics([NewTopic("renewed", 1, replica_assignment=[[1, 2, 3]])])["renewed"].result(20)
+
+        down.start()
+        wait_for(lambda: [path.name for path in data.glob("*-0*")] == ["renewed-0"])
+        wait_for(lambda: (data / "renewed-0" / "partition.metadata").exists())
+        assert (data / "renewed-0" / "00000000000000000000.log").stat().st_size == 0
+
+
 def test_a_new_topic_does_not_adopt_files_of_the_same_name(tmp_path):
     data = tmp_path / "data"
     broker = with_dirs(tmp_path, data)

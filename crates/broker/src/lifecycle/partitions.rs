@@ -9,7 +9,7 @@ use norn_log::{LogId, dir::LogDir};
 use norn_node::{
     budgets::MemoryPlan,
     component::Component,
-    controller::Controller,
+    controller::{Controller, DeletedTopics},
     effective_config::EffectiveConfig,
     metrics::Metrics,
     status::{SharedStatus, StateMetrics},
@@ -50,6 +50,7 @@ pub(super) struct PreparedManager {
     cleaners: Vec<[CleanerInbox; 2]>,
     unidentified: Vec<(LogId, usize)>,
     duplicates: Vec<(LogId, usize)>,
+    deleted_topics: DeletedTopics,
 }
 
 /// Creates the partition manager. Its table is empty until it [starts](PreparedManager::start).
@@ -90,7 +91,7 @@ pub(super) fn prepare(
         lag_time_max: config.replication.lag_time_max,
         shutdown,
     };
-    let LogsOnDisk { identified, unidentified, duplicates } = logs;
+    let LogsOnDisk { identified, unidentified, duplicates, deleted_topics } = logs;
     let (manager, table) = PartitionManager::new(setup, identified);
 
     let service = Arc::new(PartitionService { controller: controller.clone(), tables: table.clone() });
@@ -111,7 +112,7 @@ pub(super) fn prepare(
         suspected,
         tier_context: Arc::new(tier_context),
     };
-    (partitions, PreparedManager { manager, stop, cleaners, unidentified, duplicates })
+    (partitions, PreparedManager { manager, stop, cleaners, unidentified, duplicates, deleted_topics })
 }
 
 impl PreparedManager {
@@ -122,12 +123,12 @@ impl PreparedManager {
         partitions: &Partitions,
         progress: &Progress,
     ) -> Component<CloseReport> {
-        let PreparedManager { mut manager, stop, cleaners, unidentified, duplicates } = self;
+        let PreparedManager { mut manager, stop, cleaners, unidentified, duplicates, deleted_topics } = self;
         let controller = &partitions.service.controller;
 
         // If a shutdown signal interrupts the cleanup, the next startup continues it.
         let image = controller.image();
-        let cleaning_up = manager.clean_up(&image, unidentified, duplicates);
+        let cleaning_up = manager.clean_up(&image, unidentified, duplicates, &deleted_topics);
         progress.step_or_stop(StartStep::OpenPartitions, cleaning_up).await;
 
         let setup = CleanerSetup {

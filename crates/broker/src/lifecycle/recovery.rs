@@ -18,7 +18,8 @@ use norn_env::{
 use norn_log::dir::{FoundLogs, LogDir};
 use norn_node::{
     controller::{
-        self, ControllerSetup, MetadataMachine, PublishedMetadata, Remote, RequestError, RequestSender,
+        self, ControllerSetup, DeletedTopics, MetadataMachine, PublishedMetadata, Remote, RequestError,
+        RequestSender,
     },
     error::BrokerError,
     levels,
@@ -75,8 +76,17 @@ pub(super) async fn recover(
     progress: &Progress,
 ) -> Result<(StartedController, LogsOnDisk), BrokerError> {
     let reports = mpsc::channel(REPORTS_MAX);
-    let start =
-        QuorumStart { config: &*config, incarnation, transport, logs: &logs, reports: &reports.0, progress };
+    let topics_on_disk = logs.iter().flat_map(|found| &found.logs).map(|log| log.topic_id);
+    let deleted_topics = DeletedTopics::among(topics_on_disk);
+    let start = QuorumStart {
+        config: &*config,
+        incarnation,
+        transport,
+        logs: &logs,
+        deleted_topics: &deleted_topics,
+        reports: &reports.0,
+        progress,
+    };
     let CurrentQuorum { quorum, quorum_task, peers, published } =
         start.run_or_repair(peer_port, dirs).await?;
     let PublishedMetadata { image, state } = published;
@@ -105,7 +115,8 @@ pub(super) async fn recover(
     let cluster_id = form_cluster(config, &sender, &image, level.min(config.feature_level_max)).await?;
     levels::log_pending_upgrade(config, &image.borrow());
     let found = join_dirs(dirs, &cluster_id, logs, &image, node);
-    let logs = progress.step(StartStep::FindLogs, found).await?;
+    let mut logs = progress.step(StartStep::FindLogs, found).await?;
+    logs.deleted_topics = deleted_topics;
     Ok((
         StartedController { quorum, quorum_task, sender, controller_task, calls, services, image, peers },
         logs,
@@ -118,6 +129,7 @@ struct QuorumStart<'a> {
     incarnation: Uuid,
     transport: &'a PeerTransport,
     logs: &'a [FoundLogs],
+    deleted_topics: &'a DeletedTopics,
     reports: &'a mpsc::Sender<PeerReport>,
     progress: &'a Progress,
 }
@@ -171,8 +183,9 @@ impl QuorumStart<'_> {
         peer_port: &mut Option<Port>,
         dirs: &mut [LogDir],
     ) -> Result<CurrentQuorum, BrokerError> {
-        let QuorumStart { config, incarnation, transport, logs, reports, progress } = *self;
+        let QuorumStart { config, incarnation, transport, logs, deleted_topics, reports, progress } = *self;
         let (machine, published) = MetadataMachine::new(config.feature_level_max);
+        let machine = machine.reporting_to(deleted_topics.clone());
         let opening =
             MetadataLog::open(quorum_config(config, dirs, logs), dirs[0].disk().clone().private(), machine);
         let mut log = progress.step(StartStep::RecoverMetadata, opening).await?;

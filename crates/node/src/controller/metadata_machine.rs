@@ -8,6 +8,8 @@ use norn_env::task;
 use norn_quorum::{Fatal, StateMachine};
 use tokio::sync::watch;
 
+use super::DeletedTopics;
+
 /// A batch of this size takes well below a millisecond.
 const BYTES_AT_ONCE: usize = 8 << 10;
 
@@ -20,6 +22,7 @@ pub struct MetadataMachine {
     restoring: Restore,
     /// The highest level that this node supports.
     level_max: FeatureLevel,
+    deleted_topics: DeletedTopics,
 }
 
 /// The receivers of the latest metadata.
@@ -40,8 +43,14 @@ impl MetadataMachine {
             published,
             restoring: Restore::default(),
             level_max,
+            deleted_topics: DeletedTopics::default(),
         };
         (machine, PublishedMetadata { image: watched_image, state })
+    }
+
+    /// Reports the deletions of topics that it applies to `deleted_topics`.
+    pub fn reporting_to(self, deleted_topics: DeletedTopics) -> Self {
+        MetadataMachine { deleted_topics, ..self }
     }
 
     /// Fails if the cluster's feature level is above this build's. Other nodes would then write and send data that this one
@@ -65,7 +74,9 @@ impl StateMachine for MetadataMachine {
             let batch = Batch::decode(entry).map_err(|error| Fatal(error.to_string()))?;
             tracing::trace!(index, ?batch, "metadata applied");
             norn_env::observe!(batch);
-            self.state.apply(index, &batch).map_err(|error| Fatal(error.to_string()))
+            self.state.apply(index, &batch).map_err(|error| Fatal(error.to_string()))?;
+            self.deleted_topics.note(&batch);
+            Ok::<(), Fatal>(())
         })?;
         self.check_level()?;
         // The controller decided on the responses before it proposed the batch.

@@ -31,6 +31,7 @@
 mod actor;
 mod batches;
 mod catch_up;
+mod deleted_topics;
 mod dial;
 mod forwarded;
 #[cfg(test)]
@@ -46,6 +47,7 @@ mod tests;
 mod unanswered;
 
 pub use actor::{ControllerSetup, start};
+pub use deleted_topics::DeletedTopics;
 pub use handle::{Controller, LEADERS_TIMEOUT};
 pub use metadata_machine::{MetadataMachine, PublishedMetadata};
 pub use request::{Remote, RequestError, RequestSender};

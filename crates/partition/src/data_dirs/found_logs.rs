@@ -7,6 +7,7 @@ use norn_log::{
     LogId,
     dir::{FoundLogs, LogDir},
 };
+use norn_node::controller::DeletedTopics;
 use norn_protocol::types::NodeId;
 use tokio::sync::watch;
 use tracing::warn;
@@ -20,6 +21,8 @@ pub struct LogsOnDisk {
     pub unidentified: Vec<(LogId, usize)>,
     /// Logs that the broker does not use, because another data directory has a log of the same partition.
     pub duplicates: Vec<(LogId, usize)>,
+    /// The topics of identified logs whose deletion is certain.
+    pub deleted_topics: DeletedTopics,
 }
 
 /// Whether this node had a metadata log before. A new, empty log must not replace it, since all topics would seem deleted.
@@ -80,7 +83,7 @@ pub async fn find_logs(
     let unidentified = identify_logs(&image, node, &mut identified, unidentified);
     discard_unfinished(dirs, unfinished).await;
     pass_on_states(dirs, &identified).await;
-    LogsOnDisk { identified, unidentified, duplicates }
+    LogsOnDisk { identified, unidentified, duplicates, deleted_topics: DeletedTopics::default() }
 }
 
 /// Removes the leftovers of interrupted log creations. Either the topic has been deleted since, or its log is created again.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_core::metadata::Image;
 use norn_log::{LogId, dir::LogDir};
+use norn_node::controller::DeletedTopics;
 use norn_protocol::types::NodeId;
+use tracing::info;
 
 use super::{deletion::Deletions, lost_records::Origin, name_reservations::NameReservations, strays};
 
@@ -76,6 +78,18 @@ impl StoredLogs {
             self.on_disk.remove(log);
         }
         unassigned
+    }
+
+    /// Starts the deletion of the logs whose topics were deleted before `image`.
+    pub fn delete_logs_of(&mut self, deleted_topics: &DeletedTopics, image: &Image) {
+        for (log, dir) in strays::strays(image, &self.on_disk) {
+            // Two data directories may have logs of deleted topics with one name, which only one deletion can reserve.
+            if deleted_topics.contains(log.topic_id) && !self.names.is_reserved(&log) {
+                norn_env::sometimes!("rare: topic was deleted while its replica was down");
+                info!(%log, "the topic was deleted while this broker was down: deleting its replica here");
+                self.begin_deletion(log, dir);
+            }
+        }
     }
 
     /// Removes and returns the logs of unknown topics, followed by the `unidentified` ones.

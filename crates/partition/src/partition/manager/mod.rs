@@ -67,7 +67,7 @@ use norn_env::{
 };
 use norn_log::{LogId, dir::LogDir};
 use norn_node::{
-    controller::Controller,
+    controller::{Controller, DeletedTopics},
     effective_config::EffectiveConfig,
     metrics::Metrics,
     status::{EarlyExpiry, SharedStatus},
@@ -158,12 +158,14 @@ impl PartitionManager {
         (manager, receiver)
     }
 
-    /// Quarantines strays, `unidentified` logs and `duplicates`. Continues the removals that the previous process did not finish.
+    /// Quarantines strays, `unidentified` logs and `duplicates`. Deletes the logs of `deleted_topics`, and continues the removals
+    /// that the previous process did not finish.
     pub async fn clean_up(
         &mut self,
         image: &Arc<Image>,
         unidentified: Vec<(LogId, usize)>,
         duplicates: Vec<(LogId, usize)>,
+        deleted_topics: &DeletedTopics,
     ) {
         // A shutdown may interrupt the renames, so the manager's state is complete before the first.
         let node = self.setup.node;
@@ -171,6 +173,7 @@ impl PartitionManager {
         let unassigned = if is_recovered { self.logs.take_unassigned(image, node) } else { vec![] };
         // A topic that is deleted after this image is not a stray, because the next delta contains its deletion.
         self.reconcile_image(image.clone());
+        self.logs.delete_logs_of(deleted_topics, image);
         let unknown = self.logs.take_strays(image, unidentified);
         self.logs.find_missing(image, node);
 

@@ -77,15 +77,15 @@ pub(super) fn missing_logs(image: &Image, node: NodeId, on_disk: &BTreeMap<LogId
 
 /// Renames a stray to `<name>.<uuid>-stray`, which frees its name, and keeps its files, as Kafka does.
 ///
-/// Only an operator can decide whether to delete them: a crash may have interrupted the topic's deletion, or the metadata may
+/// Only an operator can decide whether to delete them: this node has not seen the topic's deletion, and the metadata may
 /// belong to other logs.
 pub(super) async fn quarantine(dir: &LogDir, log: &LogId) {
     let explanation = if log.topic_id == TopicId::NONE {
         "whose topic id is unknown because its partition.metadata is missing or corrupt".to_owned()
     } else {
         format!(
-            "whose topic id {} is not in the cluster's metadata. The topic was deleted shortly before a crash, or the log belongs \
-             to another cluster",
+            "whose topic id {} is not in the cluster's metadata. The topic was deleted while this broker was down, or the \
+             metadata was restored from a backup, or the log belongs to another cluster",
             log.topic_id
         )
     };
