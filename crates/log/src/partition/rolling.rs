@@ -46,6 +46,8 @@ impl PartitionLog {
             // On a full disk, retention can only record a later start offset by overwriting this file.
             log_start::try_save(&mut self.files, self.start).await?;
         }
+        // Tools expect a closed segment to be complete. The directory repeats a write that fails.
+        let _may_fail = self.writer.segment().file().write_tail().await;
         self.writer.seal().await;
         if self.config.flush == FlushMode::Async {
             self.sync_in_background();

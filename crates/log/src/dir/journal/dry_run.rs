@@ -1,6 +1,6 @@
 //! Follows the writes to a journal, and tells the simulator what their replay would do to a live log. Pure.
 //!
-//! Without a power loss, the segments contain every write. So a replay must change nothing, and must miss no flushed record.
+//! The segments of a live log contain every append, if their tails count. So a replay must change nothing, and must miss no flushed record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -8,6 +8,7 @@
 //! truncation is unknown, so no write is replayed before a sign of that truncation. The resulting gaps count as lost records.
 //!
 //! A power loss can destroy every such sign. Logs that get bytes back after one are therefore [`crate::unverified`].
+//! A kill with unwritten tails counts as a power loss here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -27,10 +27,6 @@
 //! - One replication message for a whole round. The Appends and Acks of a round already share a socket write.
 //!   `replication` and `peers` take about 4 % of the CPU time in a profile of `tests/bench/spread.py`, which does
 //!   not justify a second protocol.
-//! - Buffering small batches in memory until a segment has 64 KiB to write. That saves about a quarter of the
-//!   CPU time at peak load. After a kill, however, the journal would hold the replica's only copy of
-//!   acknowledged records. A flipped bit in the journal's last frame looks like a torn write, so the replica
-//!   could lose those records unnoticed and then lead.
 
 mod deadlines;
 mod gathering;
