@@ -73,7 +73,7 @@ pub(crate) struct NameTaken;
 impl From<SyncError> for LogError {
     fn from(error: SyncError) -> LogError {
         if error.is_full {
-            return LogError::io("flush", "the log")(io::Error::new(io::ErrorKind::StorageFull, error));
+            return LogError::io("change", "the log")(io::Error::new(io::ErrorKind::StorageFull, error));
         }
         LogError::Offline { reason: error.reason }
     }

@@ -42,14 +42,8 @@ const REQUEST_BYTES: u64 = 64 << 20;
 const DECODED_BYTES: u64 = 256 << 20;
 /// The ends of the names of the memory budgets that grant permits beyond their limits. Copies of compacted records count as
 /// responses too, so the gauge of responses bounds them.
-const MAY_EXCEED: [&str; 6] = [
-    "small requests",
-    "for responses",
-    "compacted records",
-    "tails of leaders",
-    "of mirrors",
-    "before a login",
-];
+const MAY_EXCEED: [&str; 6] =
+    ["small requests", "for responses", "compacted records", "tails of logs", "of mirrors", "before a login"];
 
 /// How many files each broker had at the last measurement. Retention closes the segments that it removes only after the last one.
 #[derive(Default)]

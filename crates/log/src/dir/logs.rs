@@ -95,7 +95,10 @@ impl LogDir {
 
     /// Writes what an earlier opening of the log has left in memory.
     async fn write_tails(&self, name: &Arc<str>) -> Result<(), LogError> {
-        self.tails.write_of(name).await.map_err(LogError::io("write the newest records of", &**name))
+        self.tails
+            .write_of(name, &self.files)
+            .await
+            .map_err(LogError::io("write the newest records of", &**name))
     }
 
     /// Returns the state in which the previous process left a log. `first` means that this process has not opened the log yet.

@@ -29,6 +29,7 @@ use super::boot_note;
 use super::files::Files;
 use super::journal::ring::{SegmentKey, segments_of};
 use crate::durability::{COPIED_RANGE_BYTES_MAX, DeferredWrite};
+use crate::{error, reserve};
 
 /// How often the rate of appends is measured, and all tails are written.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -115,11 +116,11 @@ impl Tails {
     }
 
     /// Writes the tails of a log that is not open. Its next opening would not find those records otherwise.
-    pub async fn write_of(&self, log: &Arc<str>) -> io::Result<()> {
+    pub async fn write_of(&self, log: &Arc<str>, dir: &Files) -> io::Result<()> {
         let keys = segments_of(log, Offset(i64::MIN));
         let files: Vec<File> = self.files.lock().range(keys).map(|(_, file)| file.clone()).collect();
         for file in files {
-            file.write_tail().await.inspect_err(|_| norn_env::sometimes!("rare: log waits for its tail"))?;
+            write(&file, dir).await.inspect_err(|_| norn_env::sometimes!("rare: log waits for its tail"))?;
         }
         Ok(())
     }
@@ -128,15 +129,17 @@ impl Tails {
     pub async fn run(self: Arc<Self>, dir: Files) {
         loop {
             task::idle(|| "tails: a small append".to_owned(), self.first_append.notified()).await;
+            // The free space does not show a lack of quota.
+            let mut is_full = false;
             loop {
                 clock::idle_for(PERIOD).await;
                 let appends = self.appends.swap(0, Relaxed);
                 let is_busy = is_busy(appends, self.is_deferring.load(Relaxed))
                     || (appends > 0 && norn_env::buggify!("a quiet disk defers writes", 0.9));
-                let defers = is_busy && self.has_space(&dir).await && self.mark(&dir).await;
+                let defers = is_busy && !is_full && self.has_space(&dir).await && self.mark(&dir).await;
                 self.set_deferring(defers);
 
-                self.write_all().await;
+                is_full = self.write_all(&dir).await;
                 if !defers {
                     self.unmark(&dir).await;
                 }
@@ -150,6 +153,11 @@ impl Tails {
     /// Must be called when [`Tails::run`] is cancelled.
     pub fn stop(&self) {
         self.set_deferring(false);
+    }
+
+    /// Releases the tails of a directory that has ended. The lock file keeps its mark, so the next startup replays them.
+    pub fn abandon(&self) {
+        self.files.lock().clear();
     }
 
     /// Returns whether the lock file has the mark.
@@ -184,17 +192,30 @@ impl Tails {
         files.values().cloned().collect()
     }
 
-    /// A failed write is repeated in the next period. The log learns of it from its next append.
-    async fn write_all(&self) {
-        let write = |file: File| async move {
+    /// Returns whether the disk is full. A failed write is repeated in the next period, and the log learns of it from its next append.
+    async fn write_all(&self, dir: &Files) -> bool {
+        let finds_full = |file: File| async move {
             if file.is_writing_tail() {
-                return norn_env::sometimes!("rare: write of a tail outlasts a period");
+                norn_env::sometimes!("rare: write of a tail outlasts a period");
+                return false;
             }
-            if let Ok(Err(_)) = clock::wait_until(clock::now() + WRITE_TIMEOUT, file.write_tail()).await {
-                norn_env::sometimes!("rare: write of a tail fails");
-            }
+            let written = clock::wait_until(clock::now() + WRITE_TIMEOUT, write(&file, dir)).await;
+            matches!(written, Ok(Err(cause)) if error::is_full(&cause))
         };
-        futures::stream::iter(self.unwritten()).for_each_concurrent(WRITES_MAX, write).await;
+        let writes = futures::stream::iter(self.unwritten()).map(finds_full).buffer_unordered(WRITES_MAX);
+        writes.collect::<Vec<bool>>().await.contains(&true)
+    }
+}
+
+/// Writes a tail, if necessary into the space of the reserve. Until then its log cannot open again, and so cannot free any space.
+async fn write(file: &File, dir: &Files) -> io::Result<()> {
+    match file.write_tail().await {
+        Err(cause) if error::is_full(&cause) => {
+            norn_env::sometimes!("rare: tail finds the disk full");
+            let _may_fail = reserve::free(&dir.disk).await;
+            file.write_tail().await
+        }
+        written => written,
     }
 }
 

@@ -206,7 +206,7 @@ impl PartitionLog {
         let decided =
             self.cleaner.change(&self.files, |checkpoint| checkpoint.restart_at = Some(start)).await;
         if let Err(error) = decided {
-            self.files.fault.set(&error.to_string());
+            self.files.fault.set(crate::SyncError::new(error.to_string()));
             return Err(error);
         }
         norn_env::sometimes!("cleaned log is being emptied");

@@ -11,7 +11,7 @@ use norn_protocol::types::Offset;
 
 use super::open::OpenLog;
 use crate::config::FlushMode;
-use crate::durability::{DeferredWrite, FileChange, GroupCommitHandle, LogKey};
+use crate::durability::{DeferredWrite, FileChange, GroupCommitHandle, LogKey, SyncError};
 use crate::error::{LogError, is_full, none_if_missing};
 use crate::log_id::LogId;
 use crate::observation::LogObservation;
@@ -19,16 +19,21 @@ use crate::segment::Segment;
 
 /// The reason why a log is offline, once set. The log shares it with its flush futures.
 #[derive(Clone, Default)]
-pub(super) struct Fault(Arc<OnceLock<Arc<str>>>);
+pub(super) struct Fault(Arc<OnceLock<SyncError>>);
 
 impl Fault {
-    pub fn get(&self) -> Option<Arc<str>> {
+    pub fn get(&self) -> Option<SyncError> {
         self.0.get().cloned()
     }
 
-    /// Takes the log offline. Returns the first reason, which stays.
-    pub fn set(&self, reason: &str) -> Arc<str> {
-        self.0.get_or_init(|| Arc::from(reason)).clone()
+    /// Fails if the log is offline.
+    pub fn check(&self) -> Result<(), LogError> {
+        self.get().map_or(Ok(()), |error| Err(error.into()))
+    }
+
+    /// Takes the log offline. Returns the first error, which stays.
+    pub fn set(&self, error: SyncError) -> SyncError {
+        self.0.get_or_init(|| error).clone()
     }
 }
 
@@ -68,7 +73,8 @@ impl LogFiles {
 
     /// Takes the log offline.
     pub fn failed(&self, operation: &'static str, path: &str, source: io::Error) -> LogError {
-        self.fault.set(&format!("{operation} {path}: {source}"));
+        let reason = format!("{operation} {path}: {source}").into();
+        self.fault.set(SyncError { reason, is_full: is_full(&source) });
         LogError::Io { operation, path: path.to_owned(), source }
     }
 
@@ -124,7 +130,7 @@ impl LogFiles {
     pub async fn record_file_change(&self, change: FileChange) -> Result<(), LogError> {
         norn_env::observe!(LogObservation::Changes(change).for_log(&self.id));
         self.group_commit.change_file(self.key, change).await.map_err(|error| {
-            self.fault.set(&error.reason);
+            self.fault.set(error.clone());
             LogError::from(error)
         })
     }

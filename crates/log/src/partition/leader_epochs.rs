@@ -77,7 +77,7 @@ impl LeaderEpochs {
                 "leader epoch {epoch} is below {latest}, the epoch of its last records: the log belongs to another topic, \
                  or the cluster metadata is older than the log; restore the metadata, or remove the log's directory"
             );
-            return Err(LogError::Offline { reason: files.fault.set(&reason) });
+            return Err(files.fault.set(crate::SyncError::new(reason)).into());
         }
         if latest != Some(epoch) && Arc::make_mut(&mut self.cache).assign(epoch, start) {
             self.change(files, EpochChange::Started { epoch, start });
@@ -127,7 +127,7 @@ impl LeaderEpochs {
         }
         for flush in std::mem::take(&mut self.flushes) {
             is_recorded &= flush.await.map_err(|error| {
-                files.fault.set(&error.reason);
+                files.fault.set(error.clone());
                 LogError::from(error)
             })?;
         }

@@ -173,7 +173,7 @@ impl PartitionLog {
 
     /// Why the log is offline, if it is.
     pub fn fault(&self) -> Option<Arc<str>> {
-        self.files.fault.get()
+        self.files.fault.get().map(|error| error.reason)
     }
 
     /// Takes the log offline if the disk's cache has failed to sync one of its segments.
@@ -308,8 +308,8 @@ impl PartitionLog {
     /// Submits everything written since the last call to the disk's next group commit. The flush future resolves with the
     /// new flushed offset, which the owner passes to [`PartitionLog::synced`].
     pub fn sync(&mut self) -> SyncFuture {
-        if let Some(reason) = self.fault() {
-            return SyncFuture::new(async { Err(SyncError::new(reason)) });
+        if let Some(error) = self.files.fault.get() {
+            return SyncFuture::new(async { Err(error) });
         }
 
         let ranges = self.dirty.take();
@@ -323,7 +323,7 @@ impl PartitionLog {
             if let Ok(end) = &flushed {
                 norn_env::observe!(Observation::Log(topic_id, partition, LogObservation::Flushed(*end)));
             }
-            flushed.map_err(|error| SyncError { reason: fault.set(&error.reason), ..error })
+            flushed.map_err(|error| fault.set(error))
         })
     }
 
@@ -436,13 +436,24 @@ impl PartitionLog {
         self.begin_operation()?;
         self.epochs.flush(&self.files).await?;
         let end = self.sync().await?;
-        for file in self.segments.iter().map(|segment| segment.file()) {
-            file.write_tail().await.map_err(|e| self.files.failed("write", file.path(), e))?;
-        }
+        self.write_tails().await?;
         self.writer.seal().await;
         self.stop_removals().await;
         log_start::retry_save(&mut self.files, self.start).await?;
         Ok(end)
+    }
+
+    /// Returns whether some appended records are not in their segment's file yet.
+    pub fn has_tails(&self) -> bool {
+        self.segments.iter().any(|segment| segment.file().has_tail_to_write())
+    }
+
+    /// Writes those records, so that they survive a kill without the journal.
+    pub async fn write_tails(&mut self) -> Result<(), LogError> {
+        for file in self.segments.iter().map(|segment| segment.file()) {
+            file.write_tail().await.map_err(|e| self.files.failed("write", file.path(), e))?;
+        }
+        Ok(())
     }
 
     /// Upgrades the data directory to the format that supports compaction and transactions.
@@ -464,15 +475,11 @@ impl PartitionLog {
         // A flush future that fails sets the fault.
         self.background_syncs.retain_mut(|flush| flush.now_or_never().is_none());
         if self.in_operation {
-            self.files.fault.set("an operation on the log was cancelled before it completed");
+            self.files.fault.set(SyncError::new("an operation on the log was cancelled before it completed"));
         }
-        match self.fault() {
-            Some(reason) => Err(self.remover.offline_error(reason)),
-            None => {
-                self.assert_at_rest();
-                self.in_operation = true;
-                Ok(())
-            }
-        }
+        self.files.fault.check()?;
+        self.assert_at_rest();
+        self.in_operation = true;
+        Ok(())
     }
 }

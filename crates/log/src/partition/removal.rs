@@ -39,8 +39,6 @@ struct Queue {
     /// The segments to remove, oldest first.
     segments: VecDeque<Arc<Segment>>,
     phase: Phase,
-    /// The error with which the task has taken the log offline.
-    error: Option<LogError>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -73,19 +71,12 @@ impl SegmentRemover {
         self.running.as_ref().is_some_and(|running| running.queue.lock().phase != Phase::Ended)
     }
 
-    /// Returns the error for a log that is offline, with its cause if a removal has failed.
-    pub fn offline_error(&self, reason: Arc<str>) -> LogError {
-        let cause = self.running.as_ref().and_then(|running| running.queue.lock().error.take());
-        cause.unwrap_or(LogError::Offline { reason })
-    }
-
     /// Waits until all segments are durably removed.
     pub async fn finish(&mut self, files: &LogFiles) -> Result<(), LogError> {
         let Some(running) = &mut self.running else { return Ok(()) };
         let _ended = (&mut running.task).await;
-        let finished = files.fault.get().map_or(Ok(()), |reason| Err(self.offline_error(reason)));
         self.running = None;
-        finished
+        files.fault.check()
     }
 
     /// Waits for the batch in progress, and leaves the other segments to the log's next recovery.
@@ -107,8 +98,8 @@ async fn run(files: LogFiles, queue: Arc<Mutex<Queue>>) {
         let removed = remove_batch(&files, &queue).await;
 
         let mut queue = queue.lock();
-        queue.error = removed.err();
-        if queue.segments.is_empty() || queue.error.is_some() {
+        // An error has taken the log offline.
+        if queue.segments.is_empty() || removed.is_err() {
             queue.segments.clear();
             queue.phase = Phase::Ended;
             return;

@@ -175,6 +175,8 @@ impl PartitionLog {
         end: Offset,
     ) -> Result<(), LogError> {
         let base = segment.base();
+        // A full disk must not stop a truncation that is recorded. The log would open again, and a replay would truncate it later.
+        self.write_tails().await?;
         // Recorded first: if the process dies from here on, the flushed offset is `end` at most.
         self.files.record_file_change(FileChange::Truncating { segment: base, len, end }).await?;
         norn_env::sometimes!("truncation recorded, before the files change");

@@ -83,7 +83,7 @@ const OF_CORRUPTION: &[&str] = &[
     "norn_stuck_replicas",
     "norn_tier_failing",
     "open files that are removed",
-    "the tails of leaders",
+    "the tails of logs",
     "transactions",
     "underminisrpartitioncount",
 ];

@@ -24,7 +24,8 @@ use crate::observation::Observation;
 const SET_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// The pause before a background sync tries again to write a tail.
-const FULL_DISK_PAUSE: Duration = Duration::from_secs(1);
+const WRITE_PAUSE: Duration = Duration::from_secs(1);
+const WRITE_FAILURES_MAX: usize = 5;
 
 /// The I/O in flight on one disk. The planner bounds it.
 pub(super) struct InFlight {
@@ -134,21 +135,27 @@ impl InFlight {
 /// Syncs a segment in place.
 async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
     let result = match file.write_tail().await {
-        Err(error) if is_full(&error) => Err(SyncFailure::NoSpace(error)),
-        Err(error) => Err(SyncFailure::Final(error)),
-        Ok(()) => file.sync_written().await.map_err(SyncFailure::Final),
+        Err(error) => Err(SyncFailure::Write(error)),
+        Ok(()) => file.sync_written().await.map_err(SyncFailure::Fsync),
     };
     Synced { log, key, before, result }
 }
 
-/// Syncs a segment whose ranges are durable in the journal, which keeps them for as long as a full disk refuses the tail.
+/// Syncs a segment whose ranges are durable in the journal. After an error the journal must keep them until the next startup, so a
+/// failed write of the tail is repeated: a few times, or for as long as the disk is full.
 async fn sync_in_background(file: File) -> io::Result<()> {
-    loop {
-        match file.write_tail().await {
-            Err(error) if is_full(&error) => clock::idle_for(FULL_DISK_PAUSE).await,
-            written => break written?,
+    let mut failures = 0;
+    while let Err(error) = file.write_tail().await {
+        norn_env::sometimes!("rare: journal keeps a tail that cannot be written");
+        failures += usize::from(!is_full(&error));
+        // No replay could restore a file that another process has deleted.
+        if failures > 0 && file.check_name().await.is_err() {
+            break;
         }
-        norn_env::sometimes!("rare: journal keeps a tail that a full disk refuses");
+        if failures == WRITE_FAILURES_MAX {
+            return Err(error);
+        }
+        clock::idle_for(WRITE_PAUSE).await;
     }
     file.sync_written().await
 }

@@ -263,7 +263,7 @@ impl World {
         let event = match ended {
             Io::Sync { log, key, before, covers, version } => {
                 let result = self.segment_synced(&key, covers, version, fails);
-                Event::Synced(Synced { log, key, before, result: result.map_err(SyncFailure::Final) })
+                Event::Synced(Synced { log, key, before, result: result.map_err(SyncFailure::Fsync) })
             }
             Io::Background { before, key, covers, version } => {
                 let result = self.segment_synced(&key, covers, version, fails);

@@ -212,8 +212,12 @@ impl Planner {
     }
 
     fn submitted(&mut self, taken: Vec<(LogKey, Arc<str>, Vec<Submission>)>, now: Instant) {
-        for (log, name, submissions) in taken {
-            if submissions.iter().any(|submission| matches!(submission, Submission::Describe(_))) {
+        for (log, name, mut submissions) in taken {
+            if let Some(at) = submissions.iter().position(|item| matches!(item, Submission::Describe(_))) {
+                // What the former opening has submitted must not outlive its failure.
+                if let Some(error) = self.failed.get(&name) {
+                    LogCommit::new(log, name.clone(), submissions.drain(..at).collect(), now).fail(error);
+                }
                 self.check_before_reopening(&name);
             }
             let mut commit = LogCommit::new(log, name, submissions, now);
@@ -381,8 +385,8 @@ impl Planner {
         self.balance.add_synced_copies(self.logs.take_copied_bytes(&key.0));
         match result {
             Ok(()) => self.ring.synced(&key, before),
-            Err(SyncFailure::Final(error)) => self.fail(key, &error),
-            Err(SyncFailure::NoSpace(error)) => self.fail_until_reopened(key, &error),
+            Err(SyncFailure::Fsync(error)) => self.fail(key, &error),
+            Err(SyncFailure::Write(error)) => self.fail_write(key, &error),
         }
         self.io_done(log, now);
     }

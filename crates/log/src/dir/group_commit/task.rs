@@ -69,6 +69,7 @@ impl GroupCommitTask {
         if matches!(ended, Ok(Some(_))) {
             tails.unmark(&files).await;
         }
+        tails.abandon();
         ended
     }
 

@@ -76,7 +76,7 @@ impl Driven {
 
     fn synced(&mut self, log: LogKey, segment: i64, result: io::Result<()>) {
         let key = (self.name.clone(), Offset(segment));
-        self.step(Event::Synced(Synced { log, key, before: 1, result: result.map_err(SyncFailure::Final) }));
+        self.step(Event::Synced(Synced { log, key, before: 1, result: result.map_err(SyncFailure::Fsync) }));
     }
 
     /// Nothing is recorded or in flight for the log's name.

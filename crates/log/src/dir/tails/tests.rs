@@ -214,13 +214,45 @@ fn a_log_opens_again_only_once_a_full_disk_has_taken_its_tail() {
 }
 
 #[test]
+fn a_tail_uses_the_reserve_of_a_full_disk() {
+    run_on_hanging_disk(|faults| async move {
+        let root = tempfile::tempdir().unwrap();
+        let Busy { dir, log, task: _task, .. } = Busy::open(root.path(), 1 << 20).await;
+        let end = log.flushed_offset();
+        reserve::keep(dir.disk(), 256 << 10).await.unwrap();
+        faults.fill(root.path());
+        drop(log);
+        assert_has_all(&open_log(&dir).await.unwrap(), end).await;
+    });
+}
+
+#[test]
+fn a_truncation_that_a_full_disk_prevents_is_not_replayed() {
+    run_on_hanging_disk(|faults| async move {
+        let root = tempfile::tempdir().unwrap();
+        let Busy { dir, mut log, task, memory } = Busy::open(root.path(), 1 << 20).await;
+        faults.fill(root.path());
+        assert!(log.truncate_to(Offset(1)).await.unwrap_err().is_full());
+        assert!(log.sync().await.unwrap_err().is_full, "the log stays offline for the same cause");
+        drop(log);
+
+        faults.free_space();
+        let mut log = open_log(&dir).await.unwrap();
+        acknowledge(&mut log, 10).await;
+        let end = Busy { dir, task, log, memory }.kill().await;
+        let (dir, _task) = open_dir(root.path()).await;
+        assert_has_all(&open_log(&dir).await.unwrap(), end).await;
+    });
+}
+
+#[test]
 fn a_kill_on_a_full_disk_loses_no_acknowledged_record() {
     run_on_hanging_disk(|faults| async move {
         let root = tempfile::tempdir().unwrap();
         let mut busy = Busy::open(root.path(), 1 << 20).await;
         faults.fill(root.path());
         acknowledge(&mut busy.log, 1000).await;
-        busy.dir.tails.write_all().await;
+        assert!(busy.dir.tails.write_all(&busy.dir.files).await);
         assert!(append(&mut busy.log, 10).await.unwrap_err().is_full());
         let end = busy.kill().await;
 
@@ -237,7 +269,7 @@ fn a_tail_that_hangs_stays_readable_and_keeps_the_mark() {
         let Busy { dir, mut log, task: _task, .. } = Busy::open(root.path(), 1 << 20).await;
         let from = log.end();
         faults.hang(&root.path().join("t-0"));
-        dir.tails.write_all().await;
+        dir.tails.write_all(&dir.files).await;
         acknowledge(&mut log, 5000).await;
         let size = log.view().size();
         assert!(dir.tails.unwritten()[0].read_at(size - 5000, 5000).await.is_ok());
@@ -246,7 +278,7 @@ fn a_tail_that_hangs_stays_readable_and_keeps_the_mark() {
         assert!(is_marked(&dir).await);
 
         faults.go_on();
-        dir.tails.write_of(&"t-0".into()).await.unwrap();
+        dir.tails.write_of(&"t-0".into(), &dir.files).await.unwrap();
         assert_eq!(stored_len(&dir, SEGMENT).await, size);
         assert_has_all(&log, from).await;
     });

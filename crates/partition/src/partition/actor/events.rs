@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures::future::OptionFuture;
-use norn_core::replica::Event;
+use norn_core::{metadata::FlushMode, replica::Event};
 use norn_env::{
     clock::{self, Instant},
     select, stall,
@@ -163,7 +163,12 @@ fn handle_control(state: &mut PartitionState, messages: ControlMessages) {
         state.context.config = config;
         state.log.configure(log_config(&state.context.config));
         state.publisher.invalidate();
-        state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
+        let mut settings = replica_settings(&state.context.config, state.context.limits);
+        // Under `async` all appends count as flushed, so `update_log` first writes those that were deferred.
+        if state.replica.state().flush_mode == FlushMode::Sync {
+            settings.flush_mode = FlushMode::Sync;
+        }
+        state.step(Event::Configured(settings));
     }
     if messages.has_dir_changed {
         state.follow_dir();

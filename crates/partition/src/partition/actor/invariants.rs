@@ -106,8 +106,8 @@ impl PartitionState {
             log_config(&self.context.config),
             "the log of {id} must have its topic's current settings"
         );
-        assert_eq!(
-            replica.flush_mode, self.context.config.flush_mode,
+        assert!(
+            replica.flush_mode == self.context.config.flush_mode || self.availability.is_offline(),
             "the replica of {id} must have its topic's current flush mode"
         );
         assert_eq!(

@@ -53,6 +53,8 @@ pub(in crate::partition) enum LogOrder {
     Replay,
     /// Closes the active segment, so that it can be rewritten.
     Roll,
+    /// Writes the deferred appends, before the replica changes to `flush.mode=async`.
+    WriteTails,
     /// Stores what the replica has learnt about compaction.
     SaveNotes(ReplicaNotes),
     /// Fails the write of an accepted Append for lack of space. This order follows a deletion, which the failure would cancel.

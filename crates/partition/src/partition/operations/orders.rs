@@ -1,7 +1,7 @@
 //! Applies to the log the changes that the components decided on during the last operation.
 
 use norn_core::replica::Event;
-use norn_log::{LogError, PartitionLog};
+use norn_log::{FlushMode, LogError, PartitionLog};
 
 use super::{
     compact::{report_cleaned, roll, save_notes, unsaved_notes},
@@ -15,6 +15,7 @@ use crate::partition::{
         events::serve_during,
         log_state::{LogOrder, LogUpdates},
     },
+    settings::replica_settings,
     state::PartitionState,
 };
 
@@ -41,7 +42,14 @@ pub(in crate::partition) fn update_log(
         if config.retains_less_than(log.config()) {
             state.log.request_retention();
         }
+        let is_async = config.flush == FlushMode::Async;
         log.set_config(*config);
+        if is_async && log.has_tails() && !state.availability.is_offline() {
+            norn_env::sometimes!("rare: log with a tail changes to flush.mode=async");
+            state.log.order(LogOrder::WriteTails);
+        } else {
+            apply_flush_mode(state);
+        }
     }
     if let Some(end) = flushed {
         log.synced(end);
@@ -73,6 +81,12 @@ pub(in crate::partition) fn update_log(
     None
 }
 
+fn apply_flush_mode(state: &mut PartitionState) {
+    if state.replica.state().flush_mode != state.context.config.flush_mode {
+        state.step(Event::Configured(replica_settings(&state.context.config, state.context.limits)));
+    }
+}
+
 fn next_order(log: &PartitionLog, state: &mut PartitionState) -> Option<LogOrder> {
     if let Some(order) = state.log.next_order() {
         return Some(order);
@@ -94,8 +108,10 @@ pub(in crate::partition) async fn execute_orders(
 ) {
     let mut next = Some(first);
     while let Some(order) = next {
-        let changes_producers =
-            !matches!(order, LogOrder::DeleteRecords { .. } | LogOrder::Roll | LogOrder::SaveNotes(_));
+        let changes_producers = !matches!(
+            order,
+            LogOrder::DeleteRecords { .. } | LogOrder::Roll | LogOrder::SaveNotes(_) | LogOrder::WriteTails
+        );
         match Box::pin(execute(log, state, order)).await {
             Ok(()) if changes_producers => state.show_derived(log),
             Ok(()) => {}
@@ -124,6 +140,10 @@ async fn execute(
         LogOrder::Replay => finish_replay(log, state).await,
         LogOrder::Roll => roll(log, state).await,
         LogOrder::SaveNotes(notes) => save_notes(log, state, notes).await,
+        LogOrder::WriteTails => {
+            let Some(written) = serve_during(state, log.write_tails()).await else { return Ok(()) };
+            written.map(|()| apply_flush_mode(state))
+        }
         LogOrder::RefuseAppend => Err(lack_of_space(state)),
         LogOrder::DeleteRecords { start } if state.tiering.is_on() => discard(log, state, start).await,
         LogOrder::DeleteRecords { start } => {

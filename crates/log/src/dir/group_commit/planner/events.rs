@@ -22,9 +22,9 @@ pub(in crate::dir::group_commit) struct Synced {
 
 /// Why a segment's ranges are not durable.
 pub(in crate::dir::group_commit) enum SyncFailure {
-    /// The disk has refused the file's tail, and no fsync has begun.
-    NoSpace(io::Error),
-    Final(io::Error),
+    /// The write of the file's tail has failed. It can be repeated, and no fsync has begun.
+    Write(io::Error),
+    Fsync(io::Error),
 }
 
 /// An event for the planner.

@@ -8,6 +8,7 @@ use crate::dir::group_commit::log_commit::LogCommit;
 use crate::dir::journal::ring::SegmentKey;
 use crate::dir::key_map::in_order;
 use crate::durability::SyncError;
+use crate::error::is_full;
 
 impl Planner {
     /// Handles a failed fsync of a segment. The segment's durable content is unknown, so its log goes offline.
@@ -23,12 +24,13 @@ impl Planner {
         self.ring.sync_failed(key);
     }
 
-    /// Handles a tail that a full disk has refused. Nothing is lost, but the log's later ranges must not be reported as durable.
-    pub(super) fn fail_until_reopened(&mut self, (name, segment): SegmentKey, error: &io::Error) {
-        norn_env::sometimes!("rare: full disk refuses the tail of a group commit");
+    /// Handles a failed write of a tail. Nothing is lost, and the journal can still be freed by a later sync. But the log's later
+    /// ranges must not be reported as durable.
+    pub(super) fn fail_write(&mut self, (name, segment): SegmentKey, error: &io::Error) {
+        norn_env::sometimes!("rare: write of a tail fails a group commit");
         let reason = format!("write to segment {} of {name} failed: {error}", segment.0).into();
-        let error = self.failed.get(&name).cloned().unwrap_or(SyncError { reason, is_full: true });
-        self.fail_commits(&name, error);
+        let lasting = self.failed.get(&name).filter(|earlier| !earlier.is_full).cloned();
+        self.fail_commits(&name, lasting.unwrap_or(SyncError { reason, is_full: is_full(error) }));
     }
 
     fn fail_commits(&mut self, name: &Arc<str>, error: SyncError) {
