@@ -168,11 +168,12 @@ pub trait GroupCommit: Send + Sync + 'static {
     fn claim_early_sync(&self, _bytes: u64) -> bool {
         false
     }
-    /// Adds a small append to the tail of its segment's file, if that pays off now. Otherwise the caller must write it. The segment
-    /// is given as its log's directory and its base offset. The caller must not acknowledge the append before it is durable.
+    /// Adds a small append to the tail of its segment's file, if that pays off now. Otherwise the caller must write it. `log` is the
+    /// log's directory. The caller must not acknowledge the append before it is durable.
     fn defer_write(
         &self,
-        _segment: (&Arc<str>, Offset),
+        _log: &Arc<str>,
+        _segment: Offset,
         _file: &File,
         _position: u64,
         _pieces: &[Bytes],

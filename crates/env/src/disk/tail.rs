@@ -154,7 +154,10 @@ impl File {
 
     /// Writes the bytes that the tail has now. Includes [`File::check_name`]. Dropping the future does not cancel the write.
     pub async fn write_tail(&self) -> io::Result<()> {
-        let Some(file) = self.cached().filter(|_| self.has_tail_to_write()) else { return Ok(()) };
+        let Some(file) = self.cached() else { return Ok(()) };
+        if !self.has_tail_to_write() {
+            return Ok(());
+        }
         let write = tokio::spawn(task::supervised("disk: write of a tail", write(file.clone())));
         let written = task::wait(|| format!("disk: write the tail of {}", file.path), write).await;
         written.unwrap_or_else(|stopped| Err(io::Error::other(stopped.to_string())))
@@ -166,7 +169,7 @@ async fn write(file: Arc<CachedFile>) -> io::Result<()> {
     let _turn = task::wait(|| format!("disk: an earlier write of {}", file.path), turn.acquire()).await;
     let (pos, bufs) = {
         let chunks = chunks.lock();
-        (chunks.start, Vec::from_iter(chunks.list.iter().cloned()))
+        (chunks.start, chunks.list.iter().cloned().collect::<Vec<_>>())
     };
     let count = bufs.len();
     if count == 0 {
@@ -206,7 +209,7 @@ mod tests {
             len in 0..90usize,
         ) {
             let end = start + lengths.iter().sum::<usize>();
-            let content = Bytes::from_iter(0..end as u8);
+            let content: Bytes = (0..end as u8).collect();
             let mut rest = content.slice(start..);
             let list = lengths.iter().map(|len| rest.split_to(*len)).collect();
             let chunks = Chunks { start: start as u64, end: end as u64, list, has_failed: false };

@@ -229,14 +229,9 @@ impl LogDir {
             GroupCommitTask::new(disk, config.journal, queue.clone(), ring, logs.clone(), closed.clone());
         let has_marker = Arc::default();
         let tails = Arc::<Tails>::default();
-        let task = run(
-            group_commits.run_with_tails(closing, tails.clone(), files.clone()),
-            files.clone(),
-            lock,
-            health_sender,
-            Arc::clone(&has_marker),
-            may_hide_loss,
-        );
+        let group_commits = group_commits.run_with_tails(closing, tails.clone(), files.clone());
+        let task =
+            run(group_commits, files.clone(), lock, health_sender, Arc::clone(&has_marker), may_hide_loss);
 
         // Offsets above the flushed ones prove a loss only if the page cache and the journal are both intact.
         let written = if may_hide_loss || is_journal_corrupt { BTreeMap::new() } else { written };

@@ -81,7 +81,8 @@ impl Tails {
     /// See [`GroupCommit::defer_write`](crate::durability::GroupCommit::defer_write).
     pub fn defer(
         &self,
-        (log, segment): (&Arc<str>, Offset),
+        log: &Arc<str>,
+        segment: Offset,
         file: &File,
         position: u64,
         pieces: &[Bytes],

@@ -103,7 +103,7 @@ impl LogFiles {
                 Box::pin(file.write_and_begin_sync(position, pieces.to_vec())).await.map_err(failed)?;
                 return Ok(None);
             }
-            let deferred = self.group_commit.defer_write((&self.dir, segment.base()), file, position, pieces);
+            let deferred = self.group_commit.defer_write(&self.dir, segment.base(), file, position, pieces);
             if let Some(DeferredWrite { bytes, is_tail_due }) = deferred {
                 norn_env::sometimes!("append deferred, before its tail is written");
                 if is_tail_due {

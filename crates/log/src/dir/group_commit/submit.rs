@@ -64,11 +64,12 @@ impl GroupCommit for Submit {
 
     fn defer_write(
         &self,
-        segment: (&Arc<str>, Offset),
+        log: &Arc<str>,
+        segment: Offset,
         file: &File,
         position: u64,
         pieces: &[Bytes],
     ) -> Option<DeferredWrite> {
-        self.tails.defer(segment, file, position, pieces)
+        self.tails.defer(log, segment, file, position, pieces)
     }
 }

@@ -198,7 +198,7 @@ fn a_log_opens_again_only_once_a_full_disk_has_taken_its_tail() {
         let end = log.flushed_offset();
         faults.fill(root.path());
 
-        // So many bytes are synced in place.
+        // More than 64 KiB are synced in place.
         for _ in 0..8 {
             append(&mut log, 10_000).await.unwrap();
         }

@@ -26,7 +26,8 @@ impl Planner {
 
     /// Handles a failed write of a tail. Nothing is lost, and the journal can still be freed by a later sync. But the log's later
     /// ranges must not be reported as durable.
-    pub(super) fn fail_write(&mut self, (name, segment): SegmentKey, error: &io::Error) {
+    pub(super) fn fail_write(&mut self, key: SegmentKey, error: &io::Error) {
+        let (name, segment) = key;
         norn_env::sometimes!("rare: write of a tail fails a group commit");
         let reason = format!("write to segment {} of {name} failed: {error}", segment.0).into();
         let lasting = self.failed.get(&name).filter(|earlier| !earlier.is_full).cloned();
