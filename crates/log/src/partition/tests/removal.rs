@@ -134,7 +134,8 @@ fn a_failed_fsync_of_a_removal_takes_the_log_offline() {
 
         disk.fail_next_sync("t-0");
         drop(permit);
-        assert!(matches!(log.finish_removals().await, Err(LogError::Io { operation: "sync", .. })));
+        let error = log.finish_removals().await.unwrap_err();
+        assert!(matches!(&error, LogError::Offline { reason } if reason.starts_with("sync t-0")), "{error}");
         assert!(log.fault().is_some());
     });
 }
