@@ -143,13 +143,13 @@ async fn sync(log: LogKey, key: SegmentKey, file: File, before: u64) -> Synced {
 
 /// Syncs a segment whose ranges are durable in the journal. After an error the journal must keep them until the next startup, so a
 /// failed write of the tail is repeated: a few times, or for as long as the disk is full.
-async fn sync_in_background(file: File) -> io::Result<()> {
+async fn sync_in_background(file: File, disk: &Disk) -> io::Result<()> {
     let mut failures = 0;
     while let Err(error) = file.write_tail().await {
         norn_env::sometimes!("rare: journal keeps a tail that cannot be written");
         failures += usize::from(!is_full(&error));
         // No replay could restore a file that another process has deleted.
-        if failures > 0 && file.check_name().await.is_err() {
+        if failures > 0 && disk.was_deleted(file.path()).await {
             break;
         }
         if failures == WRITE_FAILURES_MAX {
@@ -168,7 +168,7 @@ async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
             BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)
         }
         BackgroundTask::Sync { before, key, file } => {
-            BackgroundDone::Synced { before, key, result: sync_in_background(file).await }
+            BackgroundDone::Synced { before, key, result: sync_in_background(file, &disk).await }
         }
     }
 }
