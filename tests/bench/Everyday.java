@@ -1,6 +1,6 @@
 // Everyday traffic with Java's clients and their defaults: keyed records of 300 B, lz4, idempotence, 100 partitions, three replicas.
 // everyday.py runs it with the arguments BOOTSTRAP BROKER_PID... Each line of its input, "flood" or "steady", starts a run, which prints
-// its figures as one line of JSON. A steady run has a consumer too.
+// its figures as one line of JSON. A steady run has a consumer too. The line {} says that the first run can start.
 import java.nio.ByteBuffer;
 import java.nio.file.*;
 import java.time.Duration;
@@ -107,6 +107,7 @@ public class Everyday {
             for (int i = 0; i < PARTITIONS; i++) all.add(new TopicPartition("steady", i));
             consumer.assign(all);
             consumer.seekToBeginning(all);
+            System.out.println("{}");
             for (Scanner runs = new Scanner(System.in); runs.hasNextLine(); ) {
                 String figures = runs.nextLine().equals("flood") ? flood(producer) : steady(producer, consumer);
                 if (failed.get() > 0) throw new IllegalStateException(failed + " records failed");

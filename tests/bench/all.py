@@ -35,8 +35,10 @@ VOLUMES = "{python} tests/bench/volumes.py --norn {norn} --kafka {kafka} --lead-
 FIXED_RATE = "light fleet p100-40 p6-112 p24-112 p100-96 p1000-56 p3000-24"
 # The most important come first. Together they take about 35 minutes on two cores.
 SECTIONS = {
-    "everyday": Section("{python} tests/bench/everyday.py --rounds 8 --warm-up 3 " + PATHS, 900),
-    "busy-partitions": Section("{python} tests/bench/everyday.py --partitions 1000 --runs flood --seconds 4 --warm-up 4 " + PATHS, 600),
+    "everyday": Section("{python} tests/bench/everyday.py --floor --rounds 8 --warm-up 3 " + PATHS, 900),
+    "busy-partitions": Section(
+        "{python} tests/bench/everyday.py --floor --partitions 1000 --runs flood --seconds 4 --warm-up 4 " + PATHS, 600
+    ),
     "volumes-norn": Section(f"{VOLUMES} --contenders norn --warm-up 10", 900, needs_root=True),
     "volumes-kafka": Section(f"{VOLUMES} --contenders kafka --loads {FIXED_RATE} cold_read", 900, needs_root=True),
     "volumes-kafka-fsync": Section(f"{VOLUMES} --contenders kafka-fsync --loads light p100-40", 480, needs_root=True),

@@ -70,6 +70,23 @@ def kafka(libs: Path, nodes: int, directory: Path, settings: dict[str, str] | No
         yield cluster
 
 
+@contextlib.contextmanager
+def floor(partitions: int, directory: Path) -> Iterator[Contender]:
+    """Three nodes of floor.c, which accept only the flood of Everyday.java."""
+    directory.mkdir(parents=True)
+    program, source = directory / "floor", Path(__file__).with_name("floor.c")
+    if subprocess.call(["cc", "-std=c23", "-O2", "-Wall", "-Wextra", "-pthread", "-o", program, source, "-llz4"]) != 0:
+        raise SystemExit(f"{source} did not compile: it needs a C23 compiler and liblz4-dev")
+    ports = [str(port) for port in free_ports(3)]
+    commands = {}
+    for node in range(len(ports)):
+        data = directory / str(node)
+        data.mkdir()
+        commands[data] = [str(program), str(node), str(data), str(partitions), *ports]
+    with running("floor", ",".join(f"127.0.0.1:{port}" for port in ports), commands) as cluster:
+        yield cluster
+
+
 def parser(description: str) -> argparse.ArgumentParser:
     """The options of `in_turn`."""
     options = argparse.ArgumentParser(description=description)
@@ -98,8 +115,7 @@ def in_turn(options: argparse.Namespace, nodes: int, settings: dict[str, str], m
 def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[str, list[Path]]:
     """Returns the clients' addresses, and a file for each node. `listeners` in `own` are added to the usual ones."""
     directory.mkdir(parents=True)
-    with contextlib.ExitStack() as probes:
-        ports = [probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(2 * nodes)]
+    ports = free_ports(2 * nodes)
     clients, peers = ([f"127.0.0.1:{port}" for port in half] for half in (ports[:nodes], ports[nodes:]))
     files = []
     for node, (client, peer) in enumerate(zip(clients, peers, strict=True), 1):
@@ -119,6 +135,11 @@ def write_settings(nodes: int, directory: Path, own: dict[str, str]) -> tuple[st
         files.append(directory / f"{node}.properties")
         files[-1].write_text("".join(f"{name}={value}\n" for name, value in settings.items()))
     return ",".join(clients), files
+
+
+def free_ports(count: int) -> list[int]:
+    with contextlib.ExitStack() as probes:
+        return [probes.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 @contextlib.contextmanager
