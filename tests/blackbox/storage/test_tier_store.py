@@ -188,8 +188,8 @@ def test_a_segment_that_was_emptied_before_its_topic_was_tiered_leaves_the_disk(
     with TieredCluster(1, tmp_path, store) as cluster:
         cluster.cli.create("t")
         cluster.cli.write("t", numbers(3))
-        cluster.cli.done("topic", "trim", "t", "--before", 3)
         (segment,) = cluster.nodes[0].data.glob(f"t-0/{0:020}.log")
+        cluster.cli.done("topic", "trim", "t", "--before", 3)
         cluster.cli.done("topic", "config", "t", "remote.storage.enable=true")
         wait_for(lambda: not segment.exists())
         cluster.cli.write("t", ["next"])
