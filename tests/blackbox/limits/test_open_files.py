@@ -2,6 +2,7 @@
 
 import pathlib
 import re
+import subprocess
 
 import pytest
 from broker import NORN, Broker, norn
@@ -55,6 +56,13 @@ def metric(broker, name):
     found = re.search(rf"^{name}{{.*}} (\d+)$", broker.metrics_page(), re.M)
     assert found, name
     return int(found[1])
+
+
+def test_a_limit_that_is_too_low_for_a_startup_is_an_error(tmp_path):
+    command = ["sh", "-c", 'ulimit -n 16 && exec "$@"', "sh", NORN, "serve", *Broker(tmp_path).flags()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=30)
+    assert done.returncode == 1
+    assert "(ulimit -n) is 16, and this node needs at least 64" in done.stderr
 
 
 def test_more_partitions_than_descriptors_are_written_and_read_after_a_kill_and_a_stop(limited):

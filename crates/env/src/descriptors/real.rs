@@ -10,6 +10,11 @@ use tokio::sync::Notify;
 use super::{Scarcity, Share, Shortage};
 use crate::os;
 
+/// The lowest limit has these for the runtime, the listeners and the metadata log.
+const NODE_DESCRIPTORS: u64 = 48;
+/// It has these for each data directory, whose lock and journal stay open.
+const DIR_DESCRIPTORS: u64 = 16;
+
 /// The open files of all disks.
 static FILES: AtomicU64 = AtomicU64::new(0);
 /// Whether the present shortage has been logged.
@@ -65,6 +70,18 @@ pub fn raise_limit() -> io::Result<Raised> {
 pub fn limit() -> io::Result<u64> {
     let (soft_limit, _) = getrlimit(Resource::RLIMIT_NOFILE)?;
     Ok(soft_limit)
+}
+
+/// Fails if the limit is too low for a node with this many data directories. Its startup would wait for a descriptor forever.
+pub fn check_limit(dirs: usize) -> io::Result<()> {
+    let needed = NODE_DESCRIPTORS + DIR_DESCRIPTORS * dirs as u64;
+    let limit = limit()?;
+    if limit < needed {
+        return Err(io::Error::other(format!(
+            "the limit of open files (ulimit -n) is {limit}, and this node needs at least {needed}: raise it"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns whether an operation has failed for lack of descriptors.

@@ -79,6 +79,11 @@ fn in_process(args: &ServeArgs, command: impl FnOnce(Config, Loggers) -> ExitCod
         tracing::warn!("{warning}");
     }
     raise_descriptor_limit();
+    if let Err(error) = descriptors::check_limit(config.storage.log_dirs.len()) {
+        logging::flush();
+        print_error(&error.to_string());
+        return ExitCode::FAILURE;
+    }
 
     let status = command(config, loggers);
     logging::flush();
