@@ -41,6 +41,8 @@ pub(super) struct Content {
     dirty_since: Option<Instant>,
     /// The sequence number, the kind and the time of the last change that was no append.
     overwritten: Option<(u64, ChangeKind, Instant)>,
+    /// Where the last append began, if it has failed. The bytes that it has left belong to nobody, so its repetition appends too.
+    pub(super) failed_append: Option<u64>,
     /// The kind of the last write that was reported to observers, and the number of directory changes on the disk before it.
     pub(super) observed: Option<(ChangeKind, usize)>,
     /// The positions of the flipped bytes that no write has replaced.
@@ -111,6 +113,7 @@ impl Content {
             return;
         }
         self.cache.set_len(len);
+        self.failed_append = None;
         self.reserved = self.reserved.min(len);
         self.note(ChangeKind::Truncation);
         self.dirty.push(Change::Len(len));
@@ -124,7 +127,9 @@ impl Content {
     }
 
     pub(super) fn kind_of_write(&self, pos: u64) -> ChangeKind {
-        if pos == self.cache.len() { ChangeKind::Append } else { ChangeKind::Overwrite }
+        let end = self.cache.len();
+        let is_at_end = (self.failed_append.unwrap_or(end)..=end).contains(&pos);
+        if is_at_end { ChangeKind::Append } else { ChangeKind::Overwrite }
     }
 
     /// Notes the time of the next change.
@@ -188,6 +193,7 @@ impl Content {
         let dirty = self.take_dirty();
         let loss = crash::persist_some(&mut self.durable, dirty, rng);
         self.cache = self.durable.clone();
+        self.failed_append = None;
         self.reserved = self.reserved.min(self.cache.len());
         loss
     }

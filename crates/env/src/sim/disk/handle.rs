@@ -306,6 +306,9 @@ impl File {
             for (pos, bytes) in prefix(pos, &bufs, done) {
                 content.write(pos, bytes);
             }
+            if kind == ChangeKind::Append {
+                content.failed_append = error.map(|_| pos);
+            }
             node.show_write(&root, &full, ino, kind);
             node.stats.writes += 1;
             for (pos, bytes) in prefix(pos, &bufs, done) {

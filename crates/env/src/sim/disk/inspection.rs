@@ -154,4 +154,23 @@ mod tests {
             assert_eq!(look(|view| view.durable_names("").concat()), "");
         });
     }
+
+    #[test]
+    fn the_repetition_of_a_failed_append_is_an_append() {
+        simulate(1, Options::default(), || async {
+            let unsynced = || look(|view| view.unsynced_files("", |_| true)).pop().map(|change| change.kind);
+            let disk = Disk::open(Path::new("/data")).unwrap();
+            let file = disk.open_file("a", Open::Create).await.unwrap();
+            let bytes = || vec![Bytes::from(vec![7; 20_000]); 3];
+            DiskCtl::current().limit(node::current(), "/data", 40_000);
+            file.write_at(0, bytes()).await.unwrap_err();
+            assert_ne!(file.len().await.unwrap(), 0);
+
+            DiskCtl::current().clear_capacity(node::current());
+            file.write_at(0, bytes()).await.unwrap();
+            assert_eq!(unsynced(), Some(ChangeKind::Append));
+            file.write_at(0, bytes()).await.unwrap();
+            assert_eq!(unsynced(), Some(ChangeKind::Overwrite));
+        });
+    }
 }
