@@ -70,7 +70,8 @@ pub(super) struct Tails {
 
 /// Returns whether the next period defers writes, given the appends of the last one.
 fn is_busy(appends: u64, was_deferring: bool) -> bool {
-    appends >= if was_deferring { BUSY_APPENDS / 2 } else { BUSY_APPENDS }
+    let busy = norn_env::limit!("appends of a busy disk", BUSY_APPENDS as usize, 2..10) as u64;
+    appends >= if was_deferring { busy / 2 } else { busy }
 }
 
 impl Tails {
