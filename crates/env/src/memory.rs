@@ -1,6 +1,27 @@
-//! The memory that this process may use.
+//! The memory that this process may use, and hints for the processor's cache.
 //!
 //! `sysinfo` does not read `memory.high`, which is systemd's `MemoryHigh=`.
+
+/// Starts to load `value` into the processor's cache. Its lines then arrive together, instead of one at each first use.
+/// Does nothing on other processors than x86-64.
+pub fn prefetch<T>(value: &T) {
+    const LINE_BYTES: usize = 64;
+    let start = std::ptr::from_ref(value).cast::<i8>();
+    let misalignment = start.addr() % LINE_BYTES;
+    for at in (0..misalignment + size_of::<T>()).step_by(LINE_BYTES) {
+        prefetch_line(start.wrapping_sub(misalignment).wrapping_add(at));
+    }
+}
+
+#[cfg(target_arch = "x86_64")]
+fn prefetch_line(address: *const i8) {
+    use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
+    // SAFETY: each x86-64 processor has SSE, and a prefetch accepts any address.
+    unsafe { _mm_prefetch::<_MM_HINT_T0>(address) }
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn prefetch_line(_address: *const i8) {}
 
 /// The machine's memory in bytes, or the limit of the process's control group if that is lower. `None` if it is unknown, and in
 /// a simulation.

@@ -17,9 +17,13 @@ use futures::future::{BoxFuture, FutureExt, Shared};
 use norn_env::disk::File;
 use norn_env::sync::Mutex;
 use norn_protocol::types::Offset;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use crate::epoch_changes::EpochChange;
+
+/// Consecutive bytes of a segment. The header and the records of one batch need no allocation.
+pub type Pieces = SmallVec<[Bytes; 2]>;
 
 /// The longest range that is copied into the journal.
 pub(crate) const COPIED_RANGE_BYTES_MAX: u64 = 64 << 10;
@@ -40,7 +44,7 @@ pub struct DirtyRange {
     pub len: u64,
     /// The written bytes, in order, for the journal. Empty if the log has not kept them, because the range is large or the topic
     /// does not fsync. Such a range can only be fsynced in place.
-    pub bytes: Vec<Bytes>,
+    pub bytes: Pieces,
 }
 
 /// An append whose bytes are in the tail of their segment's file; see [`GroupCommit::defer_write`].
@@ -57,7 +61,7 @@ pub struct DeferredWrite {
 pub struct SyncRequest {
     pub log: LogKey,
     /// The ranges to sync, by rising offset. Without ranges, the request only waits for the log's earlier ones.
-    pub ranges: Vec<DirtyRange>,
+    pub ranges: SmallVec<[DirtyRange; 1]>,
     /// The log's flushed offset once this request and all earlier ones of the log are done.
     pub end: Offset,
 }

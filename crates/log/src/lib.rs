@@ -39,7 +39,7 @@ pub use config::{Cleanup, FlushMode, LogConfig};
 pub use decoding::Decoding;
 pub use durability::{
     DeferredWrite, DirtyRange, EpochFuture, FileChange, FileChangeFuture, FlushFuture, GroupCommit,
-    GroupCommitHandle, LogKey, SyncError, SyncFuture, SyncRequest,
+    GroupCommitHandle, LogKey, Pieces, SyncError, SyncFuture, SyncRequest,
 };
 pub use error::{LogError, ReadError};
 pub use format_version::DirFormat;

@@ -69,10 +69,10 @@ impl Writer {
             file: self.file.clone(),
             position,
             len: bytes.len() as u64,
-            bytes: vec![bytes],
+            bytes: vec![bytes].into(),
         };
         let end = Offset(self.position as i64);
-        SyncRequest { log: self.key, ranges: vec![range], end }
+        SyncRequest { log: self.key, ranges: [range].into(), end }
     }
 
     async fn truncate(&mut self, len: u64) {

@@ -49,9 +49,10 @@ use bytes::Bytes;
 use futures::FutureExt;
 use norn_protocol::batch::{Batch, BatchHeader};
 use norn_protocol::types::{LeaderEpoch, Offset};
+use smallvec::SmallVec;
 
 use crate::config::{FlushMode, LogConfig};
-use crate::durability::{LogKey, SyncError, SyncFuture, SyncRequest};
+use crate::durability::{LogKey, Pieces, SyncError, SyncFuture, SyncRequest};
 use crate::epoch_cache::EpochStart;
 use crate::error::LogError;
 use crate::format_version::DirFormat;
@@ -259,8 +260,8 @@ impl PartitionLog {
         observed: Option<&mut Vec<Appended>>,
     ) -> Result<(), LogError> {
         let position = self.writer.segment().size();
-        let mut headers = Vec::with_capacity(batches.len());
-        let mut bytes = Vec::with_capacity(batches.len() * 2);
+        let mut headers = SmallVec::<[BatchHeader; 1]>::with_capacity(batches.len());
+        let mut bytes = Pieces::with_capacity(batches.len() * 2);
         let mut end = self.end;
         for (batch, base) in batches {
             assert_eq!(*base, end, "offsets of {} increase without gaps", self.id());
@@ -354,7 +355,7 @@ impl PartitionLog {
     /// The log as it is now, with the positions of the last appends from offset `from` on. Its owner uses it while an
     /// operation borrows the log.
     pub fn snapshot(&self, from: Offset) -> LogSnapshot {
-        let mut boundaries: Vec<_> = self.recent.since(from).collect();
+        let mut boundaries: SmallVec<_> = self.recent.since(from).collect();
         if boundaries.last().is_none_or(|(last, _)| *last < self.end) {
             boundaries.push((self.end, self.position_of(self.end)));
         }

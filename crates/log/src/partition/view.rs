@@ -8,6 +8,7 @@ use bytes::Bytes;
 use norn_env::task;
 use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::{LeaderEpoch, Offset};
+use smallvec::SmallVec;
 
 use super::sent_range::SentRange;
 use crate::cleaning::checkpoint::CleanerCheckpoint;
@@ -265,7 +266,7 @@ impl LogView {
 pub struct LogSnapshot {
     pub view: LogView,
     /// Ends of the last appends with their file positions, rising.
-    pub(super) boundaries: Vec<(Offset, FilePosition)>,
+    pub(super) boundaries: SmallVec<[(Offset, FilePosition); 2]>,
 }
 
 impl LogSnapshot {

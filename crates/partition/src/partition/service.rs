@@ -189,7 +189,7 @@ async fn read(
             return None;
         }
     };
-    let records = Records { log: view.stored_log(), limit, chunks: vec![] };
+    let records = Records { log: view.stored_log(), limit, chunks: Default::default() };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     // The current view decides, since the records may be deleted during the read.
     let without_batches = || {
@@ -227,7 +227,7 @@ async fn read_uncommitted(
 
     let active = view.log.segments.last()?;
     let limit = FilePosition { segment: active.base(), byte: active.size() };
-    let records = Records { log: view.log.clone(), limit, chunks: vec![] };
+    let records = Records { log: view.log.clone(), limit, chunks: Default::default() };
     let prev = EpochEnd { epoch: LeaderEpoch::NONE, end: offset };
     let batches = match read_batches(&records, prev).await {
         Ok(Some((batches, _))) => batches,

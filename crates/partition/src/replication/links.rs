@@ -13,6 +13,7 @@ use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use norn_log::{FilePosition, LogView};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
+use smallvec::SmallVec;
 use tokio::sync::mpsc;
 
 use super::{
@@ -51,7 +52,7 @@ pub struct Records {
     pub log: LogView,
     pub limit: FilePosition,
     /// The Append's records that need not be read from the log.
-    pub chunks: Vec<Arc<Chunk>>,
+    pub chunks: SmallVec<[Arc<Chunk>; 1]>,
 }
 
 /// The links to all other brokers. Clones share them. A single-node cluster has none.

@@ -46,8 +46,8 @@ struct IdentityFields {
 /// One message. Which fields it has depends on its kind.
 #[derive(Clone, PartialEq, prost::Message)]
 struct MessageFields {
-    #[prost(bytes = "vec", tag = "1")]
-    topic: Vec<u8>,
+    #[prost(bytes = "bytes", tag = "1")]
+    topic: Bytes,
     #[prost(int32, tag = "2")]
     partition: i32,
     #[prost(int32, tag = "3")]
@@ -181,7 +181,7 @@ impl Identity {
 /// Encodes the frame of a message, without the records that follow in an Append's frame.
 pub(super) fn encode(id: PartitionId, message: &Message) -> Bytes {
     let mut fields = MessageFields {
-        topic: id.topic.0.as_bytes().to_vec(),
+        topic: Bytes::copy_from_slice(id.topic.0.as_bytes()),
         partition: id.index.0,
         leader_epoch: message.id.leader_epoch.0,
         attempt: message.id.attempt,
@@ -431,7 +431,7 @@ mod tests {
 
     #[test]
     fn an_unknown_kind_is_told_from_a_corrupt_frame() {
-        let fields = MessageFields { topic: vec![1; 16], kind: 77, ..MessageFields::default() };
+        let fields = MessageFields { topic: vec![1; 16].into(), kind: 77, ..MessageFields::default() };
         let frame = Bytes::from(fields.encode_length_delimited_to_vec());
         assert_eq!(decode(frame.slice(..9)).unwrap_err().kind(), io::ErrorKind::InvalidData);
         assert_eq!(decode(frame).unwrap_err().kind(), io::ErrorKind::Unsupported);

@@ -133,7 +133,8 @@ mod tests {
                 log.append(&[(batch(), Offset(offset))], LeaderEpoch(5), None).await.unwrap();
             }
 
-            let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
+            let records =
+                Records { log: log.view(), limit: log.position_of(log.end()), chunks: Default::default() };
             let prev = EpochEnd { epoch: LeaderEpoch(5), end: Offset(2) };
             assert!(read_batches(&records, prev).await.unwrap().is_some());
             log.truncate_to(Offset(2)).await.unwrap();

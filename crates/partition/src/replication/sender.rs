@@ -431,7 +431,8 @@ mod tests {
                 log.append(&[(batch, Offset(offset))], EPOCH, None).await.unwrap();
             }
 
-            let records = Records { log: log.view(), limit: log.position_of(log.end()), chunks: vec![] };
+            let records =
+                Records { log: log.view(), limit: log.position_of(log.end()), chunks: Default::default() };
             let append = Append {
                 prev: EpochEnd { epoch: EPOCH, end: Offset::ZERO },
                 end: log.end(),

@@ -28,6 +28,7 @@ use norn_env::{budget::Budget, disk::File};
 use norn_log::{Appended, WrittenBatch};
 use norn_node::peers::Piece;
 use norn_protocol::types::Offset;
+use smallvec::SmallVec;
 
 use super::LONG_BYTES;
 
@@ -170,7 +171,7 @@ impl Tail {
     }
 
     /// The chunks for an Append with the records from `start` to `end`.
-    pub fn between(&self, start: Offset, end: Offset) -> Vec<Arc<Chunk>> {
+    pub fn between(&self, start: Offset, end: Offset) -> SmallVec<[Arc<Chunk>; 1]> {
         let first = self.0.partition_point(|chunk| chunk.start < start);
         self.0.range(first..).take_while(|chunk| chunk.last.end <= end).cloned().collect()
     }

@@ -10,6 +10,7 @@ use crate::epoch_changes::EpochChange;
 use norn_env::clock::Instant;
 use norn_env::disk::File;
 use norn_protocol::types::Offset;
+use smallvec::SmallVec;
 use std::sync::Arc;
 
 /// A segment with dirty ranges.
@@ -31,7 +32,7 @@ pub(super) struct LogCommit {
     pub log: Arc<str>,
     /// The log's submissions. The journal records them in this order, and their flush futures resolve in the same order.
     submissions: Vec<Submission>,
-    pub files: Vec<DirtyFile>,
+    pub files: SmallVec<[DirtyFile; 1]>,
     /// Writes and syncs that have not completed.
     pub pending_io: usize,
     /// Whether an I/O operation has failed, which fails all flush futures.
@@ -56,7 +57,7 @@ impl LogCommit {
             key,
             log,
             submissions: Vec::new(),
-            files: Vec::with_capacity(1),
+            files: SmallVec::new(),
             pending_io: 0,
             failed: false,
             opened: false,

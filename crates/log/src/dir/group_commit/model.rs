@@ -181,11 +181,11 @@ impl World {
                 let bytes = Bytes::from(vec![self.next_byte; usize::from(len)]);
                 let position = log.cached.len() as u64;
                 log.cached.extend_from_slice(&bytes);
-                let held = if held { vec![bytes] } else { Vec::new() };
+                let held = held.then_some(bytes).into_iter().collect();
                 let file = log.file.clone();
                 let range = DirtyRange { segment: SEGMENT, file, position, len: u64::from(len), bytes: held };
                 let end = Offset(log.cached.len() as i64);
-                let flush = submit.submit(SyncRequest { log: log.key, ranges: vec![range], end });
+                let flush = submit.submit(SyncRequest { log: log.key, ranges: [range].into(), end });
                 log.flushes.push_back((log.cached.len(), flush));
             }
             Op::Epoch { log } => self.begin_epoch(log),

@@ -56,7 +56,7 @@ impl Driven {
             file: self.file.clone(),
             position: 0,
             len: 1,
-            bytes: Vec::new(),
+            bytes: Default::default(),
         };
         let end = Offset(segments[segments.len() - 1] + 1);
         let request = SyncRequest { log, ranges: segments.iter().map(range).collect(), end };

@@ -24,6 +24,7 @@ use norn_core::{metadata, replica::Event};
 use norn_env::{
     budget::Permit,
     clock::{self, Duration, Instant},
+    memory,
     wait_report::MemberWait,
 };
 use norn_log::PartitionLog;
@@ -161,6 +162,16 @@ impl Actor {
     /// If a deadline has passed, schedules a tick before the next message from the queue.
     pub fn check_deadline(&mut self, now: Instant) {
         self.is_due = next_deadline(&self.state).is_some_and(|deadline| deadline <= now);
+    }
+
+    /// Starts to load what each visit uses into the processor's cache.
+    pub fn prefetch(&self) {
+        memory::prefetch(&*self.state.control);
+        self.state.queue.prefetch();
+        self.state.publisher.prefetch();
+        if let Some(log) = self.log.as_deref() {
+            memory::prefetch(log);
+        }
     }
 
     /// Handles the events that are ready.

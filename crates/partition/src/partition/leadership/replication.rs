@@ -97,8 +97,11 @@ impl Replication {
         let records = match &message.body {
             Body::Append(append) if has_records => {
                 // A throttled Append gets no chunks of the tail, because a throttle could pin their memory for minutes.
-                let chunks =
-                    if pace.is_some() { vec![] } else { self.tail.between(append.prev.end, append.end) };
+                let chunks = if pace.is_some() {
+                    Default::default()
+                } else {
+                    self.tail.between(append.prev.end, append.end)
+                };
                 Some(Records { log: log.view.clone(), limit: log.position_of(append.end), chunks })
             }
             _ => None,

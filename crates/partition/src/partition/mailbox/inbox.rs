@@ -4,7 +4,7 @@
 use std::{collections::VecDeque, sync::Arc, task::Context};
 
 use futures::task::AtomicWaker;
-use norn_env::sync::Mutex;
+use norn_env::{memory, sync::Mutex};
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, TryAcquireError, mpsc::error::TrySendError};
 
 use super::message::{Message, QUEUE_LEN, is_request};
@@ -83,6 +83,10 @@ pub(in crate::partition) struct Messages(Arc<Inbox>);
 impl Messages {
     pub fn new(inbox: Arc<Inbox>) -> Self {
         Self(inbox)
+    }
+
+    pub fn prefetch(&self) {
+        memory::prefetch(&*self.0);
     }
 
     /// Takes the oldest message. If there is none, the next sender wakes the caller.

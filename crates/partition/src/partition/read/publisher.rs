@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use norn_core::replica::Replica;
-use norn_env::stall::MissedWakeupDetector;
+use norn_env::{memory, stall::MissedWakeupDetector};
 use norn_node::metrics::{PartitionCount, PartitionRole};
 
 use super::view::{PublishedView, View};
@@ -32,6 +32,10 @@ impl Publisher {
             count,
             wakeup_detector: MissedWakeupDetector::default(),
         }
+    }
+
+    pub fn prefetch(&self) {
+        memory::prefetch(&*self.published);
     }
 
     pub fn view(&self) -> Arc<View> {

@@ -35,6 +35,11 @@ impl ReadyQueue {
         self.slots.lock().pop_front()
     }
 
+    /// The slot that the next [`Self::pop`] returns.
+    pub fn peek(&self) -> Option<usize> {
+        self.slots.lock().front().copied()
+    }
+
     fn push(&self, slot: usize) {
         let mut slots = self.slots.lock();
         let is_first = slots.is_empty();

@@ -14,7 +14,7 @@ use futures::FutureExt;
 use norn_core::replica::Action;
 use norn_env::{
     clock::{self, Duration, Instant},
-    select,
+    memory, select,
     task::{self, Tasks},
     wait_report::{self, MemberWait, Members},
 };
@@ -137,6 +137,7 @@ impl Shard {
         for _ in 0..self.visits_per_round / VISITS_PER_READING {
             for _ in 0..VISITS_PER_READING {
                 let Some(index) = self.ready.pop() else { return false };
+                self.prefetch(index);
                 self.visit(index, now);
             }
             if clock::now() - now >= ROUND_TIME_MAX {
@@ -144,6 +145,18 @@ impl Shard {
             }
         }
         true
+    }
+
+    /// With many partitions, a visit would mostly wait for memory. So this loads the next partition, and what the one that is
+    /// about to be visited points to.
+    fn prefetch(&self, index: usize) {
+        let actor = |index: usize| self.slots.get(index)?.actor.as_deref();
+        if let Some(current) = actor(index) {
+            current.prefetch();
+        }
+        if let Some(next) = self.ready.peek().and_then(actor) {
+            memory::prefetch(next);
+        }
     }
 
     fn visit(&mut self, index: usize, now: Instant) {

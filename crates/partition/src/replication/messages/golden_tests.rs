@@ -83,7 +83,7 @@ fn frames_keep_their_encoding() {
 fn each_kind_that_decodes_has_a_sample() {
     let sampled: Vec<_> = bodies().iter().map(|(_, body)| discriminant(body)).collect();
     for kind in 0..256 {
-        let fields = MessageFields { topic: vec![1; 16], kind, ..MessageFields::default() };
+        let fields = MessageFields { topic: vec![1; 16].into(), kind, ..MessageFields::default() };
         match decode(fields.encode_length_delimited_to_vec().into()) {
             Ok(received) => {
                 assert!(sampled.contains(&discriminant(&received.message.body)), "no sample: {kind}")
