@@ -15,6 +15,9 @@ pub const TAILS_MARK: &str = " with unwritten tails";
 /// Returns whether the lock file contains the current boot id, and nothing else.
 pub(super) async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
     let noted = files.read(LOCK).await?;
+    if noted.as_ref().is_some_and(|noted| noted.ends_with(TAILS_MARK.as_bytes())) {
+        norn_env::sometimes!("rare: process has ended with unwritten tails");
+    }
     Ok(noted.is_some_and(|noted| noted == files.disk.boot_id()))
 }
 

@@ -36,7 +36,11 @@ async fn write_segment(
     // and writes all bytes again, as the next startup would.
     let attempt = || async {
         let applying = apply(files.disk.clone(), key.clone(), operations.clone());
-        let Some(file) = files.disk.run_together(applying).await?? else { return Ok(0) };
+        let applied = files.disk.run_together(applying).await?;
+        if applied.as_ref().is_err_and(crate::error::is_full) {
+            norn_env::sometimes!("rare: replay of a segment finds the disk full");
+        }
+        let Some(file) = applied? else { return Ok(0) };
         file.sync_data().await?;
         Ok(operations.iter().map(FileOperation::written_bytes).sum())
     };
