@@ -43,10 +43,12 @@ class Mode:
     # Whether the broker is in this mode, given the share of the bytes that it has synced in place.
     is_reached: Callable[[float], bool]
     limits: Limits | None = None
+    # Whether each cut waits until the broker defers its segment writes.
+    has_tails: bool = False
 
 
 MODES = {
-    "journal": Mode(partitions=50, record_bytes=500, in_flight=10, records=10_000, is_reached=lambda share: share < 0.1),
+    "journal": Mode(partitions=50, record_bytes=500, in_flight=10, records=10_000, is_reached=lambda share: share < 0.1, has_tails=True),
     "in-place": Mode(partitions=3, record_bytes=200_000, in_flight=4, records=150, is_reached=lambda share: share > 0.9),
     # Ranges below 64 KiB are synced in place only because the volume is saturated. Even a debug build saturates this one.
     "saturated": Mode(
@@ -161,6 +163,8 @@ def cut_power_under_load(broker, volume, mode):
         wait_for(lambda: len(writer.acked), lambda count: count >= mode.records)
         if broker.settings["flush.mode"] == "sync":
             wait_for(lambda: share_in_place(broker), mode.is_reached, timeout=10)
+            if mode.has_tails:
+                wait_for(broker.has_tails)
         time.sleep(random.uniform(0, 0.1))
         volume.cut_power()
         broker.kill()

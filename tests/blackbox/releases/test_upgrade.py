@@ -42,6 +42,11 @@ def assert_fails(result, text):
     assert result[0] == 1 and text in result[1], result
 
 
+def kill_with_tails(node):
+    wait_for(node.has_tails)
+    node.kill()
+
+
 def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(tmp_path, old):
     with three_voters(tmp_path, lambda _, node: install(node, old)) as nodes:
         servers = bootstrap(nodes)
@@ -66,10 +71,16 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         assert upgrade(nodes[0], "--dry-run") == (0, "the feature level can be raised from 8 to 9\n")
         assert [level(node) for node in nodes] == [8, 8, 8]
         # After a kill the old build also replays the new one's journal.
-        roll(nodes[:1], old, Broker.kill)
         if old == "release":
-            roll(nodes[1:], old)
+            create_topics(servers, "busy")
+            busy = Load(servers, "busy", 30, **{"enable.idempotence": True, "message.timeout.ms": 300_000, "batch.num.messages": 1})
+            roll(nodes[:2], old, kill_with_tails)
+            busy.stop()
+            assert_all_delivered(busy, servers)
+            roll(nodes[2:], old)
             roll(nodes[1:], "new", Broker.kill)
+        else:
+            roll(nodes[:1], old, Broker.kill)
         roll(nodes[:1], "new")
         assert upgrade(nodes[1]) == (0, "raised the feature level from 8 to 9\n")
         wait_for(lambda: [level(node) for node in nodes] == [9, 9, 9])

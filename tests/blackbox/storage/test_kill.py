@@ -19,7 +19,7 @@ def test_records_in_unwritten_tails_survive_a_kill(tmp_path, successor):
         create_topics(broker.bootstrap, "busy")
         # One record per batch keeps the directory busy, however slow the machine is.
         load = Load(broker.bootstrap, "busy", **{"enable.idempotence": True, "batch.num.messages": 1, "linger.ms": 0})
-        wait_for(lambda: "unwritten tails" in (broker.data / ".lock").read_text())
+        wait_for(broker.has_tails)
         for _ in range(3):
             load.await_ack()
         broker.kill()

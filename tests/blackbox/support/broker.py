@@ -167,6 +167,10 @@ class Broker:
         self.process.send_signal(signal.SIGKILL)
         self.process.wait(TIMEOUT_S)
 
+    def has_tails(self):
+        """Whether the broker defers its segment writes."""
+        return "unwritten tails" in (self.data / ".lock").read_text()
+
     def alive(self):
         return self.process is not None and self.process.poll() is None
 
