@@ -14,6 +14,8 @@ pub enum Observation {
     Recovered { root: PathBuf },
     /// A write to a file of the journal begins.
     WritesJournal { root: PathBuf, path: String, position: u64, bytes: Vec<u8> },
+    /// A background sync has ended, so the journal may discard the segment's ranges in the frames before the sequence `before`.
+    SegmentSynced { root: PathBuf, log: String, segment: Offset, before: u64 },
     /// A log is about to be opened or created.
     Opens { root: PathBuf, id: LogId },
     /// An observation of the log of this partition.

@@ -1,5 +1,6 @@
 //! `flushed-durable`: with `flush.mode=sync`, each flushed append is durable, either in its segment or in a journal frame that
-//! recovery would replay. The check runs when a flush future resolves, and again when the journal discards frames.
+//! recovery would replay. The check runs when a flush future resolves, and again when a background sync ends or the journal
+//! discards frames.
 //!
 //! `loss-noticed`: with `flush.mode=async`, a startup knows that the loss of the page cache may have taken flushed appends. The
 //! controller otherwise keeps the replica electable. Clients see that only if the other replicas fail before it has caught up.
@@ -96,6 +97,9 @@ impl DurableCheck {
                 let extent = Extent::new(absolute(root, path), *position, bytes);
                 return dirs.entry(root.clone()).or_default().write_journal(host, extent);
             }
+            Observation::SegmentSynced { root, log, segment, before } => {
+                return dirs.entry(root.clone()).or_default().segment_synced(host, log, *segment, *before);
+            }
             Observation::Log(topic, index, observation) => {
                 let id = PartitionId::new(*topic, PartitionIndex(*index));
                 let log = dirs.values_mut().find_map(|dir| dir.logs.get_mut(&id));
@@ -133,6 +137,18 @@ impl Directory {
         if let Some(key) = self.names.remove(name) {
             self.logs.remove(&key);
         }
+    }
+
+    /// A later sync of the segment would usually hide what this one has missed.
+    fn segment_synced(&mut self, host: u64, name: &str, segment: Offset, before: u64) -> Checked {
+        let Some(log) = self.names.get(name).and_then(|key| self.logs.get_mut(key)) else { return Ok(()) };
+        let is_covered = |append: &mut Append| {
+            append.segment == segment && append.copy.upgrade().is_some_and(|frame| frame.sequence < before)
+        };
+        for append in log.journaled.extract_if(.., is_covered) {
+            append.check_segment(host, "may discard its copy")?;
+        }
+        Ok(())
     }
 
     fn write_journal(&mut self, host: u64, extent: Extent) -> Checked {
@@ -340,6 +356,18 @@ mod tests {
         let change = FileChange::Truncating { segment: Offset(0), len: 0, end: Offset(0) };
         let truncating = Observation::Log(TOPIC, 0, LogObservation::Changes(change));
         assert_eq!(findings(3, vec![truncating, flushed()]), "");
+    }
+
+    #[test]
+    fn a_background_sync_that_misses_an_append_is_found() {
+        let synced = |before| Observation::SegmentSynced {
+            root: "/data".into(),
+            log: "t-0".into(),
+            segment: Offset(0),
+            before,
+        };
+        assert_eq!(findings(10, vec![synced(0)]), "");
+        assert!(findings(10, vec![synced(u64::MAX)]).ends_with("may discard its copy"));
     }
 
     #[test]

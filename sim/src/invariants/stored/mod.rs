@@ -185,7 +185,7 @@ impl HostCheck {
                     check.logs.truncated(disk, &id, *end).into_iter().collect()
                 })
             }
-            Observation::Log(..) => None,
+            Observation::Log(..) | Observation::SegmentSynced { .. } => None,
         }
     }
 

@@ -168,7 +168,14 @@ async fn ready_next_file(work: BackgroundTask, disk: Disk) -> BackgroundDone {
             BackgroundDone::Prepared(index, bytes.end, ring_files::prepare(&disk, index, bytes).await)
         }
         BackgroundTask::Sync { before, key, file } => {
-            BackgroundDone::Synced { before, key, result: sync_in_background(file, &disk).await }
+            let result = sync_in_background(file, &disk).await;
+            if result.is_ok() {
+                norn_env::observe!({
+                    let root = disk.root().to_owned();
+                    Observation::SegmentSynced { root, log: key.0.to_string(), segment: key.1, before }
+                });
+            }
+            BackgroundDone::Synced { before, key, result }
         }
     }
 }
