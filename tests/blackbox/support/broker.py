@@ -169,7 +169,7 @@ class Broker:
 
     def has_tails(self):
         """Whether the broker defers its segment writes."""
-        return "unwritten tails" in (self.data / ".lock").read_text()
+        return "unwritten tails" in pathlib.Path(self.settings["log.dirs"], ".lock").read_text()
 
     def alive(self):
         return self.process is not None and self.process.poll() is None
