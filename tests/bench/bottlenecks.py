@@ -10,10 +10,11 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
+from typing import Any
 
 import contenders
 import load
@@ -104,7 +105,7 @@ def metadata(options: argparse.Namespace, folder: Path) -> None:
             entry = ConfigEntry("retention.ms", str(10**9 + number), incremental_operation=AlterConfigOpType.SET)
             return [ConfigResource(ResourceType.TOPIC, topic, incremental_configs=[entry])]
 
-        requests = {
+        requests: dict[str, Callable[[int], dict[Any, Future[Any]]]] = {
             "a change that is only validated": lambda number: admin.incremental_alter_configs(with_retention(number), validate_only=True),
             "a committed change": lambda number: admin.incremental_alter_configs(with_retention(number)),
             "CreateTopics": lambda number: admin.create_topics([NewTopic(f"t{number}", 1, 3)]),
