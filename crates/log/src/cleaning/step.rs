@@ -67,6 +67,13 @@ impl CleaningStep {
     pub fn wants_snapshot(&self) -> bool {
         matches!(self.change, Change::Begin { .. })
     }
+
+    /// Removes the file of a step that will not be applied. It may be as large as a segment, and no later rewrite may follow.
+    pub async fn discard(self) {
+        if let Change::Swap(swap) | Change::Repair(swap) = self.change {
+            let _left_to_the_next_start = swap.inputs[0].disk().remove(&swap.temporary).await;
+        }
+    }
 }
 
 impl fmt::Debug for CleaningStep {

@@ -120,6 +120,9 @@ pub(super) async fn rewrite(
             );
             state.compaction.count_repair();
         }
+    } else {
+        norn_env::sometimes!("rare: repair discards its rewritten segment");
+        serve_during(state, step.discard()).await;
     }
     state.repairs.stop();
 
