@@ -6,6 +6,11 @@
 
 pub use std::*;
 
+pub mod memory {
+    /// A hint for the cache has no effect that another thread could see.
+    pub fn prefetch<T>(_value: &T) {}
+}
+
 pub mod sync {
     use std::{
         pin::Pin,

@@ -20,6 +20,7 @@ pub const ALL: &[Check] = checks![
     concurrent_wakes_queue_a_slot_once,
     a_visit_follows_each_event_and_sees_it,
     a_cancelled_wait_loses_no_slot,
+    a_concurrent_wake_does_not_change_the_next_slot,
 ];
 
 /// Waits for the next slot, as a shard does.
@@ -87,4 +88,16 @@ fn a_cancelled_wait_loses_no_slot() {
     let _cancelled = poll_once(queue.wait());
     assert_eq!(next_slot(&queue), 0);
     source.join().unwrap();
+}
+
+fn a_concurrent_wake_does_not_change_the_next_slot() {
+    let queue = Arc::new(ReadyQueue::default());
+    let threads = [0, 1].map(|slot| spawn_wake(SlotWaker::new(slot, queue.clone())));
+
+    block_on(queue.wait());
+    let next = queue.peek();
+    assert_eq!(queue.pop(), next);
+    for thread in threads {
+        thread.join().unwrap();
+    }
 }

@@ -48,6 +48,7 @@ fn send(inbox: &Inbox, number: usize) -> bool {
 }
 
 fn receive(messages: &Messages) -> usize {
+    messages.prefetch();
     *block_on(poll_fn(|cx| messages.take(cx).map_or(Poll::Pending, Poll::Ready)))
 }
 
