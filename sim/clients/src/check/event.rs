@@ -9,7 +9,9 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{AccessEvent, GroupEvent, Route, ShareEvent, SharePartition, TopicOp, TopicOutcome, TxnEvent};
+use super::{
+    AccessEvent, GroupEvent, Route, ShareEvent, SharePartition, Subject, TopicOp, TopicOutcome, TxnEvent,
+};
 
 /// A topic's id as Kafka prints it.
 pub fn printed_id(id: Uuid) -> String {
@@ -343,8 +345,16 @@ pub enum Event {
         route: Route,
     },
     /// The broker with this index, or the network, closed a connection. `span` begins with the connection's last answered
-    /// request. `sent_unanswered` is set if the connection carried a Produce with acks=0.
-    Disconnected { client: u32, broker: usize, sent_unanswered: bool, span: Span },
+    /// request. `sent_unanswered` is set if the connection carried a Produce with acks=0. `awaited` has the dependencies of the response
+    /// that was next.
+    Disconnected {
+        client: u32,
+        broker: usize,
+        sent_unanswered: bool,
+        #[serde(default)]
+        awaited: Vec<Subject>,
+        span: Span,
+    },
     /// A step of a group's member, which was in this generation.
     Member { client: u32, group: Arc<str>, generation: i32, step: MemberStep, span: Span },
     /// A client received bytes that are not a valid response to its request.

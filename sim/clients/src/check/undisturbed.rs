@@ -40,7 +40,7 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let is_unexplained = lacks_fault && !rewinds.tolerate(log, ctx, event);
                 is_unexplained.then(|| (*client, span.done, format!("got {} for {what}", name(*error))))
             }
-            Event::Disconnected { client, broker, sent_unanswered, span } => {
+            Event::Disconnected { client, broker, sent_unanswered, awaited, span } => {
                 let is_idle = span.done - span.sent + ctx.latency_max(span.sent) >= idle_max;
                 // A broker can report an error for acks=0 only by disconnecting, and such a producer does not track leader
                 // changes.
@@ -49,7 +49,10 @@ pub fn check(log: &Log<'_>, ctx: &CheckContext) -> Vec<String> {
                 let needs =
                     if *sent_unanswered && !is_error { written_by(log, *client, *span) } else { vec![] };
                 let route = Route { broker: Some(*broker), needs };
-                let is_unexplained = !is_idle && !is_error && !ctx.may_fail(Some(*client), &route, *span);
+                // A response cannot get an error code once its sending has begun, so a broker ends one whose records have changed.
+                let response = Route { broker: Some(*broker), needs: awaited.clone() };
+                let is_refused = is_error || ctx.may_read_flip(&response, *span);
+                let is_unexplained = !is_idle && !is_refused && !ctx.may_fail(Some(*client), &route, *span);
                 is_unexplained.then(|| {
                     (*client, span.done, format!("lost its connection to {}", crate::broker_name(*broker)))
                 })
@@ -247,6 +250,10 @@ mod tests {
         }]
     }
 
+    fn disconnected(sent_unanswered: bool, awaited: Vec<Subject>, span: Span) -> [Event; 1] {
+        [Event::Disconnected { client: 1, broker: 0, sent_unanswered, awaited, span }]
+    }
+
     #[test]
     fn an_error_needs_a_fault_that_the_client_feels() {
         let found = |fault, at| verdict(fault, &errored(ResponseError::NotEnoughReplicas, at));
@@ -269,13 +276,19 @@ mod tests {
     #[test]
     fn a_connection_ends_by_a_fault_or_when_it_is_idle() {
         let found = |sent_unanswered, answered, at| {
-            verdict(
-                Some(None),
-                &[Event::Disconnected { client: 1, broker: 0, sent_unanswered, span: span(answered, at) }],
-            )
+            verdict(Some(None), &disconnected(sent_unanswered, vec![], span(answered, at)))
         };
         assert_eq!([(9, 20), (20, 21), (20, 50)].map(|(answered, at)| found(false, answered, at)), [0, 1, 0]);
         assert_eq!(found(true, 20, 21), 0);
+    }
+
+    #[test]
+    fn a_flipped_bit_ends_only_a_connection_whose_next_response_may_contain_it() {
+        let causes = Causes { spans: vec![], first_fault: None, lasting_since: None, idle_max: secs(30) };
+        let ctx = CheckContext { causes: Some(causes), ..flipped(10..=12) };
+        let found = |awaited| check(&Log::new(&disconnected(false, awaited, span(6, 6))), &ctx).len();
+        let fetch = |offset| vec![Subject::Record("t".to_owned(), 0, offset)];
+        assert_eq!([fetch(12), fetch(13), vec![]].map(found), [0, 1, 1]);
     }
 
     #[test]
@@ -290,7 +303,7 @@ mod tests {
             ..CheckContext::default()
         };
         let found = |sent_unanswered, at| {
-            let events = [Event::Disconnected { client: 1, broker: 0, sent_unanswered, span: span(at, at) }];
+            let events = disconnected(sent_unanswered, vec![], span(at, at));
             check(&Log::new(&events), &ctx).len()
         };
         assert_eq!([found(true, 11), found(false, 11), found(true, 20)], [0, 1, 1]);

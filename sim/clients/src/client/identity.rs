@@ -34,9 +34,16 @@ impl Identity {
     }
 
     /// Records that the broker with this index, or the network, has ended a connection.
-    pub(super) fn note_disconnected(&self, broker: usize, sent_unanswered: bool, span: Span) {
+    pub(super) fn note_disconnected(
+        &self,
+        broker: usize,
+        sent_unanswered: bool,
+        awaited: Vec<Subject>,
+        span: Span,
+    ) {
         if self.own_login.is_none() {
-            self.history.record(Event::Disconnected { client: self.client, broker, sent_unanswered, span });
+            let client = self.client;
+            self.history.record(Event::Disconnected { client, broker, sent_unanswered, awaited, span });
         }
     }
 
@@ -44,7 +51,7 @@ impl Identity {
     pub(super) fn note_failed(&self, login: &Login, broker: usize, error: &CallError, span: Span) {
         let client = self.client;
         match error {
-            CallError::Lost => self.note_disconnected(broker, false, span),
+            CallError::Lost => self.note_disconnected(broker, false, vec![], span),
             CallError::TimedOut => {
                 let what = "a login".to_owned();
                 let route = Route::new(Some(broker), Subject::Cluster);

@@ -2,7 +2,7 @@
 //!
 //! In a cluster, the partition counts as unavailable for 6 s plus twice the latency limit, at most three
 //! times between two faults. A read during the repair restarts that time. Otherwise the bit explains only
-//! storage errors of offset searches, and of fetches at or before its batch.
+//! storage errors and lost connections of offset searches, and of fetches at or before its batch.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

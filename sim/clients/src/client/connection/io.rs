@@ -39,7 +39,13 @@ pub(super) async fn run(
     let mut waiting = waiting.lock();
     // A broker may disconnect a client that does not read its responses.
     if !waiting.closed && !waiting.reads_slowly {
-        who.note_disconnected(broker, waiting.sent_unanswered, who.history.since(waiting.known_open));
+        let awaited = waiting.replies.front().map(|reply| reply.route.needs.clone()).unwrap_or_default();
+        who.note_disconnected(
+            broker,
+            waiting.sent_unanswered,
+            awaited,
+            who.history.since(waiting.known_open),
+        );
     }
     waiting.close();
 }
