@@ -62,8 +62,8 @@ const DELAYS: [Class; 1] =
 /// The fault kinds that leave work half done, so that a crash during them tests its recovery.
 #[rustfmt::skip]
 const INTERRUPTED: &[FaultKind] = &[
-    StoreSlow, StoreLatePut, PeerCut, PeerSlow, DiskSlow, DiskStall, WriteStall, LogStall, GracefulStop,
-    FailPoint, Pause,
+    StoreSlow, StoreLatePut, PeerCut, PeerSlow, DiskSlow, DiskStall, WriteStall, LogStall, DiskFull,
+    GracefulStop, FailPoint, Pause,
 ];
 /// Most faults are brief, because the checks are relaxed during an outage.
 const BRIEF_MS_MAX: u64 = 1_500;
@@ -188,21 +188,23 @@ impl Step {
                     next: Next::During,
                 });
             }
-            if subject.only_delays || !INTERRUPTED.contains(&step.kind) || rng.chance(0.5) {
-                steps.push(step);
-                continue;
-            }
-
-            let next = if step.kind == GracefulStop { Next::AtOnce } else { Next::During };
-            let kind = *rng.pick(&[Kill, PowerLoss, PowerLoss]);
-            let other = *rng.pick(&[Target::Leader, Target::Controller, Target::All]);
-            let target = if rng.chance(0.6) && step.kind != FailPoint { step.target } else { other };
-            steps.extend([
-                Self { next, ..step },
-                Self { kind, target, times: 1, outlasts: false, next: Next::After },
-            ]);
+            steps.extend(step.with_any_crash(rng, subject));
         }
         steps
+    }
+
+    /// Returns this step. If it leaves work half done, a crash interrupts it in half of the cases.
+    fn with_any_crash(self, rng: &Stream, subject: &Subject) -> Vec<Self> {
+        if subject.only_delays || !INTERRUPTED.contains(&self.kind) || rng.chance(0.5) {
+            return vec![self];
+        }
+
+        let next = if self.kind == GracefulStop { Next::AtOnce } else { Next::During };
+        // After a kill, the page cache still uses the space that recovery needs.
+        let kind = if self.kind == DiskFull { Kill } else { *rng.pick(&[Kill, PowerLoss, PowerLoss]) };
+        let other = *rng.pick(&[Target::Leader, Target::Controller, Target::All]);
+        let target = if rng.chance(0.6) && self.kind != FailPoint { self.target } else { other };
+        vec![Self { next, ..self }, Self { kind, target, times: 1, outlasts: false, next: Next::After }]
     }
 
     /// Returns how long one injection lasts.
@@ -325,7 +327,9 @@ pub(super) fn inject_once(
     }
     // Replicas compare their disks only over some time.
     step.outlasts |= kind == DiskSlow;
-    play(rng, tape, subject, &[step], at_ms);
+    // Sequences rarely fill a disk, and a node needs space to recover from a crash.
+    let steps = if kind == DiskFull { step.with_any_crash(rng, subject) } else { vec![step] };
+    play(rng, tape, subject, &steps, at_ms);
     tape.faults.last().map_or(at_ms, |timed| timed.span_ms().end)
 }
 

@@ -56,7 +56,7 @@ fn odds(kind: FaultKind, tape: &Tape) -> f64 {
         FaultKind::Recreate if tape.world.store.is_some() => 0.25,
         FaultKind::DiskSlow if compares_disks_soon(tape) => 0.25,
         FaultKind::FileCorruption => 0.18,
-        FaultKind::PartialCopy => 0.1,
+        FaultKind::PartialCopy | FaultKind::DiskFull => 0.1,
         // Only unsynced records depend on the page cache.
         FaultKind::Remount if tape.clients.topics.iter().any(|topic| !topic.sync) => 0.3,
         FaultKind::Remount => 0.08,
