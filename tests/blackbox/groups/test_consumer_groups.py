@@ -5,7 +5,7 @@ import re
 import subprocess
 
 import pytest
-from acl_server import DESCRIBE, GROUP, READ, SETTINGS, TOPIC, TOPIC_DENIED, Acl, Connection, Server
+from acl_server import DESCRIBE, GROUP, PREFIXED, READ, SETTINGS, TOPIC, TOPIC_DENIED, Acl, Connection, Server
 from broker import Broker, partitions_of, wait_until_healthy
 from commands import Commands, kafka_tool, numbers
 from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
@@ -281,13 +281,20 @@ def test_the_commands_and_metrics_cover_the_group(node, cli, raw, kind):
 
 def test_a_pattern_and_a_description_reveal_only_permitted_topics(tmp_path):
     with SecuredBroker(tmp_path, "SASL_PLAINTEXT", **{**QUICK, **SETTINGS}) as broker, Server(broker.port) as server:
-        open_id, _ = server.topic("open"), server.topic("secret")
-        user = server.user(Acl(READ, GROUP, "g"), Acl(DESCRIBE, TOPIC, "open"))
+        open_id, secret_id = server.topic("open"), server.topic("secret")
+        name = next(server.users)
+        server.grant(name, Acl(READ, GROUP, "g"), Acl(DESCRIBE, TOPIC, "open"))
+        user = Connection(broker.port, name)
         answer = until_assigned(beat(user, "g", pattern=".*"), lambda epoch: beat(user, "g", "m", epoch))
         assert [str(topic_id) for topic_id in answer["assignment"]] == [str(open_id)]
         assert user.ask("ConsumerGroupDescribe", 1, body=description("g"))["error_code"] == 0
         stranger = server.user(Acl(DESCRIBE, GROUP, "g"))
         assert stranger.ask("ConsumerGroupDescribe", 1, body=description("g"))["error_code"] == TOPIC_DENIED
+
+        server.grant(name, Acl(DESCRIBE, TOPIC, "sec", pattern=PREFIXED))
+        unchanged = beat(user, "g", "m", answer["member_epoch"], owned=answer["assignment"])
+        answer = until_assigned(unchanged, lambda epoch: beat(user, "g", "m", epoch))
+        assert {str(topic_id) for topic_id in answer["assignment"]} == {str(open_id), str(secret_id)}
 
 
 def test_a_member_and_the_settings_of_its_group_outlast_a_restart(tmp_path):

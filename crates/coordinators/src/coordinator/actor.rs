@@ -56,7 +56,7 @@ pub(crate) struct Setup<M: Machine> {
     pub queue: mpsc::Receiver<Message<M>>,
     /// Set once the partition is read.
     pub loaded: watch::Sender<bool>,
-    /// Changes whenever topics are created or deleted, or get more partitions. The image is never older.
+    /// Changes whenever topics are created or deleted, or get more partitions or other ACLs. The image is never older.
     pub shapes: watch::Receiver<TopicShapes>,
 }
 
@@ -264,7 +264,9 @@ impl<M: Machine> Actor<M> {
         let shapes = self.setup.shapes.borrow_and_update().clone();
         let changes = shapes.changes_since(&self.shapes);
         self.shapes = shapes;
-        if let Some(event) = changes.has_deletions.then(M::topics_deleted).flatten() {
+        if !changes.deleted.is_empty()
+            && let Some(event) = M::topics_deleted(&changes.deleted)
+        {
             self.decide(event);
         }
         if let Some(event) = M::topics_changed(changes) {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use norn_core::{
-    group::{AppendToken, Slot, TopicChanges, TransactionWrite},
+    group::{AffectedTopics, AppendToken, Slot, TopicChanges, TransactionWrite},
     metadata::Image,
     state_limit::Growth,
 };
@@ -74,7 +74,7 @@ pub trait Machine: Sized + Send + 'static {
     fn appended(token: AppendToken, result: Result<Offset, ErrorCode>) -> Self::Event;
     fn deadline_reached() -> Self::Event;
     /// The event for deleted topics. `None` if the state does not depend on the existing topics.
-    fn topics_deleted() -> Option<Self::Event>;
+    fn topics_deleted(topics: &AffectedTopics) -> Option<Self::Event>;
     /// The event for changed topics. `None` if the state does not depend on new topics and partitions.
     fn topics_changed(_changes: TopicChanges) -> Option<Self::Event> {
         None

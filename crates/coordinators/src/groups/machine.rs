@@ -6,8 +6,8 @@ use futures::FutureExt;
 use norn_core::{
     Millis,
     group::{
-        Action, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record, RemovalCause, Response,
-        TopicChanges, TransactionWrite, share::ShareEvent,
+        Action, AffectedTopics, AppendToken, Coordinator, Event, GroupType, Loader, Note, Record,
+        RemovalCause, Response, TopicChanges, TransactionWrite, share::ShareEvent,
     },
     metadata::Image,
     state_limit::Growth,
@@ -186,8 +186,8 @@ impl Machine for Coordinator {
         Event::DeadlineReached
     }
 
-    fn topics_deleted() -> Option<Event> {
-        Some(Event::TopicsDeleted)
+    fn topics_deleted(topics: &AffectedTopics) -> Option<Event> {
+        Some(Event::TopicsDeleted(topics.clone()))
     }
 
     fn topics_changed(changes: TopicChanges) -> Option<Event> {

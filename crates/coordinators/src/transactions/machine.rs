@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use futures::FutureExt;
 use norn_core::{
     Millis,
-    group::AppendToken,
+    group::{AffectedTopics, AppendToken},
     metadata::Image,
     state_limit::Growth,
     txn::{
@@ -142,7 +142,7 @@ impl Machine for TxnMachine {
         Event::DeadlineReached
     }
 
-    fn topics_deleted() -> Option<Event> {
+    fn topics_deleted(_: &AffectedTopics) -> Option<Event> {
         None
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
 
 use super::binding::{Acl, Resource, WILDCARD};
 use super::filter::Filter;
@@ -60,6 +61,24 @@ impl Acls {
             }
             (None, None) => self.iter().filter(is_selected).cloned().collect(),
         }
+    }
+
+    /// The resource names of this type and pattern whose ACLs differ from those in `old`.
+    pub(crate) fn changed_names(
+        &self,
+        old: &Acls,
+        kind: ResourceType,
+        pattern: PatternType,
+    ) -> Vec<Arc<str>> {
+        let none = Lists::default();
+        let before = old.by_name.get(&(kind, pattern)).unwrap_or(&none);
+        let after = self.by_name.get(&(kind, pattern)).unwrap_or(&none);
+        let names = before.0.diff(&after.0).map(|item| match item {
+            DiffItem::Add(name, _) | DiffItem::Remove(name, _) | DiffItem::Update { new: (name, _), .. } => {
+                name
+            }
+        });
+        names.map(|name| Arc::from(String::from_utf8_lossy(name))).collect()
     }
 
     /// Adds an ACL. Returns whether it is new.

@@ -34,12 +34,17 @@ pub enum PatternError {
 
 impl Pattern {
     pub fn compile(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::compile_within(text, COMPILED_BYTES_MAX)
+    }
+
+    /// Compiles a pattern whose compiled form takes at most `bytes_max`.
+    pub(crate) fn compile_within(text: &str, bytes_max: usize) -> Result<Pattern, PatternError> {
         if text.len() > LEN_MAX {
             return Err(PatternError::TooLong { len: text.len() });
         }
 
         let build = |source: &str| {
-            let regex = RegexBuilder::new(source).size_limit(COMPILED_BYTES_MAX).build();
+            let regex = RegexBuilder::new(source).size_limit(bytes_max).build();
             regex.map_err(|error| PatternError::Invalid { text: text.to_owned(), reason: error.to_string() })
         };
         let source = without_quotes(text);
@@ -54,6 +59,11 @@ impl Pattern {
     /// Whether the pattern matches the whole name.
     pub fn matches(&self, topic: &str) -> bool {
         self.whole_name.is_match(topic)
+    }
+
+    /// Returns a copy with its own scratch memory. A pattern keeps the scratch memory of its matches until it is dropped.
+    pub(crate) fn with_own_scratch(&self) -> Pattern {
+        Pattern { text: self.text.clone(), whole_name: Arc::new(Regex::clone(&self.whole_name)) }
     }
 
     pub fn as_str(&self) -> &str {

@@ -262,7 +262,8 @@ impl Event {
             Event::EndTransaction { slot, .. } => (slot, Response::EndTransaction(Err(error))),
             Event::Computed { .. }
             | Event::TopicsChanged(_)
-            | Event::TopicsDeleted
+            | Event::TopicsDeleted(_)
+            | Event::Screened(_)
             | Event::Appended { .. }
             | Event::DeadlineReached => return None,
         })

@@ -4,6 +4,8 @@
 //! examine. So a cleanup pass goes over all groups in bounded steps, and appends a few bounded batches at a time. The
 //! deletion of a group writes its batches one after the other, with the group's own tombstone last. If the
 //! coordinator is lost in between, the next one finds the rest in the log, since each coordinator begins with a pass.
+//!
+//! After the deletion of a topic, a partial pass visits only the groups with offsets of that topic.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use norn_protocol::{ErrorCode, TopicId};
 
 use super::action::Response;
+use super::affected::AffectedTopics;
 use super::append::FollowUp;
 use super::cleanup_state::{Pass, Progress};
 use super::context::StepContext;
@@ -34,7 +37,22 @@ pub(super) struct BatchOutcome {
 }
 
 impl StepContext<'_> {
-    /// Begins a pass, or schedules one after the current pass.
+    /// Begins a partial pass over the groups with offsets of these topics, or schedules one after the current pass.
+    pub(super) fn topics_deleted(&mut self, topics: &AffectedTopics) {
+        let AffectedTopics::Named(names) = topics else { return self.begin_cleanup(false) };
+        let groups = self.offsets.groups_with(names);
+        if groups.is_empty() {
+            return;
+        }
+
+        self.cleanup.affected.extend(groups);
+        let pass = self.cleanup.pass.get_or_insert_with(Pass::partial);
+        if matches!(pass.progress, Progress::Start) {
+            self.set(Timer::Cleanup, Duration::ZERO);
+        }
+    }
+
+    /// Begins a full pass, or schedules one after the current pass.
     pub(super) fn begin_cleanup(&mut self, expires: bool) {
         match &mut self.cleanup.pass {
             Some(Pass { progress: Progress::After(_) | Progress::Within(..), .. }) => {
@@ -42,8 +60,8 @@ impl StepContext<'_> {
                 return;
             }
             // The pass has not started yet, or is waiting for a retry, so it runs now.
-            Some(pass) => pass.expires |= expires,
-            None => self.cleanup.pass = Some(Pass { expires, progress: Progress::Start }),
+            Some(pass) => *pass = Pass::full(expires || pass.expires),
+            None => self.cleanup.pass = Some(Pass::full(expires)),
         }
         self.set(Timer::Cleanup, Duration::ZERO);
     }
@@ -53,7 +71,7 @@ impl StepContext<'_> {
         let Some(mut pass) = self.cleanup.pass.take() else { return };
         let mut keys = self.cleanup.limits.keys_per_step;
         while keys > 0 && self.cleanup.appends < self.cleanup.limits.appends {
-            let Some((group_id, after)) = self.next_group(groups, &pass.progress) else {
+            let Some((group_id, after)) = self.next_group(groups, &pass) else {
                 return self.end_cleanup();
             };
             let vacant = groups.get(&group_id).is_some_and(Group::is_vacant);
@@ -75,23 +93,28 @@ impl StepContext<'_> {
     fn end_cleanup(&mut self) {
         if let Some(expires) = self.cleanup.again.take() {
             self.begin_cleanup(expires);
+        } else if !self.cleanup.affected.is_empty() {
+            self.cleanup.pass = Some(Pass::partial());
+            self.set(Timer::Cleanup, Duration::ZERO);
         } else if std::mem::take(&mut self.cleanup.needs_recheck) {
-            self.cleanup.pass = Some(Pass { expires: false, progress: Progress::Start });
+            self.cleanup.pass = Some(Pass::full(false));
             self.set(Timer::Cleanup, RETRY);
         }
     }
 
     /// The next group to clean, and the partition of it to continue after. A group whose first commit is pending
     /// counts.
-    fn next_group(&self, groups: &Groups, progress: &Progress) -> Option<(Arc<str>, Option<Partition>)> {
-        let after = match progress {
+    fn next_group(&mut self, groups: &Groups, pass: &Pass) -> Option<(Arc<str>, Option<Partition>)> {
+        let after = match &pass.progress {
             Progress::Within(group, partition) => return Some((group.clone(), Some(partition.clone()))),
+            _ if pass.is_partial => return Some((self.cleanup.affected.pop_first()?, None)),
             Progress::After(group) => Bound::Excluded(group.clone()),
             Progress::Start => Bound::Unbounded,
         };
         let known = groups.starting_at(after.as_ref()).next().map(|(group, _)| group);
-        let next = known.into_iter().chain(self.offsets.next_in_flight(after)).min()?;
-        Some((next.clone(), None))
+        let next = known.into_iter().chain(self.offsets.next_in_flight(after)).min()?.clone();
+        self.cleanup.affected.remove(&next);
+        Some((next, None))
     }
 
     /// Appends tombstones for up to `keys` offsets of a group, in one batch at most. Returns how many offsets were
@@ -252,7 +275,7 @@ impl StepContext<'_> {
         }
 
         let expires = expires || self.cleanup.pass.as_ref().is_some_and(|pass| pass.expires);
-        self.cleanup.pass = Some(Pass { expires, progress: Progress::Start });
+        self.cleanup.pass = Some(Pass::full(expires));
         let delay = if self.cleanup.shrink_batches(records, error) { Duration::ZERO } else { RETRY };
         self.set(Timer::Cleanup, delay);
     }

@@ -1,5 +1,6 @@
 //! The progress of the removal of offsets and groups, kept between the steps of `cleanup`.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use norn_protocol::ErrorCode;
@@ -13,6 +14,8 @@ use super::topics::Partition;
 pub(super) struct Cleanup {
     pub(super) limits: CleanupLimits,
     pub(super) pass: Option<Pass>,
+    /// The groups with offsets of deleted topics, which a partial pass has yet to visit.
+    pub(super) affected: BTreeSet<Arc<str>>,
     /// A pass requested during the current one, and whether it removes expired offsets.
     pub(super) again: Option<bool>,
     /// A pending append would replace or remove an offset of a deleted topic, but may be rejected: another pass has
@@ -25,7 +28,19 @@ pub(super) struct Cleanup {
 #[derive(Debug)]
 pub(super) struct Pass {
     pub(super) expires: bool,
+    /// Whether the pass visits only the affected groups.
+    pub(super) is_partial: bool,
     pub(super) progress: Progress,
+}
+
+impl Pass {
+    pub(super) fn full(expires: bool) -> Pass {
+        Pass { expires, is_partial: false, progress: Progress::Start }
+    }
+
+    pub(super) fn partial() -> Pass {
+        Pass { expires: false, is_partial: true, progress: Progress::Start }
+    }
 }
 
 /// The progress of a pass.

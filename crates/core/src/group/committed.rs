@@ -1,10 +1,12 @@
-//! Reads the committed offsets of all groups of a coordinator, one page at a time.
+//! Reads the committed offsets of all groups of a coordinator, and the subscribed partitions without one, one page at a time.
 
+use std::ops::Bound;
 use std::sync::Arc;
 
 use norn_protocol::{Offset, PartitionIndex, TopicId};
 
 use super::coordinator::Coordinator;
+use super::records::OffsetValue;
 use super::topics::Topics;
 
 /// A group with one of its partitions.
@@ -21,6 +23,13 @@ pub struct Committed {
     pub key: CommittedKey,
     pub topic_id: TopicId,
     pub offset: Offset,
+}
+
+impl OffsetValue {
+    /// Whether a consumer of the topic with this id would continue at the offset.
+    fn is_position_in(&self, topic: TopicId) -> bool {
+        self.is_of(Some(topic)) && self.offset.0 >= 0
+    }
 }
 
 impl Coordinator {
@@ -40,7 +49,7 @@ impl Coordinator {
             let begun = if is_begun { partition.as_ref() } else { None };
             for ((topic, partition), value) in self.offsets.for_group(group, begun) {
                 let key = CommittedKey { group: group.clone(), topic: topic.clone(), partition: *partition };
-                let topic_id = now.id_of(topic).filter(|id| value.is_of(Some(*id)) && value.offset.0 >= 0);
+                let topic_id = now.id_of(topic).filter(|id| value.is_position_in(*id));
                 if let Some(topic_id) = topic_id {
                     found.push(Committed { key: key.clone(), topic_id, offset: value.offset });
                 }
@@ -49,6 +58,59 @@ impl Coordinator {
                     return (found, Some(key));
                 }
             }
+        }
+        (found, None)
+    }
+
+    /// Examines `most` groups, subscribed topics and partitions, beginning at `from`. Returns the partitions without a committed
+    /// offset, each with [`Offset::NONE`], and the key of the next page if there is one.
+    pub fn without_commits(
+        &self,
+        from: Option<&CommittedKey>,
+        most: usize,
+        now: &dyn Topics,
+    ) -> (Vec<Committed>, Option<CommittedKey>) {
+        let mut found = vec![];
+        let mut examined = 0;
+        let first_group = from.map_or(Bound::Unbounded, |key| Bound::Included(&key.group));
+        for (id, group) in self.groups.starting_at(first_group) {
+            let key = |topic: Arc<str>, index| CommittedKey {
+                group: id.clone(),
+                topic,
+                partition: PartitionIndex(index),
+            };
+            if examined >= most {
+                return (found, Some(key(Arc::from(""), 0)));
+            }
+
+            let begun = from.filter(|from| from.group == *id);
+            let is_done = |topic: &&Arc<str>| begun.is_some_and(|from| **topic < from.topic);
+            for topic in group.subscribed_topics().skip_while(is_done) {
+                if examined >= most {
+                    return (found, Some(key(topic.clone(), 0)));
+                }
+                let Some((topic_id, count)) = now.partitions_of(topic) else {
+                    examined += 1;
+                    continue;
+                };
+
+                let first = begun.filter(|from| from.topic == *topic).map_or(0, |from| from.partition.0);
+                for index in first..count.cast_signed() {
+                    if examined >= most {
+                        return (found, Some(key(topic.clone(), index)));
+                    }
+                    examined += 1;
+                    let value = self.offsets.get(id, topic, PartitionIndex(index));
+                    if !value.is_some_and(|value| value.is_position_in(topic_id)) {
+                        found.push(Committed {
+                            key: key(topic.clone(), index),
+                            topic_id,
+                            offset: Offset::NONE,
+                        });
+                    }
+                }
+            }
+            examined += 1;
         }
         (found, None)
     }
@@ -67,7 +129,6 @@ mod tests {
 
     use super::*;
     use crate::Millis;
-    use crate::group::OffsetValue;
 
     const ID: TopicId = TopicId(Uuid::from_u128(1));
 

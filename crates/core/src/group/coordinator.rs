@@ -25,7 +25,7 @@ use super::records::Record;
 use super::shapes::TopicChanges;
 use super::share;
 use super::subscribed::Subscribers;
-use super::timers::{ConsumerTimer, Timer, Timers};
+use super::timers::{Timer, Timers};
 use super::topics::Topics;
 use super::transaction::TransactionWrite;
 use crate::Millis;
@@ -59,10 +59,9 @@ impl Coordinator {
         actions: &mut Vec<Action>,
     ) {
         let before = Before::new(self, &event, now, actions);
-        let is_classic_heartbeat = matches!(event, Event::Heartbeat { .. });
         let (groups, ctx) = &mut self.context(now, wall, topics, actions);
         handle(groups, event, ctx);
-        self.groups.measure_changed(is_classic_heartbeat);
+        self.groups.measure_changed();
         if let Some(before) = before {
             before.assert_step(self, now, wall, topics, actions);
             if self.memory_bytes() <= invariants::RECOUNTED_BYTES_MAX {
@@ -169,8 +168,9 @@ fn handle(groups: &mut Groups, event: Event, ctx: &mut StepContext) {
         Event::DeleteOffsets { slot, request } => ctx.delete_offsets(groups, slot, request),
         Event::DeleteGroup { slot, group_id } => ctx.delete_group(groups, slot, group_id),
         Event::EndTransaction { slot, ending } => ctx.end_transaction(slot, ending),
-        Event::TopicsDeleted => ctx.begin_cleanup(false),
-        Event::TopicsChanged(changes) => topics_changed(&changes, ctx),
+        Event::TopicsDeleted(topics) => ctx.topics_deleted(&topics),
+        Event::TopicsChanged(changes) => topics_changed(groups, &changes, ctx),
+        Event::Screened(matches) => consumer::screened(groups, matches, ctx),
         Event::Appended { token, result } => appended(groups, token, result, ctx),
         Event::DeadlineReached => deadline_reached(groups, ctx),
     }
@@ -273,20 +273,15 @@ fn find<'a>(groups: &'a mut Groups, group_id: &str) -> Result<&'a mut Group, Err
 }
 
 /// Makes the groups that are concerned handle the changes, a bounded number of them in each step.
-fn topics_changed(changes: &TopicChanges, ctx: &mut StepContext) {
+fn topics_changed(groups: &Groups, changes: &TopicChanges, ctx: &mut StepContext) {
     let subscribers = changes.names.iter().flat_map(|name| ctx.subscribers.for_topic(name));
-    let mut timers: BTreeSet<Timer> =
-        subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
-    if changes.affects_patterns {
-        let timer =
-            |group: &Arc<str>| Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
-        timers.extend(ctx.subscribers.with_patterns.iter().map(timer));
-    }
+    let timers: BTreeSet<Timer> = subscribers.map(|group| Timer::Topics { group: group.clone() }).collect();
     for timer in timers {
         if !ctx.timers.is_set(&timer) {
             ctx.set(timer, Duration::ZERO);
         }
     }
+    consumer::screen(groups, &changes.for_patterns, ctx);
 }
 
 fn appended(groups: &mut Groups, token: AppendToken, result: Result<(), ErrorCode>, ctx: &mut StepContext) {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use norn_protocol::{ErrorCode, LeaderEpoch, Offset, PartitionIndex, TopicId};
 use uuid::Uuid;
 
+use super::affected::AffectedTopics;
 use super::consumer::{Computed, ConsumerHeartbeat};
 use super::records::CopyMark;
 use super::shapes::TopicChanges;
@@ -79,9 +80,11 @@ pub enum Event {
         ending: Ending,
     },
     /// Topics were deleted from the metadata image. The offsets that groups committed for them are removed.
-    TopicsDeleted,
+    TopicsDeleted(AffectedTopics),
     /// The groups that subscribe to these topics need another assignment.
     TopicsChanged(TopicChanges),
+    /// The result of matching changed topics against the patterns of all groups: the groups that may gain or lose some of them.
+    Screened(Vec<(Arc<str>, AffectedTopics)>),
     /// The records of an append are committed, as the high watermark has passed them; or they were rejected, and are
     /// not in the log. If neither is certain, since the partition has lost its epoch or its disk, the caller unloads
     /// the coordinator instead.
@@ -117,7 +120,8 @@ impl Event {
             Self::DeleteOffsets { request, .. } => Some(&request.group_id),
             Self::DeleteGroup { group_id, .. } => Some(group_id),
             Self::EndTransaction { .. }
-            | Self::TopicsDeleted
+            | Self::TopicsDeleted(_)
+            | Self::Screened(_)
             | Self::TopicsChanged(_)
             | Self::Appended { .. }
             | Self::DeadlineReached => None,

@@ -26,6 +26,8 @@ pub(super) const ASSIGNED_PARTITION_BYTES: usize = 16;
 pub(super) const OWNED_PARTITION_BYTES: usize = 160;
 /// The map that a group gets with its first offset.
 const OFFSET_MAP_BYTES: usize = 1280;
+/// The index entry that a group gets with its first offset in a topic.
+pub(super) const OFFSET_TOPIC_BYTES: usize = 64;
 /// A committed offset.
 const OFFSET_BYTES: usize = 248;
 

@@ -113,6 +113,15 @@ impl Group {
         }
     }
 
+    /// The topics that the members subscribe to, in order, if the group commits offsets and its subscriptions are known.
+    pub(super) fn subscribed_topics(&self) -> Box<dyn Iterator<Item = &Arc<str>> + '_> {
+        match self {
+            Group::Classic(group) => Box::new(group.subscribed_topics.iter().flatten()),
+            Group::Consumer(group) => Box::new(group.subscribed_topics()),
+            Group::Share(_) => Box::new(std::iter::empty()),
+        }
+    }
+
     /// The time since when an offset is unused; `None` while members may use it.
     pub(super) fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
         match self {
@@ -202,14 +211,10 @@ impl Groups {
         self.bytes
     }
 
-    /// Measures the groups that may have changed. Measuring a classic group reads all of its members, which a heartbeat must not
-    /// do and need not do.
-    pub(super) fn measure_changed(&mut self, is_classic_heartbeat: bool) {
+    /// Measures the groups that may have changed.
+    pub(super) fn measure_changed(&mut self) {
         while let Some(id) = self.changed.pop_first() {
             let measured = self.by_id.get_mut(&id).expect("a removed group is not marked as changed");
-            if is_classic_heartbeat && matches!(measured.group, Group::Classic(_)) {
-                continue;
-            }
             self.bytes -= measured.bytes;
             measured.bytes = measured.group.bytes();
             self.bytes += measured.bytes;

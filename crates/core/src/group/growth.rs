@@ -103,7 +103,8 @@ impl Coordinator {
             | Event::DeleteOffsets { .. }
             | Event::DeleteGroup { .. }
             | Event::EndTransaction { .. }
-            | Event::TopicsDeleted
+            | Event::TopicsDeleted(_)
+            | Event::Screened(_)
             | Event::TopicsChanged(_)
             | Event::Appended { .. }
             | Event::DeadlineReached => Growth::NONE,
@@ -186,6 +187,9 @@ impl Coordinator {
 
         let mut growth = Growth::NONE;
         for topic in &request.topics {
+            if !topic.partitions.is_empty() && !self.offsets.has_topic(id, &topic.topic) {
+                growth = growth.plus(Growth::new(footprint::OFFSET_TOPIC_BYTES, priority));
+            }
             for commit in &topic.partitions {
                 let in_transaction = request.transaction.is_some();
                 growth = growth.plus(self.offsets.growth(id, &topic.topic, commit, in_transaction, priority));

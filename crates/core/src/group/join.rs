@@ -10,7 +10,7 @@ use super::append::{FollowUp, Replaced};
 use super::config::{NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX};
 use super::context::StepContext;
 use super::event::{JoinRequest, Slot};
-use super::member::Member;
+use super::member::{Member, millis};
 use super::state::{ClassicGroup, State};
 use super::timers::Timer;
 
@@ -48,7 +48,7 @@ impl ClassicGroup {
             State::Empty | State::Dead => true,
             State::PreparingRebalance(_) => {
                 let waits = self.members.get(member_id).is_some_and(|member| member.awaiting_join.is_some());
-                waits || self.awaiting_join() < ctx.config.members_max
+                waits || self.members.awaiting_join() < ctx.config.members_max
             }
             State::CompletingRebalance { .. } | State::Stable => {
                 self.members.contains(member_id) || self.members.len() < ctx.config.members_max
@@ -120,11 +120,13 @@ impl ClassicGroup {
     /// Stores a member's new settings and protocols. Its JoinGroup stays pending until the rebalance ends.
     fn await_rebalance(&mut self, slot: Slot, request: JoinRequest, ctx: &mut StepContext) {
         let pending = request.pending_at(slot);
-        let member = self.members.get_mut(&request.member_id).expect("the caller has looked it up");
-        member.rebalance_timeout_ms = request.rebalance_timeout_ms();
-        member.session_timeout_ms = request.session_timeout_ms;
-        member.protocols = request.protocols;
-        if let Some(earlier) = member.awaiting_join.replace(pending) {
+        let earlier = self.members.update(&request.member_id, |member| {
+            member.rebalance_timeout_ms = request.rebalance_timeout_ms();
+            member.session_timeout_ms = request.session_timeout_ms;
+            member.awaiting_join.replace(pending)
+        });
+        self.members.set_protocols(&request.member_id, request.protocols);
+        if let Some(earlier) = earlier.expect("the caller has looked it up") {
             // The member has retried its JoinGroup, most likely on another connection, so the client will not read this reply.
             ctx.reject_join(earlier.slot, request.member_id, ErrorCode::RebalanceInProgress);
         }
@@ -142,7 +144,7 @@ impl ClassicGroup {
     ) {
         let leader = self.leader.clone();
         self.rename_static(&old_id, &new_id, ctx);
-        let member = self.members.get_mut(&new_id).expect("just renamed");
+        let member = self.members.get(&new_id).expect("just renamed");
         let replaced = Replaced {
             generation: self.generation,
             new_id: new_id.clone(),
@@ -176,13 +178,17 @@ impl ClassicGroup {
 
     /// Changes the id of a static member. Pending requests with the old id are fenced.
     fn rename_static(&mut self, old_id: &Arc<str>, new_id: &Arc<str>, ctx: &mut StepContext) {
-        let Some(member) = self.members.rename(old_id, new_id.clone()) else { return };
-        member.is_new = false;
-        let join = member.awaiting_join.take();
-        let sync = member.awaiting_sync.take();
-        if let Some(instance_id) = &member.instance_id {
-            self.static_members.insert(instance_id.clone(), new_id.clone());
+        if !self.members.rename(old_id, new_id) {
+            return;
         }
+        let pending = self.members.update(new_id, |member| {
+            if let Some(instance_id) = &member.instance_id {
+                self.static_members.insert(instance_id.clone(), new_id.clone());
+            }
+            member.is_new = false;
+            (member.awaiting_join.take(), member.awaiting_sync.take())
+        });
+        let (join, sync) = pending.expect("just renamed");
         if self.is_leader(old_id) {
             self.leader = Some(new_id.clone());
         }
@@ -209,25 +215,27 @@ impl ClassicGroup {
             ctx.appends.rebase_replacements(&replaced);
         }
 
-        let Some(member) = self.members.get_mut(&replaced.new_id) else { return };
+        let Some(session_timeout) = self.members.get(&replaced.new_id).map(Member::session_timeout) else {
+            return;
+        };
         // A rebalance that has begun meanwhile answers the join itself.
         if self.state != State::Stable || self.generation != replaced.generation {
             return;
         }
 
         // In a Stable group, a member's join is only pending because of this record.
-        let pending = member.awaiting_join.take();
-        let session_timeout = member.session_timeout();
+        let pending = self.members.update(&replaced.new_id, |member| member.awaiting_join.take()).flatten();
         if let Err(error) = result {
             if let Some(pending) = pending {
                 ctx.reject_join(pending.slot, no_member(), error);
             }
-            member.protocols = replaced.protocols;
-            member.session_timeout_ms = replaced.session_timeout_ms;
-            member.rebalance_timeout_ms = replaced.rebalance_timeout_ms;
-            let session_timeout = member.session_timeout();
+            self.members.set_protocols(&replaced.new_id, replaced.protocols);
+            self.members.update(&replaced.new_id, |member| {
+                member.session_timeout_ms = replaced.session_timeout_ms;
+                member.rebalance_timeout_ms = replaced.rebalance_timeout_ms;
+            });
             self.rename_static(&replaced.new_id, &replaced.old_id, ctx);
-            return ctx.set_session(&self.id, &replaced.old_id, session_timeout);
+            return ctx.set_session(&self.id, &replaced.old_id, millis(replaced.session_timeout_ms));
         }
         ctx.set_session(&self.id, &replaced.new_id, session_timeout);
         if let Some(pending) = pending {
@@ -255,9 +263,9 @@ impl ClassicGroup {
         if !self.is_stable() {
             return;
         }
-        let Some(member) = self.members.get_mut(member_id) else { return };
-        if let Some(pending) = member.awaiting_join.take() {
-            ctx.set_session(&self.id, &member.id, member.session_timeout());
+        if let Some(pending) = self.members.update(member_id, |member| member.awaiting_join.take()).flatten()
+        {
+            self.keep_session(member_id, ctx);
             ctx.reject_join(pending.slot, no_member(), error);
         }
     }

@@ -176,7 +176,7 @@ impl Loader {
         ctx.set(Timer::Retention, ctx.config.retention_check_interval);
         ctx.begin_cleanup(false);
         assert!(actions.is_empty(), "no request is pending while the coordinator is loaded");
-        self.coordinator.groups.measure_changed(false);
+        self.coordinator.groups.measure_changed();
         self.coordinator
     }
 }
@@ -217,15 +217,15 @@ impl ClassicGroup {
 
     /// Forgets the ids that were assigned and not used yet.
     pub(super) fn forget_pending_joins(&mut self, ctx: &mut StepContext) {
-        for member_id in std::mem::take(&mut self.pending_join) {
-            ctx.cancel_session(&self.id, &member_id);
+        for member_id in std::mem::take(&mut self.pending_join).iter() {
+            ctx.cancel_session(&self.id, member_id);
         }
     }
 
     /// Rejects all pending requests of the group's members.
     pub(super) fn reject_all(&mut self, error: ErrorCode, actions: &mut Vec<Action>) {
         use super::action::{JoinResponse, Response, SyncResponse};
-        for member in self.members.iter_mut() {
+        self.members.update_all(|member| {
             if let Some(pending) = member.awaiting_join.take() {
                 let response = Response::Join(JoinResponse::rejected(member.id.clone(), error));
                 actions.push(Action::Reply { slot: pending.slot, response });
@@ -233,6 +233,6 @@ impl ClassicGroup {
             if let Some(slot) = member.awaiting_sync.take() {
                 actions.push(Action::Reply { slot, response: Response::Sync(SyncResponse::rejected(error)) });
             }
-        }
+        });
     }
 }

@@ -1,6 +1,5 @@
-//! One member of a group, and all members of a group in the order in which they joined.
+//! One member of a classic group.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ pub(super) struct Member {
     pub(super) client_host: Arc<str>,
     pub(super) session_timeout_ms: i32,
     pub(super) rebalance_timeout_ms: i32,
+    /// Only `Members::set_protocols` may change the protocols of a member in a group.
     pub(super) protocols: Vec<Protocol>,
     pub(super) assignment: Bytes,
     /// The member does not know its id yet, since its first JoinGroup is pending.
@@ -126,67 +126,4 @@ impl JoinRequest {
 
 pub(super) fn millis(ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(ms).unwrap_or(0))
-}
-
-/// The members of a group by id. Iteration is in the order of joining, on every node and in every run.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Members {
-    in_order: BTreeMap<u64, Member>,
-    order_of: BTreeMap<Arc<str>, u64>,
-    next_order: u64,
-}
-
-impl Members {
-    pub(super) fn len(&self) -> usize {
-        self.in_order.len()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.in_order.is_empty()
-    }
-
-    pub(super) fn assert_valid(&self) {
-        assert_eq!(self.order_of.len(), self.in_order.len(), "both member indexes must have the same size");
-    }
-
-    pub(super) fn contains(&self, id: &str) -> bool {
-        self.order_of.contains_key(id)
-    }
-
-    pub(super) fn get(&self, id: &str) -> Option<&Member> {
-        self.in_order.get(self.order_of.get(id)?)
-    }
-
-    pub(super) fn get_mut(&mut self, id: &str) -> Option<&mut Member> {
-        self.in_order.get_mut(self.order_of.get(id)?)
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Member> {
-        self.in_order.values()
-    }
-
-    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Member> {
-        self.in_order.values_mut()
-    }
-
-    /// Adds a member at the end, and removes an earlier one with its id.
-    pub(super) fn push(&mut self, member: Member) {
-        self.remove(&member.id.clone());
-        self.order_of.insert(member.id.clone(), self.next_order);
-        self.in_order.insert(self.next_order, member);
-        self.next_order += 1;
-    }
-
-    pub(super) fn remove(&mut self, id: &str) -> Option<Member> {
-        self.in_order.remove(&self.order_of.remove(id)?)
-    }
-
-    /// Changes the id of a member, which keeps its place in the order.
-    pub(super) fn rename(&mut self, old_id: &str, new_id: Arc<str>) -> Option<&mut Member> {
-        let order = self.order_of.remove(old_id)?;
-        self.order_of.insert(new_id.clone(), order);
-        let member = self.in_order.get_mut(&order)?;
-        member.id = new_id;
-        Some(member)
-    }
 }

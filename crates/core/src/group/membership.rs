@@ -10,7 +10,6 @@ use super::action::{LeftMember, Response, SyncResponse};
 use super::append::FollowUp;
 use super::context::StepContext;
 use super::event::{AppendToken, HeartbeatRequest, LeavingMember, Slot, SyncRequest};
-use super::member::Member;
 use super::state::{AssignmentAppend, ClassicGroup, State};
 use super::timers::Timer;
 
@@ -75,8 +74,8 @@ impl ClassicGroup {
         if assignment.is_some_and(|append| append.timed_out) {
             return ctx.reject_sync(slot, ErrorCode::CoordinatorNotAvailable);
         }
-        let member = self.members.get_mut(&request.member_id).expect("validated");
-        if let Some(earlier) = member.awaiting_sync.replace(slot) {
+        let earlier = self.members.update(&request.member_id, |member| member.awaiting_sync.replace(slot));
+        if let Some(earlier) = earlier.expect("validated") {
             // The member has sent the request again, most likely on another connection, and does not read this reply.
             ctx.reject_sync(earlier, ErrorCode::RebalanceInProgress);
         }
@@ -135,17 +134,17 @@ impl ClassicGroup {
         }
         self.enter(State::Stable, ctx.wall);
         for (member_id, assignment) in assignments {
-            if let Some(member) = self.members.get_mut(&member_id) {
-                member.assignment = assignment;
-            }
+            self.members.update(&member_id, |member| member.assignment = assignment);
         }
 
-        let waiting = |member: &mut Member| {
-            member.awaiting_sync.take().map(|slot| (member.id.clone(), member.session_timeout(), slot))
-        };
-        let waiting: Vec<_> = self.members.iter_mut().filter_map(waiting).collect();
-        for (member_id, session_timeout, slot) in waiting {
-            ctx.set_session(&self.id, &member_id, session_timeout);
+        let mut waiting = Vec::new();
+        self.members.update_all(|member| {
+            if let Some(slot) = member.awaiting_sync.take() {
+                waiting.push((member.id.clone(), slot));
+            }
+        });
+        for (member_id, slot) in waiting {
+            self.keep_session(&member_id, ctx);
             ctx.reply(slot, Response::Sync(self.sync_response(&member_id)));
         }
     }

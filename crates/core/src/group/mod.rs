@@ -8,6 +8,7 @@
 //! differs, the code says why.
 
 mod action;
+mod affected;
 mod append;
 mod cleanup;
 mod cleanup_state;
@@ -29,6 +30,7 @@ mod job;
 mod join;
 mod load;
 mod member;
+mod members;
 mod membership;
 mod offsets;
 mod pacing;
@@ -57,6 +59,7 @@ pub use action::{
     Action, JoinResponse, JoinedMember, LeftMember, Note, OffsetsResponse, PartitionOutcome, Refusal,
     Response, SyncResponse,
 };
+pub use affected::AffectedTopics;
 pub use committed::{Committed, CommittedKey};
 pub use config::{
     CleanupLimits, ConsumerConfig, GroupConfig, NAME_LEN_MAX, NEW_MEMBER_JOIN_TIMEOUT, PENDING_MEMBERS_MAX,

@@ -3,8 +3,8 @@
 //! Readers get only offsets that are committed in the log. Otherwise a consumer could continue from an offset that
 //! the log then loses, and that no later coordinator knows (KAFKA-15784).
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -23,6 +23,8 @@ use crate::state_limit::{Growth, Priority};
 #[derive(Debug, Default)]
 pub(super) struct Offsets {
     committed: BTreeMap<Arc<str>, BTreeMap<Partition, OffsetValue>>,
+    /// The topics and groups of the committed offsets, ordered by topic.
+    by_topic: BTreeSet<(Arc<str>, Arc<str>)>,
     /// The committed offsets that a mirror has copied.
     marks: BTreeMap<(Arc<str>, Partition), CopyMark>,
     pub(super) pending: PendingOffsets,
@@ -45,7 +47,7 @@ pub(super) struct InFlight {
 impl Offsets {
     /// Describes the first difference from the offsets that are loaded from the log. See [`crate::reload`].
     pub(super) fn compare(&self, loaded: &Offsets) -> Result<(), String> {
-        let Offsets { committed, marks, pending, in_flight: _, bytes: _ } = self;
+        let Offsets { committed, marks, pending, by_topic: _, in_flight: _, bytes: _ } = self;
         same_entries("the mark of a copied offset", marks, &loaded.marks)?;
         for group in committed.keys().chain(loaded.committed.keys()) {
             let partitions = self.for_group(group, None).chain(loaded.for_group(group, None));
@@ -106,7 +108,9 @@ impl Offsets {
     /// Asserts that the running totals equal a new count. `appends` are the records of the pending appends.
     pub(super) fn assert_counted<'a>(&self, appends: impl Iterator<Item = &'a [Record]>) {
         let mut bytes: usize = appends.map(bytes_in_flight).sum();
+        let mut by_topic = BTreeSet::new();
         for (group, offsets) in &self.committed {
+            by_topic.extend(offsets.keys().map(|(topic, _)| (topic.clone(), group.clone())));
             bytes += footprint::offset_map(group);
             bytes += offsets
                 .iter()
@@ -115,6 +119,8 @@ impl Offsets {
         }
         bytes +=
             self.marks.keys().map(|(group, (topic, _))| footprint::offset_key(group, topic)).sum::<usize>();
+        bytes += by_topic.len() * footprint::OFFSET_TOPIC_BYTES;
+        assert_eq!(self.by_topic, by_topic, "the index by topic must match the committed offsets");
         assert_eq!(self.bytes, bytes, "the memory of all offsets must be the sum of each offset's");
         self.pending.assert_counted();
     }
@@ -147,6 +153,33 @@ impl Offsets {
     /// The groups with committed offsets, from this one on.
     pub(super) fn groups_from<'a>(&'a self, first: &str) -> impl Iterator<Item = &'a Arc<str>> + use<'a> {
         self.committed.range::<str, _>((Bound::Included(first), Bound::Unbounded)).map(|(group, _)| group)
+    }
+
+    /// The groups for which the log has, or may soon have, an offset in one of these topics.
+    pub(super) fn groups_with(&self, topics: &BTreeSet<Arc<str>>) -> BTreeSet<Arc<str>> {
+        let mut groups = BTreeSet::new();
+        for topic in topics {
+            let following = self.by_topic.range((topic.clone(), Arc::from(""))..);
+            let of_topic = following.take_while(|(other, _)| other == topic);
+            groups.extend(of_topic.map(|(_, group)| group.clone()));
+        }
+
+        // Pending appends and open transactions are short-lived, and so need no index.
+        let in_flight =
+            self.in_flight.iter().flat_map(|(group, keys)| keys.keys().map(move |key| (group, key)));
+        for (group, (topic, _)) in in_flight.chain(self.pending.keys()) {
+            if topics.contains(topic) {
+                groups.insert(group.clone());
+            }
+        }
+        groups
+    }
+
+    /// Whether the group has a committed offset in the topic.
+    pub(super) fn has_topic(&self, group: &str, topic: &Arc<str>) -> bool {
+        let first = (topic.clone(), PartitionIndex(i32::MIN));
+        let next = self.committed.get(group).and_then(|offsets| offsets.range(first..).next());
+        next.is_some_and(|((other, _), _)| other == topic)
     }
 
     /// The committed offsets of a group after one of its partitions, ordered by topic and partition.
@@ -310,27 +343,37 @@ impl Offsets {
     }
 
     fn insert(&mut self, group: Arc<str>, partition: Partition, value: OffsetValue) {
-        let map_bytes = footprint::offset_map(&group);
-        let offsets = self.committed.entry(group).or_default();
+        let offsets = self.committed.entry(group.clone()).or_default();
         if offsets.is_empty() {
-            self.bytes += map_bytes;
+            self.bytes += footprint::offset_map(&group);
         }
 
         let topic = partition.0.clone();
         self.bytes += footprint::offset(&topic, &value.metadata);
         if let Some(replaced) = offsets.insert(partition, value) {
             self.bytes -= footprint::offset(&topic, &replaced.metadata);
+            return;
+        }
+
+        // The index shares the stored id, since an id may be long and each commit brings its own copy.
+        let stored = self.committed.get_key_value(&group).map_or(&group, |(stored, _)| stored);
+        if self.by_topic.insert((topic, stored.clone())) {
+            self.bytes += footprint::OFFSET_TOPIC_BYTES;
         }
     }
 
-    fn remove(&mut self, group: &str, partition: &Partition) {
+    fn remove(&mut self, group: &Arc<str>, partition: &Partition) {
         let Some(offsets) = self.committed.get_mut(group) else { return };
-        if let Some(removed) = offsets.remove(partition) {
-            self.bytes -= footprint::offset(&partition.0, &removed.metadata);
-        }
+        let Some(removed) = offsets.remove(partition) else { return };
+        let (topic, _) = partition;
+        self.bytes -= footprint::offset(topic, &removed.metadata);
         if offsets.is_empty() {
             self.committed.remove(group);
             self.bytes -= footprint::offset_map(group);
+        }
+        if !self.has_topic(group, topic) {
+            self.by_topic.remove(&(topic.clone(), group.clone()));
+            self.bytes -= footprint::OFFSET_TOPIC_BYTES;
         }
     }
 }

@@ -73,6 +73,11 @@ impl PendingOffsets {
         self.by_group.get(group)
     }
 
+    /// The groups and partitions of all pending offsets.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (&Arc<str>, &Partition)> {
+        self.by_group.iter().flat_map(|(group, keys)| keys.keys().map(move |key| (group, key)))
+    }
+
     pub(super) fn for_key(&self, group: &str, partition: &Partition) -> &[PendingOffset] {
         self.for_group(group).and_then(|keys| keys.get(partition)).map_or(&[], Vec::as_slice)
     }

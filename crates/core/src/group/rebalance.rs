@@ -103,11 +103,12 @@ impl ClassicGroup {
     fn announce_generation(&mut self, ctx: &mut StepContext) {
         let ids: Vec<Arc<str>> = self.members.iter().map(|member| member.id.clone()).collect();
         for member_id in ids {
-            let member = self.members.get_mut(&member_id).expect("listed above");
-            member.is_new = false;
-            let pending = member.awaiting_join.take();
-            ctx.set_session(&self.id, &member_id, member.session_timeout());
-            if let Some(pending) = pending {
+            let pending = self.members.update(&member_id, |member| {
+                member.is_new = false;
+                member.awaiting_join.take()
+            });
+            self.keep_session(&member_id, ctx);
+            if let Some(pending) = pending.flatten() {
                 let response = self.join_response(&member_id);
                 ctx.reply(pending.slot, Response::Join(response));
             }
@@ -118,12 +119,12 @@ impl ClassicGroup {
 
     /// Answers all pending SyncGroups with an error.
     pub(super) fn fail_syncs(&mut self, error: ErrorCode, ctx: &mut StepContext) {
-        for member in self.members.iter_mut() {
+        self.members.update_all(|member| {
             if let Some(slot) = member.awaiting_sync.take() {
                 ctx.set_session(&self.id, &member.id, member.session_timeout());
                 ctx.reject_sync(slot, error);
             }
-        }
+        });
     }
 
     /// Removes members that have joined but not synced within the rebalance timeout.

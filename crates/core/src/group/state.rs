@@ -14,7 +14,8 @@ use super::action::JoinedMember;
 use super::event::{AppendToken, JoinRequest, Protocol};
 use super::footprint;
 use super::growth;
-use super::member::{Member, Members};
+use super::member::Member;
+use super::members::{AssignedIds, Members};
 use super::records::{GroupValue, MemberValue, OffsetValue, Record};
 use super::subscription::{self, CONSUMER_PROTOCOL};
 use crate::Millis;
@@ -74,8 +75,7 @@ pub(super) struct ClassicGroup {
     pub(super) generation: i32,
     pub(super) leader: Option<Arc<str>>,
     pub(super) members: Members,
-    /// Ids that were assigned with MEMBER_ID_REQUIRED, and have not joined yet.
-    pub(super) pending_join: BTreeSet<Arc<str>>,
+    pub(super) pending_join: AssignedIds,
     /// Members of this generation that have not synced yet.
     pub(super) pending_sync: BTreeSet<Arc<str>>,
     /// Member ids by instance id.
@@ -95,7 +95,7 @@ impl ClassicGroup {
             generation: 0,
             leader: None,
             members: Members::default(),
-            pending_join: BTreeSet::new(),
+            pending_join: AssignedIds::default(),
             pending_sync: BTreeSet::new(),
             static_members: BTreeMap::new(),
             subscribed_topics: None,
@@ -129,9 +129,7 @@ impl ClassicGroup {
     pub(super) fn bytes(&self) -> usize {
         let maps = if self.generation == 0 && self.is_vacant() { 0 } else { footprint::CLASSIC_MAPS_BYTES };
         let names = footprint::texts(self.protocol_type.iter().chain(&self.protocol));
-        let members: usize = self.members.iter().map(Member::bytes).sum();
-        let pending: usize = self.pending_join.iter().map(|id| footprint::member(id)).sum();
-        footprint::classic_group(&self.id) + maps + names + members + pending
+        footprint::classic_group(&self.id) + maps + names + self.members.bytes() + self.pending_join.bytes()
     }
 
     /// The memory that a JoinGroup would add.
@@ -187,11 +185,7 @@ impl ClassicGroup {
     }
 
     pub(super) fn has_all_joined(&self) -> bool {
-        self.pending_join.is_empty() && self.members.iter().all(|member| member.awaiting_join.is_some())
-    }
-
-    pub(super) fn awaiting_join(&self) -> usize {
-        self.members.iter().filter(|member| member.awaiting_join.is_some()).count()
+        self.pending_join.is_empty() && self.members.awaiting_join() == self.members.len()
     }
 
     /// The longest rebalance timeout of a member.
@@ -209,24 +203,15 @@ impl ClassicGroup {
             return !protocol_type.is_empty() && !protocols.is_empty();
         }
         self.protocol_type.as_deref() == Some(protocol_type)
-            && !self.supported_by_all(names(protocols).collect()).is_empty()
-    }
-
-    /// The protocols that each member supports. Sets keep this fast, since a member may name very many.
-    fn supported_by_all<'a>(&'a self, protocols: BTreeSet<&'a str>) -> BTreeSet<&'a str> {
-        self.members.iter().fold(protocols, |common, member| {
-            names(&member.protocols).filter(|name| common.contains(name)).collect()
-        })
+            && protocols.iter().any(|protocol| self.members.all_support(&protocol.name))
     }
 
     /// Selects the protocol of the next generation. Each member votes for its first protocol that all support. The
     /// protocol with the most votes wins, or the first of several. `None` without members.
     pub(super) fn select_protocol(&self) -> Option<Arc<str>> {
         let mut votes: Vec<(Arc<str>, usize)> = Vec::new();
-        let first = self.members.iter().next()?;
-        let common = self.supported_by_all(names(&first.protocols).collect());
         for member in self.members.iter() {
-            let choice = member.protocols.iter().find(|protocol| common.contains(&*protocol.name));
+            let choice = member.protocols.iter().find(|protocol| self.members.all_support(&protocol.name));
             let choice = &choice.expect("a member can only join if all share a protocol").name;
             match votes.iter_mut().find(|(voted, _)| voted == choice) {
                 Some((_, count)) => *count += 1,
@@ -323,7 +308,7 @@ impl ClassicGroup {
         let protocol = self.protocol.as_deref()?;
         let mut topics = BTreeSet::new();
         for member in self.members.iter() {
-            topics.append(&mut subscription::topics(&member.metadata(protocol))?);
+            topics.extend(subscription::topics(&member.metadata(protocol))?);
         }
         Some(topics)
     }
@@ -396,8 +381,4 @@ impl ClassicGroup {
         };
         Record::Group { group: self.id.clone(), value: Some(value) }
     }
-}
-
-fn names(protocols: &[Protocol]) -> impl Iterator<Item = &str> {
-    protocols.iter().map(|protocol| &*protocol.name)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
+use super::consumer::Screening;
 use super::invariants::ENTRIES_MAX;
 use super::topics::Topics;
 
@@ -76,6 +77,7 @@ pub(super) struct Subscribers {
     by_group: BTreeMap<Arc<str>, Subscribed>,
     /// The groups with patterns, which any new topic may match.
     pub(super) with_patterns: BTreeSet<Arc<str>>,
+    pub(super) screening: Screening,
 }
 
 impl Subscribers {
@@ -113,6 +115,7 @@ impl Subscribers {
         let by_topic: usize = self.by_topic.values().map(BTreeSet::len).sum();
         let by_group: usize = self.by_group.values().map(|topics| topics.0.len()).sum();
         assert_eq!(by_topic, by_group, "both indexes have each subscription");
+        self.screening.assert_valid();
     }
 
     pub(super) fn assert_follows(&self, group: &str, topics: &Subscribed) {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::affected::AffectedTopics;
 use super::event::AppendToken;
 use super::share::ShareTimer;
 
@@ -57,8 +58,8 @@ pub(super) enum ConsumerTimer {
     Rebalance(Arc<str>),
     /// Requests that wait for a target assignment are answered.
     Release,
-    /// The group's patterns must be matched again, since they may match other topics.
-    Patterns,
+    /// The group's patterns must be matched again, since they may gain or lose these topics.
+    Patterns(AffectedTopics),
     /// The group checks whether there is memory for the topics or partitions that it lacks.
     Capacity,
 }

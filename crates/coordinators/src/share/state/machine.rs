@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::FutureExt;
 use norn_core::{
     Millis,
-    group::AppendToken,
+    group::{AffectedTopics, AppendToken},
     metadata::Image,
     share_state::{Action, Coordinator, Event, Loader, Record, Response, SHARE_STATE_TOPIC},
     state_limit::Growth,
@@ -137,7 +137,7 @@ impl Machine for ShareMachine {
         Event::DeadlineReached
     }
 
-    fn topics_deleted() -> Option<Event> {
+    fn topics_deleted(_: &AffectedTopics) -> Option<Event> {
         Some(Event::TopicsDeleted)
     }
 

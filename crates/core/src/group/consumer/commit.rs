@@ -67,6 +67,10 @@ impl ConsumerGroup {
         [self.state.head(), self.state.committed()].iter().any(|state| state.subscribed.contains(topic))
     }
 
+    pub(in crate::group) fn subscribed_topics(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.state.committed().subscribed.names()
+    }
+
     /// The time since when an offset is unused; `None` while that is not known.
     pub(in crate::group) fn unused_since(&self, value: &OffsetValue) -> Option<Millis> {
         let state = self.state.committed();

@@ -172,7 +172,7 @@ impl ConsumerGroup {
                 }
                 self.schedule_release(ctx);
             }
-            ConsumerTimer::Patterns => self.planner.patterns.invalidate(),
+            ConsumerTimer::Patterns(topics) => self.planner.patterns.invalidate(&topics),
             ConsumerTimer::Capacity => self.planner.check_capacity(ctx),
             ConsumerTimer::Rebalance(id) => {
                 let is_late =

@@ -53,7 +53,8 @@ impl ConsumerGroup {
             Origin::New(None) | Origin::Stored => 0,
         };
         let state = self.state.head().bytes.max(self.state.committed().bytes);
-        let reserved = self.planner.allowance.reserved_bytes(self.state.head());
+        let reserved =
+            self.planner.allowance.reserved_bytes(self.state.head()) + self.planner.patterns.bytes();
         footprint::staged_group(&self.id) + state + reserved + self.state.queue_bytes() + predecessor
     }
 

@@ -138,8 +138,8 @@ pub(super) fn downgraded(id: &Arc<str>, state: &State, ctx: &StepContext) -> Opt
         members: state.members.iter().map(member_value).collect::<Option<_>>()?,
     };
     let mut group = ClassicGroup::loaded(id.clone(), value.clone());
-    for member in group.members.iter_mut() {
-        member.protocols = state.members.get(&member.id)?.protocols().to_vec();
+    for (id, member) in &state.members {
+        group.members.set_protocols(id, member.protocols().to_vec());
     }
     Some((group, Record::Group { group: id.clone(), value: Some(value) }))
 }

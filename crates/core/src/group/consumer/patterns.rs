@@ -4,6 +4,9 @@
 //! latest heartbeat may describe. Permissions are not stored, so after a load a pattern keeps its topics until a member's
 //! heartbeat.
 //!
+//! After a change of a few topics, a pattern is matched only against those and against its current topics. `screening` decides
+//! which groups learn of the change.
+//!
 //! A large pattern may take minutes for many long names. So each job matches one slice of the names, and the group keeps the
 //! progress between its jobs.
 
@@ -11,9 +14,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use imbl::OrdMap;
+
 use super::request::{Computed, Describer, Slice};
+use super::screening::{KEPT_BYTES_MAX, Matcher};
 use crate::assignor::Pattern;
+use crate::group::affected::AffectedTopics;
 use crate::group::job::{IsOver, JobKind};
+use crate::group::records::ResolvedPattern;
 use crate::group::subscribed::Counted;
 use crate::group::topics::Topics;
 
@@ -23,14 +31,26 @@ const REFRESH: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Default)]
 pub(super) struct Patterns {
-    /// For each pattern, the permissions to match it with, and the time at which it was last found stale.
-    used: BTreeMap<Arc<str>, (Describer, Instant)>,
-    /// A pattern that becomes stale during a pass finishes it first, so that constant changes of topics cannot starve it.
-    stale: BTreeSet<Arc<str>>,
+    used: BTreeMap<Arc<str>, Used>,
+    /// The patterns that need a pass, with the topics that have changed. A pattern that becomes stale during a pass finishes it
+    /// first, so that constant changes of topics cannot starve it.
+    stale: BTreeMap<Arc<str>, AffectedTopics>,
     unfinished: BTreeMap<Arc<str>, Pass>,
 }
 
-/// The progress of matching one pattern against all topics.
+/// A pattern for which a member has sent a heartbeat.
+#[derive(Debug)]
+struct Used {
+    /// The permissions to match the pattern with.
+    describer: Describer,
+    /// The time of the next pass over all topics.
+    refresh_at: Instant,
+    matcher: Arc<Matcher>,
+    /// Whether the group has left out matching topics. Only a pass over all topics finds them again.
+    is_truncated: bool,
+}
+
+/// The progress of matching one pattern against the topics.
 #[derive(Debug, Default)]
 struct Pass {
     names: Arc<[Arc<str>]>,
@@ -45,8 +65,17 @@ struct Pass {
 pub(super) struct Due {
     pattern: Arc<str>,
     describer: Describer,
-    /// The names of its pass, and the index of the next one. `None` begins a pass.
-    rest: Option<(Arc<[Arc<str>]>, usize)>,
+    names: Names,
+}
+
+/// The names that a slice has to match.
+enum Names {
+    /// A new pass over all topics.
+    All,
+    /// A new pass over the changed topics and the pattern's current topics.
+    Changed { changed: Arc<BTreeSet<Arc<str>>>, current: Option<Arc<ResolvedPattern>> },
+    /// The rest of a pass.
+    Rest { names: Arc<[Arc<str>]>, next: usize },
 }
 
 impl Patterns {
@@ -58,29 +87,53 @@ impl Patterns {
         is_new: bool,
         now: Instant,
     ) -> bool {
-        let since = self.used.get(pattern).map(|(_, since)| *since);
-        let fresh_since = since.filter(|since| !is_new && now < *since + REFRESH);
-        self.used.insert(pattern.clone(), (describer, fresh_since.unwrap_or(now)));
-        if fresh_since.is_none() {
-            self.stale.insert(pattern.clone());
+        let used = self.used.entry(pattern.clone()).or_insert_with(|| Used {
+            describer: Describer::default(),
+            refresh_at: now,
+            matcher: Arc::new(Matcher::new(pattern.clone())),
+            is_truncated: false,
+        });
+        used.describer = describer;
+
+        let is_stale = is_new || now >= used.refresh_at;
+        if is_stale {
+            used.refresh_at = now + REFRESH;
+            self.stale.insert(pattern.clone(), AffectedTopics::All);
         }
-        fresh_since.is_none()
+        is_stale
     }
 
-    /// Marks the patterns as stale, since topics or permissions have changed.
-    pub(super) fn invalidate(&mut self) {
-        self.stale = self.used.keys().cloned().collect();
+    /// Marks the patterns as stale, since these topics or their permissions have changed.
+    pub(super) fn invalidate(&mut self, topics: &AffectedTopics) {
+        for pattern in self.used.keys() {
+            self.stale.entry(pattern.clone()).or_default().merge(topics);
+        }
+    }
+
+    pub(super) fn set_truncated(&mut self, pattern: &str, is_truncated: bool) {
+        if let Some(used) = self.used.get_mut(pattern) {
+            used.is_truncated = is_truncated;
+        }
+    }
+
+    pub(super) fn matchers(&self) -> impl Iterator<Item = &Arc<Matcher>> {
+        self.used.values().map(|used| &used.matcher)
+    }
+
+    /// The estimated memory of the compiled patterns.
+    pub(super) fn bytes(&self) -> usize {
+        self.used.len() * KEPT_BYTES_MAX
     }
 
     /// Forgets the patterns that no member has.
     pub(super) fn retain(&mut self, in_use: &Counted) {
         self.used.retain(|pattern, _| in_use.contains(pattern));
-        self.stale.retain(|pattern| in_use.contains(pattern));
+        self.stale.retain(|pattern, _| in_use.contains(pattern));
         self.unfinished.retain(|pattern, _| in_use.contains(pattern));
     }
 
     pub(super) fn assert_valid(&self, in_use: &Counted) {
-        for pattern in self.used.keys().chain(&self.stale).chain(self.unfinished.keys()) {
+        for pattern in self.used.keys().chain(self.stale.keys()).chain(self.unfinished.keys()) {
             assert!(
                 in_use.contains(pattern),
                 "a regex must be dropped when its last subscriber leaves\n{pattern}"
@@ -100,24 +153,36 @@ impl Patterns {
         self.unfinished.contains_key(pattern)
     }
 
-    /// The input of the next slice. The patterns that have had the fewest slices are first.
-    pub(super) fn take_due(&mut self) -> (JobKind, Vec<Due>) {
-        let (again, new): (BTreeSet<_>, BTreeSet<_>) =
-            std::mem::take(&mut self.stale).into_iter().partition(|pattern| self.is_unfinished(pattern));
+    /// The input of the next slice. The patterns that have had the fewest slices are first. `resolved` has their current topics.
+    pub(super) fn take_due(
+        &mut self,
+        resolved: &OrdMap<Arc<str>, Arc<ResolvedPattern>>,
+    ) -> (JobKind, Vec<Due>) {
+        let (again, new): (BTreeMap<_, _>, BTreeMap<_, _>) =
+            std::mem::take(&mut self.stale).into_iter().partition(|(pattern, _)| self.is_unfinished(pattern));
         self.stale = again;
         let kind = if new.is_empty() { JobKind::LaterSlice } else { JobKind::FirstSlice };
+
+        let mut due = Vec::new();
+        for (pattern, topics) in new {
+            let Some(used) = self.used.get(&pattern) else { continue };
+            let names = match topics {
+                AffectedTopics::Named(changed) if !used.is_truncated => {
+                    Names::Changed { changed, current: resolved.get(&pattern).cloned() }
+                }
+                _ => Names::All,
+            };
+            due.push(Due { pattern, describer: used.describer.clone(), names });
+        }
+
         let mut passes: Vec<_> = self.unfinished.iter().collect();
         passes.sort_by_key(|(_, pass)| pass.slices);
-
-        let continued = passes
-            .into_iter()
-            .map(|(pattern, pass)| (pattern.clone(), Some((pass.names.clone(), pass.next))));
-        let all = new.into_iter().map(|pattern| (pattern, None)).chain(continued);
-        let due = all.filter_map(|(pattern, rest)| {
-            let describer = self.used.get(&pattern)?.0.clone();
-            Some(Due { pattern, describer, rest })
-        });
-        (kind, due.collect())
+        for (pattern, pass) in passes {
+            let Some(used) = self.used.get(pattern) else { continue };
+            let names = Names::Rest { names: pass.names.clone(), next: pass.next };
+            due.push(Due { pattern: pattern.clone(), describer: used.describer.clone(), names });
+        }
+        (kind, due)
     }
 
     /// Adds a slice to its pass. Returns the pattern with all its topics if it was the last one.
@@ -146,10 +211,15 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
     let mut existing: Option<Arc<[Arc<str>]>> = None;
     let mut slices = Vec::with_capacity(due.len());
     let mut has_begun = false;
-    for Due { pattern, describer, rest } in due {
-        let (names, first) = match rest {
-            Some(rest) => rest.clone(),
-            None => (existing.get_or_insert_with(|| topics.names().into()).clone(), 0),
+    for Due { pattern, describer, names } in due {
+        let (names, first) = match names {
+            Names::All => (existing.get_or_insert_with(|| topics.names().into()).clone(), 0),
+            Names::Changed { changed, current } => {
+                let none = BTreeSet::new();
+                let candidates = changed.union(current.as_ref().map_or(&none, |current| &current.topics));
+                (candidates.filter(|name| topics.partitions_of(name).is_some()).cloned().collect(), 0)
+            }
+            Names::Rest { names, next } => (names.clone(), *next),
         };
         let mut compiled = None;
         let mut next = first;

@@ -13,6 +13,7 @@ use super::request::Computed;
 use super::state::State;
 use super::target;
 use crate::group::action::{Action, Note};
+use crate::group::affected::AffectedTopics;
 use crate::group::context::StepContext;
 use crate::group::event::{Event, JobId};
 use crate::group::footprint;
@@ -74,7 +75,7 @@ impl Planner {
     /// Ends a pause. The metadata hash reveals changes of topics that the group has missed.
     pub(super) fn resume(&mut self, state: &mut Staged<State>, topics: &dyn Topics) {
         self.is_paused = false;
-        self.patterns.invalidate();
+        self.patterns.invalidate(&AffectedTopics::All);
         let head = state.head();
         if !head.needs_target() && head.subscribed.hash(topics) != head.group.metadata_hash {
             self.topics_changed(state);
@@ -94,7 +95,7 @@ impl Planner {
             ctx.set(Timer::Topics { group: self.group.clone() }, Duration::ZERO);
         }
         if self.allowance.patterns_lack.values().min().is_some_and(|bytes| ctx.capacity.reserve(*bytes)) {
-            self.patterns.invalidate();
+            self.patterns.invalidate(&AffectedTopics::All);
         }
         self.schedule_capacity_check(ctx);
     }
@@ -146,7 +147,7 @@ impl Planner {
             let cap = self.allowance.cap();
             ctx.run(move |topics| done(target::compute(&state, &assignors, cap.as_deref(), topics)));
         } else {
-            let (kind, due) = self.patterns.take_due();
+            let (kind, due) = self.patterns.take_due(&head.resolved);
             let slice =
                 Job::new(kind, move |topics, is_over| done(patterns::match_slice(&due, topics, is_over)));
             ctx.actions.push(Action::Run(slice));
@@ -225,7 +226,9 @@ impl Planner {
             ctx.note(&self.group, Note::PatternOverflows { left_out });
         }
         let growth = footprint::subscription(&topics).saturating_sub(footprint::subscription(known));
-        if ctx.capacity.reserve(growth) {
+        let has_capacity = ctx.capacity.reserve(growth);
+        self.patterns.set_truncated(&pattern, left_out > 0 || !has_capacity);
+        if has_capacity {
             self.allowance.patterns_lack.remove(&pattern);
         } else {
             topics.retain(|topic| known.contains(topic));

@@ -104,7 +104,7 @@ pub enum Computed {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Slice {
     pub(super) pattern: Arc<str>,
-    /// All topics, when the first slice began.
+    /// The topics of the pass, as of its first slice.
     pub(super) names: Arc<[Arc<str>]>,
     /// The positions in `names` that this slice has examined. `topics` has the names among them that match.
     pub(super) examined: Range<usize>,

@@ -56,6 +56,7 @@ pub(super) fn assert_valid(group: &ClassicGroup, coordinator: &Coordinator) {
     }
 
     members.assert_valid();
+    group.pending_join.assert_valid();
     check(group.leader.as_ref().is_none_or(|leader| members.contains(leader)), "the leader is a member");
     for (instance_id, holder) in &group.static_members {
         let held = members.get(holder).and_then(|member| member.instance_id.as_ref());
@@ -69,7 +70,7 @@ pub(super) fn assert_valid(group: &ClassicGroup, coordinator: &Coordinator) {
         );
         check(timers.is_set(&Timer::Sync { group: id.clone() }), "pending syncs must have a timer");
     }
-    for member in &group.pending_join {
+    for member in group.pending_join.iter() {
         check(timers.has_session(id, member), "an assigned id expires");
         check(
             !members.contains(member) && !group.is_dead(),

@@ -17,6 +17,7 @@ use classic::FormerClassic;
 pub(super) use step::{Step, displaces, session};
 
 use super::action::{Action, Note};
+use super::affected::AffectedTopics;
 use super::append::FollowUp;
 use super::cleanup_state::{Pass, Progress};
 use super::consumer::FormerConsumer;
@@ -106,7 +107,7 @@ impl Before {
             for id in due.iter().filter_map(group_of).collect::<BTreeSet<_>>() {
                 self.remember_group(coordinator, id, event);
             }
-            if let Some(Pass { expires, progress: Progress::Start }) = &cleanup.pass {
+            if let Some(Pass { expires, is_partial: false, progress: Progress::Start }) = &cleanup.pass {
                 self.pass_expires = (due == [Timer::Cleanup] && appends.count() == 0).then_some(*expires);
             }
             self.due = due;
@@ -237,9 +238,14 @@ fn assert_handled(event: &Event, step: &Step) {
                 );
             }
             for group in &subscribers.with_patterns {
-                let timer = Timer::Consumer { group: group.clone(), timer: ConsumerTimer::Patterns };
+                let timer = Timer::Consumer {
+                    group: group.clone(),
+                    timer: ConsumerTimer::Patterns(AffectedTopics::All),
+                };
                 assert!(
-                    !changes.affects_patterns || timers.is_set(&timer),
+                    changes.for_patterns.is_empty()
+                        || subscribers.screening.has_job()
+                        || timers.is_set(&timer),
                     "a topic change must schedule a new match of the subscription regexes\n{group}"
                 );
             }
@@ -319,7 +325,8 @@ fn is_request(event: &Event) -> bool {
         event,
         Event::Computed { .. }
             | Event::Share(ShareEvent::Assigned { .. } | ShareEvent::StatesChanged { .. })
-            | Event::TopicsDeleted
+            | Event::TopicsDeleted(_)
+            | Event::Screened(_)
             | Event::TopicsChanged(_)
             | Event::Appended { .. }
             | Event::DeadlineReached
@@ -331,7 +338,7 @@ pub(super) fn unanswered(coordinator: &Coordinator) -> usize {
     for (_, group) in coordinator.groups.starting_at(Bound::Unbounded) {
         count += match group {
             Group::Classic(group) => {
-                group.awaiting_join()
+                group.members.awaiting_join()
                     + group.members.iter().filter(|member| member.awaiting_sync.is_some()).count()
             }
             Group::Consumer(group) => group.unanswered(),
@@ -373,7 +380,7 @@ fn assert_appends(coordinator: &Coordinator) {
         "the offset cleanup must not exceed its limit of pending appends"
     );
     assert_eq!(cleanup.appends, cleaning, "the offset cleanup's count must match its pending appends");
-    if cleanup.pass.is_some() || cleanup.again.is_some() {
+    if cleanup.pass.is_some() || cleanup.again.is_some() || !cleanup.affected.is_empty() {
         assert!(
             cleaning > 0 || timers.is_set(&Timer::Cleanup),
             "an unfinished offset cleanup must have a pending append or a timer\n{cleanup:?}"

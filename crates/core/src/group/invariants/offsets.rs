@@ -8,6 +8,7 @@ use norn_protocol::ErrorCode;
 
 use super::{ENTRIES_MAX, Step, classic};
 use crate::Millis;
+use crate::group::affected::AffectedTopics;
 use crate::group::cleanup_state::{Pass, Progress};
 use crate::group::groups::Group;
 use crate::group::timers::Timer;
@@ -60,13 +61,26 @@ pub(super) fn assert_commit(slot: Slot, may_commit: bool, step: &Step) {
 /// Asserts that each cause of a cleanup schedules one, and that the cleanup removes only obsolete offsets.
 pub(super) fn assert_cleanup(event: &Event, step: &Step) {
     let cleanup = &step.coordinator.cleanup;
-    if matches!(event, Event::TopicsDeleted) {
-        let begins = matches!(cleanup.pass, Some(Pass { progress: Progress::Start, .. }))
-            && step.wait(&Timer::Cleanup) == Some(Duration::ZERO);
-        assert!(
-            begins || cleanup.again.is_some(),
-            "a topic deletion must trigger a full cleanup pass\n{cleanup:?}"
-        );
+    match event {
+        Event::TopicsDeleted(AffectedTopics::All) => {
+            let begins =
+                matches!(cleanup.pass, Some(Pass { is_partial: false, progress: Progress::Start, .. }))
+                    && step.wait(&Timer::Cleanup) == Some(Duration::ZERO);
+            assert!(
+                begins || cleanup.again.is_some(),
+                "a deletion of unknown topics must trigger a full cleanup pass\n{cleanup:?}"
+            );
+        }
+        Event::TopicsDeleted(AffectedTopics::Named(names)) => {
+            for (id, _) in step.coordinator.groups.starting_at(Bound::Unbounded) {
+                let written = step.coordinator.offsets.written_after(id, None, ENTRIES_MAX);
+                assert!(
+                    cleanup.affected.contains(id) || !written.iter().any(|(topic, _)| names.contains(topic)),
+                    "a topic deletion must trigger a cleanup of each group with its offsets\n{id} {cleanup:?}"
+                );
+            }
+        }
+        _ => {}
     }
     if step.due.contains(&Timer::Cleanup) {
         for record in step.records().take(ENTRIES_MAX) {

@@ -207,7 +207,7 @@ impl Run {
             Op::Recreate => {
                 self.topic = TopicId(Uuid::from_u128(self.topic.0.as_u128() + 1));
                 self.world.topics.0.extend(["t", "mirrored"].map(|name| (name.into(), Some(self.topic))));
-                self.world.step(Event::TopicsDeleted);
+                self.world.step(Event::TopicsDeleted(AffectedTopics::All));
             }
         }
     }

@@ -3,6 +3,7 @@
 
 mod consumer;
 mod copied;
+mod costs;
 mod growth;
 mod model;
 mod ops;

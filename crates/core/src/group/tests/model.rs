@@ -234,7 +234,7 @@ impl Model {
         let next = TopicId(Uuid::from_u128(self.topic_id().0.as_u128() + 1));
         self.world.topics.0.insert("t".into(), Some(next));
         if reported {
-            return self.world.step(Event::TopicsDeleted);
+            return self.world.step(Event::TopicsDeleted(super::world::named(&["t"])));
         }
         self.reload()
     }

@@ -160,7 +160,8 @@ fn topics(world: &mut World, args: &Args) -> Vec<Action> {
     if args.has("unreported") {
         return vec![];
     }
-    let mut actions = world.step(Event::TopicsDeleted);
+    let names = args.words.iter().filter_map(|word| word.split_once('=')).map(|(name, _)| Arc::from(name));
+    let mut actions = world.step(Event::TopicsDeleted(names.collect()));
     actions.extend(world.advance(Duration::ZERO));
     actions
 }

@@ -92,7 +92,7 @@ impl Model {
             Op::RecreateTopic => {
                 let next = TopicId(Uuid::from_u128(self.topic_id().0.as_u128() + 1));
                 self.world.topics.0.insert("t".into(), Some(next));
-                self.world.step(Event::TopicsDeleted);
+                self.world.step(Event::TopicsDeleted(super::world::named(&["t"])));
             }
             Op::CommitAppends { count } => {
                 for token in self.world.pending.keys().take(count).copied().collect::<Vec<_>>() {

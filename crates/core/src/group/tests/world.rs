@@ -76,6 +76,10 @@ impl Topics for TopicIds {
     }
 }
 
+pub(super) fn named(topics: &[&str]) -> AffectedTopics {
+    topics.iter().copied().map(Arc::from).collect()
+}
+
 /// A commit from outside the group's members, and outside of a transaction.
 pub(super) fn plain_commit(group: &str, topics: Vec<TopicCommits>) -> CommitRequest {
     CommitRequest {
@@ -195,8 +199,8 @@ impl World {
         };
         Event::TopicsChanged(TopicChanges {
             names: vec![name.into()],
-            has_deletions: false,
-            affects_patterns: true,
+            deleted: AffectedTopics::default(),
+            for_patterns: named(&[name]),
         })
     }
 

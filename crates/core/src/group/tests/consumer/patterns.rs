@@ -101,7 +101,8 @@ fn new_topics_neither_starve_a_slow_pattern_nor_escape_it() {
     let mut world = world();
     join(&mut world, "a", "t.*");
     for number in 0..TOPICS + 4 {
-        run(&mut world, 1);
+        // One of the jobs screens the last new topic.
+        run(&mut world, 2);
         let created = world.set_topic(&format!("t-new-{number}"), Some((number as u128 + 100, 1)));
         world.step(created);
     }
