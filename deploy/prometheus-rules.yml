@@ -183,6 +183,13 @@ groups:
         annotations:
           summary: "{{ $value }} replicas on {{ $labels.instance }} are offline."
           manual: docs/operating/failures.md#disks
+      - alert: NornDiskFilling
+        expr: norn_log_directory_free_bytes{job=~"norn.*"} / norn_log_directory_total_bytes{job=~"norn.*"} < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The volume of {{ $labels.log_directory }} on {{ $labels.instance }} has {{ $value | humanizePercentage }} of its space left."
+          manual: docs/operating/failures.md#freeing-space
       - alert: NornDiskFull
         expr: norn_log_directories_low_on_space{job=~"norn.*"} > 0
         labels: {severity: critical}
@@ -299,6 +306,13 @@ groups:
         annotations:
           summary: "The group {{ $labels.group }} is {{ $value | humanize }} records behind in {{ $labels.topic }}."
           manual: docs/operating/monitoring.md#prometheus-and-grafana
+      - alert: NornConsumerLostRecords
+        expr: max by (job, group, topic) (norn_consumer_lost_records{job=~"norn.*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanize }} records of {{ $labels.topic }} were deleted before the group {{ $labels.group }} read them."
+          manual: docs/operating/consumers.md#consumer-groups
       - alert: NornTransactionsHang
         expr: kafka_server_replicamanager_partitionswithlatetransactionscount{job=~"norn.*"} > 0
         labels: {severity: critical}

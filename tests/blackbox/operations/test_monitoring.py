@@ -5,13 +5,17 @@ import json
 import math
 import os
 import re
+import shutil
+import struct
 import subprocess
 import urllib.parse
 
 import pytest
+import raw_requests
 import yaml
 from broker import ROOT, Broker, Cluster, get, norn, wait_until_healthy
 from cluster import free_port
+from commands import Commands
 from confluent_kafka import Consumer, Producer, TopicPartition
 from load import commit, create_topics
 from mirrored import idle_mirror
@@ -23,6 +27,8 @@ RULES = ROOT / "deploy/prometheus-rules.yml"
 DASHBOARD = ROOT / "deploy/grafana-dashboard.json"
 TIMEOUT_S = 60
 VALUE = bytes(1000)
+KAFKA_TOPICS = "kafka_server_brokertopicmetrics_"
+OFFSET_COMMIT = 8
 
 
 def alerts():
@@ -91,6 +97,9 @@ def test_lag_counts_the_partitions_of_all_leaders_and_traffic_is_counted_once(tm
         wait_for(lambda: total("norn_consumer_lag_records", 'group="a \\"b\\"\\\\\ufffd",topic="orders"') == 594)
         orders = 'topic="orders"'
         wait_for(lambda: total("norn_topic_records_in_total", orders) == 600)
+        assert total(f"{KAFKA_TOPICS}messagesin_total", orders) == 600
+        by_topic = [series(node.metrics_page(), f"{KAFKA_TOPICS}messagesin_total") for node in cluster.nodes]
+        assert [node.metric(f"{KAFKA_TOPICS}messagesin_total") for node in cluster.nodes] == [sum(counts.values()) for counts in by_topic]
         wait_for(lambda: total("norn_topic_size_bytes", orders) == total("norn_topic_bytes_in_total", orders) > 600 * len(VALUE))
         wait_for(lambda: total("norn_topic_bytes_out_total", orders) >= 6 * len(VALUE))
         wait_for(lambda: 300 * len(VALUE) < total("kafka_log_log_size", f'{orders},partition="2"') < 400 * len(VALUE))
@@ -113,6 +122,68 @@ def test_series_are_bounded_and_still_add_up(tmp_path):
         assert set(now("norn_topic_size_bytes")) == {'topic="t4"', 'topic="t3"', 'topic="(other)"'}
         records = now("norn_topic_records_in_total")
         assert len(records) == len(now("kafka_log_log_size")) == 3 and sum(records.values()) >= 104
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Broker(tmp_path_factory.mktemp("node"), offsets__topic__num__partitions=1, metrics__series__max=10) as broker:
+        yield broker
+
+
+def test_failed_requests_count_for_their_topic_and_in_the_total(node):
+    cli = Commands(node.bootstrap)
+    cli.create("failing", max__message__bytes=100)
+    errors = []
+    producer = Producer(cli.settings)
+    producer.produce("failing", VALUE, on_delivery=lambda error, _: errors.append(error))
+    assert producer.flush(TIMEOUT_S) == 0 and errors[0]
+    beyond_the_end = struct.pack(">iiiibi", -1, 0, 1, 1000, 0, 1) + raw_requests.text("failing") + struct.pack(">iiqi", 1, 0, 99, 1000)
+    raw_requests.talk(node, raw_requests.sized(raw_requests.head(raw_requests.FETCH, 4) + beyond_the_end))
+
+    for name in ("failedproducerequests_total", "failedfetchrequests_total"):
+        assert node.metric(KAFKA_TOPICS + name) >= node.metric(f'{KAFKA_TOPICS}{name}{{topic="failing"}}') >= 1
+        assert {labels for labels, count in series(node.metrics_page(), KAFKA_TOPICS + name).items() if count} == {'topic="failing"'}
+
+
+def test_the_space_of_each_data_directory_is_that_of_its_volume(node):
+    page = node.metrics_page()
+    [(labels, total)] = series(page, "norn_log_directory_total_bytes").items()
+    assert total == shutil.disk_usage(labels.split('"')[1]).total
+    assert 0 < series(page, "norn_log_directory_free_bytes")[labels] < total
+
+
+def test_lag_includes_a_live_group_without_commits_and_shows_deleted_records(node):
+    cli = Commands(node.bootstrap)
+    cli.create("trimmed")
+    produce(cli.settings, "trimmed", [30])
+    consume(cli.settings, "late", "trimmed", [4])
+    [deleted] = cli.admin.delete_records([TopicPartition("trimmed", 0, 10)]).values()
+    assert deleted.result(TIMEOUT_S).low_watermark == 10
+
+    with contextlib.closing(Consumer({**cli.settings, "group.id": "new", "enable.auto.commit": False})) as consumer:
+        consumer.subscribe(["trimmed"])
+        wait_for(lambda: consumer.poll(0) or consumer.assignment())
+        wait_for(lambda: series(node.metrics_page(), "norn_consumer_lag_records").get('group="new",topic="trimmed"') == 20)
+    assert node.metric('norn_consumer_lag_records{group="late",topic="trimmed"}') == 26
+    lost = series(node.metrics_page(), "norn_consumer_lost_records")
+    assert lost == {'group="late",topic="trimmed"': 6, 'group="(other)",topic="(other)"': 0}
+
+
+@pytest.mark.full
+def test_the_group_that_lags_most_has_a_series_behind_110_000_other_offsets(node):
+    cli = Commands(node.bootstrap)
+    cli.create("idle", 100)
+    cli.create("busy")
+    produce(cli.settings, "busy", [50])
+    consume(cli.settings, "warehouse", "busy", [1])
+    offsets = struct.pack(">i", 1) + raw_requests.text("idle") + struct.pack(">i", 100)
+    offsets += b"".join(struct.pack(">iqh", partition, 0, 0) for partition in range(100))
+    for first in range(0, 1100, 100):
+        bodies = [raw_requests.text(f"g{number}") + struct.pack(">ihq", -1, 0, -1) + offsets for number in range(first, first + 100)]
+        received, _ = raw_requests.talk(node, b"".join(raw_requests.sized(raw_requests.head(OFFSET_COMMIT, 2) + body) for body in bodies))
+        assert [reply[-2:] for reply in raw_requests.replies(received)] == [b"\0\0"] * 100
+
+    wait_for(lambda: series(node.metrics_page(), "norn_consumer_lag_records").get('group="warehouse",topic="busy"') == 49)
 
 
 @contextlib.contextmanager

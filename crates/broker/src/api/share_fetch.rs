@@ -191,12 +191,15 @@ impl Fetch {
         if cfg!(debug_assertions) {
             invariants::check_deliveries(&self.want, &topics);
         }
-        let partition = |(index, response): (i32, PartitionResult)| {
-            if response.error.is_some() {
+        for (id, partitions) in &topics {
+            for (index, _) in partitions.iter().filter(|(_, response)| response.error.is_some()) {
                 request.replicas.metrics.fetch_failed();
+                if let Ok(partition) = request.replicas.table().resolve(None, *id, *index) {
+                    partition.traffic().fetch_failed();
+                }
             }
-            shared_partition(index, response)
-        };
+        }
+        let partition = |(index, response): (i32, PartitionResult)| shared_partition(index, response);
         Ok(ShareFetchResponse {
             error: None,
             lock_timeout_ms: request.lock_timeout_ms(),

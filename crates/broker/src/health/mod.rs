@@ -25,7 +25,7 @@ mod watcher;
 
 pub(crate) use cluster_metrics::ClusterMetrics;
 pub(crate) use load::Load;
-pub use load::{GroupLags, LoadSnapshot, TopSeries, TopicLoad};
+use load::{LoadSnapshot, TopicLoad};
 pub use monitor::Monitor;
 pub(crate) use problems::{Problems, peer_protocol_warning};
 pub(crate) use progress::Progress;

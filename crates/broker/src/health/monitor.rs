@@ -11,6 +11,7 @@ use norn_node::{
     security::tls::{NodeTls, ReloadingTls},
     status::SharedStatus,
 };
+use norn_partition::partition::Traffic;
 use norn_protocol::types::NodeId;
 use norn_quorum::{Members, Status};
 use tokio::sync::watch;
@@ -49,7 +50,7 @@ impl Monitor {
         self.tls.http.get_or_init(|| keys);
     }
 
-    /// Measures the lag of consumers for the next [`snapshot`](Self::snapshot). Asks other nodes, which takes 2 s at most.
+    /// Measures the lag of consumers and the disks for the next [`snapshot`](Self::snapshot). Asks other nodes, which takes 2 s at most.
     pub async fn measure(&self) {
         if let Some(load) = self.load.upgrade() {
             load.measure().await;
@@ -61,11 +62,18 @@ impl Monitor {
         let image = self.images.borrow().clone();
         let voters = self.members.borrow().voting_nodes();
         let controller = self.quorum.borrow().leader;
+        let traffic = Traffic {
+            records_in: self.metrics.messages_in.get(),
+            bytes_in: self.metrics.bytes_in.get(),
+            bytes_out: self.metrics.bytes_out.get(),
+            failed_produces: self.metrics.produce_failed.get(),
+            failed_fetches: self.metrics.fetch_failed.get(),
+        };
         NodeSnapshot {
             issues: self.problems(),
             cluster: ClusterSnapshot::new(self.node, &image, &voters, controller),
             load: self.load.upgrade().map(|load| load.snapshot()),
-            under_replicated: self.metrics.under_replicated_partitions(),
+            traffic,
             connections: self.metrics.open_connections(),
         }
     }

@@ -271,8 +271,7 @@ pub(super) fn awaited_broker(image: &Image) -> Option<(NodeId, String)> {
             let remedy = if image.is_alive(node) { "Repair the offline log on" } else { "Start" };
             let advice = format!(
                 "{remedy} broker {node}, the last in-sync replica of {name}-{index}, or give up its acks=1 records with \
-                 `kafka-leader-election.sh --election-type unclean --topic {name} --partition {index} \
-                 --bootstrap-server HOST:PORT`"
+                 `norn topic elect {name} --partition {index} --unclean`"
             );
             return Some((node, advice));
         }

@@ -1,13 +1,14 @@
-//! The state of a node at one moment. The metrics and the status page both render this value.
+//! The state of a node at one moment. The metrics render this value, and the status page takes the issues and nodes from it.
 
 use std::fmt;
 
 use norn_core::health::HealthIssue;
 use norn_node::metrics::ClusterSnapshot;
+use norn_partition::partition::Traffic;
 use norn_protocol::types::NodeId;
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 
-use super::{LoadSnapshot, gauges};
+use super::{LoadSnapshot, TopicLoad, gauges};
 
 /// A node's health issues, its view of the cluster, and its load. `metrics.series.max` bounds the size of the load.
 #[derive(Debug, Default)]
@@ -16,9 +17,9 @@ pub struct NodeSnapshot {
     pub cluster: ClusterSnapshot,
     /// `None` once the broker has ended.
     pub load: Option<LoadSnapshot>,
-    /// The partitions led here with a replica that is not in sync. The metrics read this gauge and the next one directly.
-    pub under_replicated: i64,
-    /// The open client connections.
+    /// The traffic of clients since startup.
+    pub traffic: Traffic,
+    /// The open client connections. The metrics read this gauge directly.
     pub connections: i64,
 }
 
@@ -27,8 +28,8 @@ impl Collector for NodeSnapshot {
         gauges::encode(&mut encoder, NodeId(self.cluster.node), &self.issues)?;
         self.cluster.encode(&mut encoder)?;
         match &self.load {
-            Some(load) => load.encode(&mut encoder),
-            None => Ok(()),
+            Some(load) => load.encode(&mut encoder, &self.traffic),
+            None => TopicLoad::default().encode(&mut encoder, &self.traffic),
         }
     }
 }

@@ -34,12 +34,18 @@ pub async fn read(
     for coordinator in coordinators {
         is_complete &= list(&coordinator, &mut requests, most, deadline).await == Ok(true);
     }
-    if requests.is_empty() {
-        return (vec![], is_complete);
-    }
+    let (offsets, is_answered) = ask(controller, requests, deadline).await;
+    (offsets, is_complete && is_answered)
+}
 
+/// Returns the start offsets for requests from [`list`], and whether all share coordinators have answered.
+pub async fn ask(
+    controller: &Controller,
+    requests: ShareRequests,
+    deadline: Instant,
+) -> (Vec<Committed>, bool) {
     let outcomes = ShareStates::new(controller.clone()).ask_all(requests.clone(), deadline).await;
-    is_complete &= !outcomes.contains(&Err(StateError::Unavailable));
+    let is_complete = !outcomes.contains(&Err(StateError::Unavailable));
     let image = controller.image();
     let offsets = task::compute(requests.len() > PARTITIONS_AT_ONCE, || {
         let found = requests.into_iter().zip(outcomes).filter_map(|((key, _), outcome)| {
@@ -54,7 +60,7 @@ pub async fn read(
 }
 
 /// Appends a request for each share-partition of one coordinator's groups, up to `most` in all. Returns whether none is left out.
-async fn list(
+pub async fn list(
     coordinator: &CoordinatorHandle,
     requests: &mut ShareRequests,
     most: usize,

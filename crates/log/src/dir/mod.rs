@@ -140,8 +140,8 @@ pub struct LogDir {
     written: Arc<BTreeMap<Arc<str>, Offset>>,
     /// Logs that were moved here from other directories.
     moved_here: Arc<Mutex<BTreeMap<LogId, MovedLog>>>,
-    /// The names of the stray directories, which are logs that were quarantined for the operator.
-    strays: Arc<Mutex<BTreeSet<String>>>,
+    /// The stray directories, which are logs that were quarantined for the operator.
+    strays: Arc<Mutex<strays::Strays>>,
     names: Names,
     queue: Arc<Queue>,
     tails: Arc<Tails>,

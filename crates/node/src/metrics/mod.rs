@@ -77,11 +77,12 @@ pub struct Metrics {
     request_seconds: Family<RequestLabel, RequestTimes>,
     by_api: Vec<ApiMetrics>,
     unknown_api: Counter<u64, AtomicU64>,
-    bytes_in: Counter,
-    bytes_out: Counter,
-    messages_in: Counter,
-    produce_failed: Counter,
-    fetch_failed: Counter,
+    // The broker renders these five counters, since each shares its name with the series of the topics.
+    pub bytes_in: Counter,
+    pub bytes_out: Counter,
+    pub messages_in: Counter,
+    pub produce_failed: Counter,
+    pub fetch_failed: Counter,
     corrupt_batches: Counter,
     connections: Gauge,
     partitions: Gauge<i64, AtomicI64>,
@@ -123,21 +124,7 @@ impl Metrics {
 
     fn register(&self) {
         let mut registry = self.registry.lock();
-        let topics = "kafka_server_brokertopicmetrics_";
         let r = &mut *registry;
-        r.register(format!("{topics}bytesin"), "Bytes of produced record batches", self.bytes_in.clone());
-        r.register(format!("{topics}bytesout"), "Bytes of fetched record batches", self.bytes_out.clone());
-        r.register(format!("{topics}messagesin"), "Produced records", self.messages_in.clone());
-        r.register(
-            format!("{topics}failedproducerequests"),
-            "Produce requests with an error",
-            self.produce_failed.clone(),
-        );
-        r.register(
-            format!("{topics}failedfetchrequests"),
-            "Fetch requests with an error",
-            self.fetch_failed.clone(),
-        );
         r.register("norn_corrupt_batches", "Reads that found a corrupt batch", self.corrupt_batches.clone());
         r.register(
             "kafka_server_socketservermetrics_connection_count",
@@ -302,10 +289,6 @@ impl Metrics {
 
     pub fn under_min_isr_partitions(&self) -> i64 {
         self.replication.under_min_isr.get()
-    }
-
-    pub fn under_replicated_partitions(&self) -> i64 {
-        self.replication.under_replicated.get()
     }
 
     /// Changes the number of data directories with too little free space by `change`.

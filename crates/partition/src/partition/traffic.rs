@@ -8,6 +8,8 @@ pub struct TrafficCounter {
     records_in: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
+    failed_produces: AtomicU64,
+    failed_fetches: AtomicU64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -15,6 +17,8 @@ pub struct Traffic {
     pub records_in: u64,
     pub bytes_in: u64,
     pub bytes_out: u64,
+    pub failed_produces: u64,
+    pub failed_fetches: u64,
 }
 
 impl TrafficCounter {
@@ -27,12 +31,22 @@ impl TrafficCounter {
         self.bytes_out.fetch_add(bytes, Relaxed);
     }
 
+    pub fn produce_failed(&self) {
+        self.failed_produces.fetch_add(1, Relaxed);
+    }
+
+    pub fn fetch_failed(&self) {
+        self.failed_fetches.fetch_add(1, Relaxed);
+    }
+
     /// Returns the counts, and starts again at 0.
     pub fn take(&self) -> Traffic {
         Traffic {
             records_in: self.records_in.swap(0, Relaxed),
             bytes_in: self.bytes_in.swap(0, Relaxed),
             bytes_out: self.bytes_out.swap(0, Relaxed),
+            failed_produces: self.failed_produces.swap(0, Relaxed),
+            failed_fetches: self.failed_fetches.swap(0, Relaxed),
         }
     }
 }
@@ -42,5 +56,7 @@ impl Traffic {
         self.records_in += more.records_in;
         self.bytes_in += more.bytes_in;
         self.bytes_out += more.bytes_out;
+        self.failed_produces += more.failed_produces;
+        self.failed_fetches += more.failed_fetches;
     }
 }

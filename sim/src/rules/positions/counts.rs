@@ -104,8 +104,10 @@ impl Received {
     /// Describes the first counter in the rendered metrics that contradicts the clients.
     fn refute(&self, text: &str) -> Option<String> {
         let names = [REQUESTS, TIMES, BYTES_OUT, FAILED_PRODUCES, FAILED_FETCHES, THROTTLED];
+        let is_compared = |line: &&str| names.iter().any(|name| line.starts_with(name));
+        // The series of the topics repeat what the broker's totals count.
         let lines: Vec<_> =
-            text.lines().filter(|line| names.iter().any(|name| line.starts_with(name))).collect();
+            text.lines().filter(is_compared).filter(|line| !line.contains("{topic=")).collect();
         let sum_of = |start: &str| -> u64 {
             let series = lines.iter().filter(|line| line.starts_with(start));
             series.filter_map(|line| line.rsplit_once(' ')?.1.parse::<u64>().ok()).sum()
@@ -143,7 +145,8 @@ mod tests {
             let label = "{request=\"Produce\"}";
             let text =
                 format!("{REQUESTS}{label} {requests}\n{TIMES}{label} {times}\n{FAILED_PRODUCES} {failed}\n");
-            received.refute(&text).is_none()
+            let of_topic = format!("{FAILED_PRODUCES}{{topic=\"t\"}} {failed}\n");
+            received.refute(&(text + &of_topic)).is_none()
         };
         assert!(agrees(3, 3, 1));
         assert!(agrees(5, 4, 2));

@@ -410,6 +410,7 @@ fn respond(
         }
         if read.error.is_some() {
             replicas.metrics.fetch_failed();
+            session.subscriptions.count_failure(slot);
             if read.error == Some(ErrorCode::KafkaStorageError) && responder.version < STORAGE_ERROR_SINCE {
                 read.error = Some(ErrorCode::NotLeaderOrFollower);
             }

@@ -373,6 +373,13 @@ impl Subscriptions {
         }
     }
 
+    /// Adds an error in a response to the traffic of its partition.
+    pub fn count_failure(&self, slot: u32) {
+        if let Some(Subscription { partition: Ok(partition), .. }) = self.slots.get(&slot) {
+            partition.traffic().fetch_failed();
+        }
+    }
+
     /// Remembers the state in a response. The next request reads a partition with an error again.
     pub fn set_reported(&mut self, slot: u32, reported: ReportedState) {
         if let Some(subscription) = self.slots.get_mut(&slot) {

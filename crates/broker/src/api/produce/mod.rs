@@ -378,6 +378,7 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
     let mut responses = Vec::with_capacity(topics.len());
     for topic in topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let mut failed_partition = None;
         for PartitionAppend { index, partition, append } in topic.partitions {
             let result = match append {
                 Append::Rejected(rejection) => Err(rejection),
@@ -403,8 +404,16 @@ async fn await_appends(topics: Vec<TopicAppends>, deadline: Instant, metrics: &M
                     }
                 }
             };
-            failed |= result.is_err();
+            let has_failed = result.is_err();
             partitions.push(partition_response(index, partition.as_deref(), result));
+            if has_failed {
+                failed = true;
+                failed_partition = failed_partition.or(partition);
+            }
+        }
+        // A request counts once for each topic with an error.
+        if let Some(partition) = failed_partition {
+            partition.traffic().produce_failed();
         }
         let response = TopicProduceResponse::default().with_partition_responses(partitions);
         responses.push(match topic.topic {

@@ -2,10 +2,11 @@
 //! without scrapes they cost only a few counter updates.
 
 mod consumer_lag;
+mod group_lags;
 mod groups;
 mod open_files;
 mod series;
-mod strays;
+mod space;
 mod syncs;
 mod topics;
 
@@ -18,15 +19,15 @@ use norn_config::Config;
 use norn_coordinators::coordinator::Coordinators;
 use norn_log::dir::LogDir;
 use norn_node::{controller::Controller, metrics::Metrics};
-use norn_partition::partition::PartitionTable;
+use norn_partition::partition::{PartitionTable, Traffic};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
+pub use self::topics::TopicLoad;
 use self::{
-    consumer_lag::ConsumerLag, groups::GroupCounts, open_files::OpenFileMetrics, strays::StrayMetrics,
-    syncs::SyncMetrics, topics::TopicMetrics,
+    consumer_lag::ConsumerLag, group_lags::GroupLags, groups::GroupCounts, open_files::OpenFileMetrics,
+    space::SpaceMetrics, syncs::SyncMetrics, topics::TopicMetrics,
 };
-pub use self::{consumer_lag::GroupLags, series::TopSeries, topics::TopicLoad};
 
 /// The load on this broker's topics and groups.
 #[derive(Debug, Default)]
@@ -38,8 +39,8 @@ pub struct LoadSnapshot {
 }
 
 impl LoadSnapshot {
-    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
-        self.topics.encode(encoder)?;
+    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder, total: &Traffic) -> fmt::Result {
+        self.topics.encode(encoder, total)?;
         groups::encode(encoder, &self.groups)?;
         self.lags.encode(encoder)
     }
@@ -50,7 +51,7 @@ pub(crate) struct Load {
     topics: TopicMetrics,
     lag: ConsumerLag,
     files: OpenFileMetrics,
-    strays: StrayMetrics,
+    space: SpaceMetrics,
     groups: GroupCounts,
 }
 
@@ -71,7 +72,7 @@ impl Load {
             topics,
             lag,
             files: OpenFileMetrics::new(dirs),
-            strays: StrayMetrics::new(dirs),
+            space: SpaceMetrics::new(dirs),
             groups: GroupCounts::new(groups),
         });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));
@@ -81,7 +82,7 @@ impl Load {
 
     /// Refreshes the metrics that require disk access, or requests to other tasks and nodes.
     pub async fn measure(&self) {
-        futures::future::join3(self.lag.measure(), self.groups.measure(), self.strays.measure()).await;
+        futures::future::join3(self.lag.measure(), self.groups.measure(), self.space.measure()).await;
     }
 
     /// Returns the current load of the topics, and the groups as of the last measurement.
@@ -98,6 +99,6 @@ impl Collector for LoadCollector {
     fn encode(&self, mut encoder: DescriptorEncoder) -> fmt::Result {
         let Some(load) = self.0.upgrade() else { return Ok(()) };
         load.files.encode(&mut encoder)?;
-        load.strays.encode(&mut encoder)
+        load.space.encode(&mut encoder)
     }
 }

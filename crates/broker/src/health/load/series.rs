@@ -3,7 +3,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, fmt};
 
 use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeMetric},
+    encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 
@@ -47,7 +47,29 @@ impl<const N: usize> Family<N> {
         series: &TopSeries<K>,
         label_values: impl Fn(&K) -> [String; N],
     ) -> fmt::Result {
+        let family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
+        self.encode_series(family, series, label_values)
+    }
+
+    /// Writes a counter's total without labels, and then its series, as Kafka's JMX exporter does.
+    pub fn encode_with_total<K>(
+        &self,
+        encoder: &mut DescriptorEncoder,
+        total: u64,
+        series: &TopSeries<K>,
+        label_values: impl Fn(&K) -> [String; N],
+    ) -> fmt::Result {
         let mut family = encoder.encode_descriptor(self.name, self.help, None, self.kind)?;
+        family.encode_counter::<NoLabelSet, _, u64>(&total, None)?;
+        self.encode_series(family, series, label_values)
+    }
+
+    fn encode_series<K>(
+        &self,
+        mut family: MetricEncoder,
+        series: &TopSeries<K>,
+        label_values: impl Fn(&K) -> [String; N],
+    ) -> fmt::Result {
         let named = series.named.iter().map(|(key, value)| (label_values(key), *value));
         for (values, value) in named.chain([([OTHER; N].map(str::to_owned), series.rest)]) {
             let labels: Vec<(&str, String)> = self.labels.into_iter().zip(values).collect();

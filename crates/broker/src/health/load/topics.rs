@@ -1,7 +1,7 @@
 //! Traffic by topic, and sizes by topic and partition.
 //!
 //! Only `metrics.series.max` topics have their own series. A topic loses its series when a topic without
-//! one has more than twice its traffic between two scrapes. The quietest topics are replaced first.
+//! one has more than twice its activity between two scrapes. The quietest topics are replaced first.
 
 mod invariants;
 
@@ -30,6 +30,20 @@ const BYTES_IN: Family<1> =
     by_topic("norn_topic_bytes_in", MetricType::Counter, "Bytes of produced record batches");
 const BYTES_OUT: Family<1> =
     by_topic("norn_topic_bytes_out", MetricType::Counter, "Bytes of fetched record batches");
+const KAFKA_RECORDS_IN: Family<1> =
+    Family { name: "kafka_server_brokertopicmetrics_messagesin", ..RECORDS_IN };
+const KAFKA_BYTES_IN: Family<1> = Family { name: "kafka_server_brokertopicmetrics_bytesin", ..BYTES_IN };
+const KAFKA_BYTES_OUT: Family<1> = Family { name: "kafka_server_brokertopicmetrics_bytesout", ..BYTES_OUT };
+const FAILED_PRODUCES: Family<1> = by_topic(
+    "kafka_server_brokertopicmetrics_failedproducerequests",
+    MetricType::Counter,
+    "Produce requests with an error",
+);
+const FAILED_FETCHES: Family<1> = by_topic(
+    "kafka_server_brokertopicmetrics_failedfetchrequests",
+    MetricType::Counter,
+    "Fetch requests with an error",
+);
 const TOPIC_SIZE: Family<1> =
     by_topic("norn_topic_size_bytes", MetricType::Gauge, "Bytes in the replicas on this broker");
 const PARTITION_SIZE: Family<2> = Family {
@@ -45,13 +59,23 @@ pub struct TopicLoad {
     pub records_in: TopSeries<Arc<str>>,
     pub bytes_in: TopSeries<Arc<str>>,
     pub bytes_out: TopSeries<Arc<str>>,
+    pub failed_produces: TopSeries<Arc<str>>,
+    pub failed_fetches: TopSeries<Arc<str>>,
     pub sizes: TopSeries<Arc<str>>,
     /// The sizes by topic and partition index.
     pub partition_sizes: TopSeries<(Arc<str>, i32)>,
 }
 
 impl TopicLoad {
-    pub(super) fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+    /// `total` is the traffic of the whole broker.
+    pub(in crate::health) fn encode(&self, encoder: &mut DescriptorEncoder, total: &Traffic) -> fmt::Result {
+        let with_total = [
+            (KAFKA_RECORDS_IN, total.records_in, &self.records_in),
+            (KAFKA_BYTES_IN, total.bytes_in, &self.bytes_in),
+            (KAFKA_BYTES_OUT, total.bytes_out, &self.bytes_out),
+            (FAILED_PRODUCES, total.failed_produces, &self.failed_produces),
+            (FAILED_FETCHES, total.failed_fetches, &self.failed_fetches),
+        ];
         let by_topic = [
             (RECORDS_IN, &self.records_in),
             (BYTES_IN, &self.bytes_in),
@@ -59,6 +83,9 @@ impl TopicLoad {
             (TOPIC_SIZE, &self.sizes),
         ];
         task::compute(self.partition_sizes.named.len() > PARTITIONS_AT_ONCE, || {
+            for (family, total, series) in with_total {
+                family.encode_with_total(encoder, total, series, |topic| [topic.to_string()])?;
+            }
             for (family, series) in by_topic {
                 family.encode(encoder, series, |topic| [topic.to_string()])?;
             }
@@ -93,12 +120,13 @@ struct Series {
 impl Series {
     fn add(&mut self, traffic: Traffic) {
         self.total.add(traffic);
-        self.idle_for = if bytes(traffic) == 0 { self.idle_for + 1 } else { 0 };
+        self.idle_for = if activity(traffic) == 0 { self.idle_for + 1 } else { 0 };
     }
 }
 
-fn bytes(traffic: Traffic) -> u64 {
-    traffic.bytes_in + traffic.bytes_out
+/// Ranks the topics. Failed requests count too, so that a topic whose requests all fail replaces an idle one.
+fn activity(traffic: Traffic) -> u64 {
+    traffic.bytes_in + traffic.bytes_out + traffic.failed_produces + traffic.failed_fetches
 }
 
 impl Totals {
@@ -116,15 +144,16 @@ impl Totals {
                 unnamed.push((topic, traffic));
             }
         }
-        unnamed.sort_by_key(|(_, traffic)| Reverse(bytes(*traffic)));
+        unnamed.sort_by_key(|(_, traffic)| Reverse(activity(*traffic)));
         quietest
-            .sort_by_cached_key(|(topic, traffic)| (bytes(*traffic), Reverse(self.named[topic].idle_for)));
+            .sort_by_cached_key(|(topic, traffic)| (activity(*traffic), Reverse(self.named[topic].idle_for)));
 
         let mut quietest = quietest.into_iter().take(REPLACED_AT_ONCE_MAX).peekable();
         for (topic, traffic) in unnamed {
             if self.named.len() >= series_max {
                 // Topics with similar traffic must not replace each other again and again.
-                let Some((replaced, last)) = quietest.next_if(|(_, last)| 2 * bytes(*last) < bytes(traffic))
+                let Some((replaced, last)) =
+                    quietest.next_if(|(_, last)| 2 * activity(*last) < activity(traffic))
                 else {
                     self.other.add(traffic);
                     continue;
@@ -176,6 +205,8 @@ impl TopicMetrics {
             records_in: totals.series(|traffic| traffic.records_in),
             bytes_in: totals.series(|traffic| traffic.bytes_in),
             bytes_out: totals.series(|traffic| traffic.bytes_out),
+            failed_produces: totals.series(|traffic| traffic.failed_produces),
+            failed_fetches: totals.series(|traffic| traffic.failed_fetches),
             sizes: largest(sizes.into_iter().collect(), self.series_max),
             partition_sizes: largest(partition_sizes, self.series_max),
         }
@@ -202,5 +233,17 @@ mod tests {
         assert_eq!(add(&[("a", 1), ("b", 0), ("c", 0)]), "a=101 b=5 3");
         assert_eq!(add(&[("a", 0), ("b", 0), ("c", 1)]), "a=101 c=1 3");
         assert_eq!(add(&[("a", 0), ("b", 0)]), "a=101 b=0 3");
+    }
+
+    #[test]
+    fn a_topic_whose_requests_fail_replaces_an_idle_one() {
+        let mut totals = Totals::default();
+        totals.add([(Arc::from("idle"), Traffic::default())].into(), 1);
+        let failed = Traffic { failed_produces: 1, ..Traffic::default() };
+        totals.add([(Arc::from("idle"), Traffic::default()), (Arc::from("failing"), failed)].into(), 1);
+        assert_eq!(
+            totals.series(|traffic| traffic.failed_produces).named,
+            [(Arc::from("failing"), 1)].into()
+        );
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use super::{Totals, Traffic, bytes};
+use super::{Totals, Traffic, activity};
 
 pub(super) fn check_totals(totals: &Totals, news: &BTreeMap<Arc<str>, Traffic>, series_max: usize) {
     assert!(totals.named.len() <= series_max, "the series stay within metrics.series.max");
@@ -15,11 +15,11 @@ pub(super) fn check_totals(totals: &Totals, news: &BTreeMap<Arc<str>, Traffic>, 
         let series = totals.named.get(topic);
         assert!(series.is_some() || news.len() > series_max, "each topic has a series if all fit");
         let total = series.map_or(totals.other, |series| series.total);
-        assert!(bytes(total) >= bytes(*traffic), "each byte counts in a series");
+        assert!(activity(total) >= activity(*traffic), "each byte counts in a series");
         if let Some(series) = series {
             assert_eq!(
                 series.idle_for > 0,
-                bytes(*traffic) == 0,
+                activity(*traffic) == 0,
                 "a series is idle exactly if it had no traffic"
             );
         }
