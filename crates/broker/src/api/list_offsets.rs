@@ -1,5 +1,6 @@
 //! ListOffsets (key 2): the earliest and the latest offset, the first at or after a timestamp, that of the largest
-//! timestamp (KIP-734), and the bounds of tiered storage (KIP-405, 1005, 1023).
+//! timestamp (KIP-734), and the bounds of tiered storage (KIP-405, 1005, 1023). As in Kafka, a tool can also ask a replica that does
+//! not lead for the bounds of its own log.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -29,7 +30,7 @@ use super::{
     Call, READ_COMMITTED, REQUEST_TIMEOUT, Replicas, Yielder,
     common::{
         authorization::access::{Denied, Need},
-        partitions::lookup::PartitionLookup,
+        partitions::lookup::{DEBUGGING_REPLICA, PartitionLookup},
     },
 };
 use crate::server::Reply;
@@ -81,6 +82,7 @@ pub(super) async fn handle(
             commit_deadline: now + COMMIT_TIMEOUT,
             store_deadline: now + STORE_TIMEOUT,
             reads_committed: request.isolation_level == READ_COMMITTED,
+            compares_replicas: request.replica_id.0 == DEBUGGING_REPLICA,
         };
         responder.respond(&lookup.respond(request, responder.version).await)
     }))
@@ -96,6 +98,8 @@ struct Lookup {
     store_deadline: Instant,
     /// Whether the log ends at the last stable offset for this client.
     reads_committed: bool,
+    /// Whether the client wants the bounds of this replica's log, with its uncommitted records.
+    compares_replicas: bool,
 }
 
 /// An offset with the timestamp and leader epoch of its record. -1 stands for none.
@@ -184,6 +188,11 @@ impl Lookup {
         requested: &ListOffsetsPartition,
     ) -> Result<ListedOffset, ErrorCode> {
         let view = &partition.view();
+        if self.compares_replicas
+            && let Some(bound) = bound_of_replica(view, requested.timestamp)
+        {
+            return Ok(bound);
+        }
         if let Some(error) = view.unavailable {
             return Err(error);
         }
@@ -308,6 +317,19 @@ impl Lookup {
     }
 }
 
+/// Returns the start or the end of an online log. The end has the epoch of the last record, which shows the replica that has
+/// followed the latest leader.
+fn bound_of_replica(view: &View, timestamp: i64) -> Option<ListedOffset> {
+    let (offset, record) = match timestamp {
+        _ if view.is_offline() => return None,
+        EARLIEST => (view.log_start, view.log_start),
+        LATEST => (view.log_end, Offset(view.log_end.0 - 1)),
+        _ => return None,
+    };
+    let epoch = view.log.epoch_at(record).unwrap_or(LeaderEpoch::NONE);
+    Some(ListedOffset { timestamp: -1, offset: offset.0, epoch: epoch.0 })
+}
+
 fn response(
     index: i32,
     found: Result<ListedOffset, ErrorCode>,
@@ -371,6 +393,7 @@ mod tests {
             commit_deadline: clock::now() + COMMIT_TIMEOUT,
             store_deadline: clock::now() + STORE_TIMEOUT,
             reads_committed: false,
+            compares_replicas: false,
         }
     }
 

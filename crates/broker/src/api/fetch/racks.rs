@@ -19,12 +19,10 @@ use norn_env::disk::File;
 use norn_protocol::{ErrorCode, fetch::FetchedPartition, types::NodeId};
 
 use super::{read::without_records, subscription::Subscription};
-use crate::api::Replicas;
+use crate::api::{Replicas, common::partitions::lookup::DEBUGGING_REPLICA};
 
 /// From this version on, a client knows that a follower may answer.
 const FOLLOWERS_SINCE: i16 = 11;
-/// The replica id of tools that compare replicas.
-const DEBUGGING_REPLICA: i32 = -2;
 
 /// Returns whether a follower may serve the request. As in Kafka, this does not depend on `replica.selector.class`.
 pub(super) fn reads_followers(version: i16, request: &FetchRequest) -> bool {

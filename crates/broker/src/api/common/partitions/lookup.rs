@@ -17,6 +17,9 @@ use norn_protocol::{
 
 use crate::api::Replicas;
 
+/// The replica id of tools that compare replicas.
+pub(in crate::api) const DEBUGGING_REPLICA: i32 = -2;
+
 /// The partitions of this broker, and the image with those of all brokers.
 #[derive(Default)]
 pub(in crate::api) struct PartitionLookup {
