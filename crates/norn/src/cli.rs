@@ -18,6 +18,7 @@ use crate::dev::{self, DevArgs};
 pub(crate) use crate::failed::Failed;
 use crate::group::{self, GroupCommand};
 use crate::log::{self, LogCommand};
+use crate::log_level::{self, LogLevelArgs};
 use crate::metadata::{self, MetadataError};
 use crate::mirror::{self, MirrorCommand};
 use crate::node::{self, BalanceArgs, NodeCommand, NodeError};
@@ -31,6 +32,7 @@ use crate::topic::{self, TopicCommand};
 use crate::transaction::{self, TransactionCommand};
 use crate::upgrade::{UpgradeArgs, upgrade};
 use crate::user::{self, UserCommand};
+use crate::voter::{self, DemoteArgs};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -113,15 +115,15 @@ enum Command {
     /// List, describe, configure and delete consumer groups and share groups, and reset their offsets
     #[command(subcommand)]
     Group(GroupCommand),
-    /// List and describe transactions
+    /// List, describe and abort transactions
     #[command(subcommand)]
     Transaction(TransactionCommand),
     /// Show a cluster's brokers and health, and change its settings
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// List, add and remove the nodes of a cluster
+    /// List, add and remove the nodes of a cluster, and change their log levels
     #[command(subcommand)]
-    Node(NodeCommand),
+    Node(NodeSubcommand),
     /// Replicate topics from Kafka or another Norn cluster with the same offsets, and promote them
     #[command(subcommand)]
     Mirror(MirrorCommand),
@@ -202,9 +204,7 @@ enum ClusterCommand {
         at: Bootstrap,
     },
     /// Show or change dynamic settings, for all brokers or for one broker
-    #[command(
-        after_help = "Example:\n  norn cluster config log.retention.ms=86400000 --unset message.max.bytes"
-    )]
+    #[command(after_help = "Example:\n  norn cluster config log.retention.ms=1d --unset message.max.bytes")]
     Config {
         #[command(flatten)]
         requested: ConfigArgs,
@@ -223,6 +223,17 @@ enum ClusterCommand {
     },
     /// Spread replicas and leaders evenly across the brokers, for example after adding a node
     Balance(BalanceArgs),
+}
+
+#[derive(Debug, Subcommand)]
+enum NodeSubcommand {
+    #[command(flatten)]
+    Membership(NodeCommand),
+    /// Remove a node's vote in the metadata quorum; the node keeps running, and keeps its replicas
+    Demote(DemoteArgs),
+    /// Show or change the log levels of a running broker
+    #[command(after_help = log_level::HELP)]
+    LogLevel(LogLevelArgs),
 }
 
 #[derive(Debug, Subcommand)]
@@ -286,7 +297,9 @@ pub fn main() -> ExitCode {
         Command::Group(command) => run(group::run(command)),
         Command::Transaction(command) => run(transaction::run(command)),
         Command::Cluster(command) => run(run_cluster(command)),
-        Command::Node(command) => run(node::run(command)),
+        Command::Node(NodeSubcommand::Membership(command)) => run(node::run(command)),
+        Command::Node(NodeSubcommand::Demote(args)) => run(voter::demote(args)),
+        Command::Node(NodeSubcommand::LogLevel(args)) => run(log_level::run(args)),
         Command::Mirror(command) => run(mirror::run(command)),
         Command::Tier(command) => run(tier::run(command)),
         Command::User(command) => run(user::run(command)),

@@ -3,27 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::describe_quorum_request::{PartitionData, TopicData};
-use kafka_protocol::messages::describe_quorum_response::ReplicaState;
+use kafka_protocol::messages::describe_quorum_response::{self, ReplicaState};
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
-use kafka_protocol::messages::{
-    DescribeClusterResponse, DescribeQuorumRequest, ListPartitionReassignmentsRequest, MetadataRequest,
-    TopicName,
-};
+use kafka_protocol::messages::{DescribeClusterResponse, DescribeQuorumRequest, MetadataRequest, TopicName};
 use norn_broker::CONTROLLERS_TAG;
 use norn_core::acl::Operation;
 use norn_core::metadata::Endpoint;
 use norn_protocol::ErrorCode;
 use serde_json::json;
 
-use crate::client::{Client, ClientError, Grant, host_port, str_bytes};
+use crate::client::{Client, ClientError, Grant, Partition, host_port, str_bytes};
 use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::health_issues;
+use crate::replicas::{self, Move};
 
 /// Kafka's name for the metadata log.
 const METADATA_TOPIC: &str = "__cluster_metadata";
-/// The maximum number of partitions that `health` lists per problem.
-const NAMED_MAX: usize = 5;
 
 /// The cluster state that `describe` and `health` report on.
 struct Cluster {
@@ -34,23 +30,24 @@ struct Cluster {
     /// Members of the quorum without a vote.
     observers: Vec<ReplicaState>,
     /// All partitions by topic and index.
-    partitions: BTreeMap<(String, i32), MetadataResponsePartition>,
-    adding: Adding,
+    partitions: BTreeMap<Partition, MetadataResponsePartition>,
+    moves: BTreeMap<Partition, Move>,
 }
 
-/// The replicas that reassignments add: topic, partition and broker.
-type Adding = BTreeSet<(String, i32, i32)>;
-
-async fn read_adding(client: &mut Client) -> Result<Adding, ClientError> {
-    let listed = client.call(&ListPartitionReassignmentsRequest::default().with_topics(None)).await?;
-    let mut adding = Adding::new();
-    for topic in &listed.topics {
-        for partition in &topic.partitions {
-            let replica = |node: i32| (topic.name.0.to_string(), partition.partition_index, node);
-            adding.extend(partition.adding_replicas.iter().map(|node| replica(node.0)));
-        }
+/// Returns the metadata quorum, or `None` while it has no leader.
+pub(crate) async fn quorum(
+    client: &mut Client,
+) -> Result<Option<describe_quorum_response::PartitionData>, ClientError> {
+    let topic = TopicData::default()
+        .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
+        .with_partitions(vec![PartitionData::default()]);
+    let described = client.call(&DescribeQuorumRequest::default().with_topics(vec![topic])).await?;
+    if described.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
+        return Err(Grant::cluster(Operation::Describe).denied("could not describe the quorum".to_owned()));
     }
-    Ok(adding)
+
+    let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
+    Ok(quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0))
 }
 
 impl Cluster {
@@ -62,25 +59,14 @@ impl Cluster {
             brokers.error_message.as_deref(),
         )?;
 
-        let topic = TopicData::default()
-            .with_topic_name(TopicName(str_bytes(METADATA_TOPIC)))
-            .with_partitions(vec![PartitionData::default()]);
-        let described = client.call(&DescribeQuorumRequest::default().with_topics(vec![topic])).await?;
-        if described.error_code == ErrorCode::ClusterAuthorizationFailed.code() {
-            return Err(
-                Grant::cluster(Operation::Describe).denied("could not describe the quorum".to_owned())
-            );
-        }
-
-        let quorum = described.topics.into_iter().flat_map(|topic| topic.partitions).next();
-        let quorum = quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0);
+        let quorum = quorum(client).await?;
         let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
         // Read the reassignments both before and after the metadata, because a reassignment may start or finish in between. Skip
         // this without a quorum, because each response would then take a second.
-        let mut adding = if quorum.is_some() { read_adding(client).await? } else { Adding::new() };
+        let mut moves = if quorum.is_some() { replicas::moves(client).await? } else { BTreeMap::new() };
         let topics = client.metadata(&request).await?.topics;
         if quorum.is_some() {
-            adding.append(&mut read_adding(client).await?);
+            moves.append(&mut replicas::moves(client).await?);
         }
 
         let partitions = topics.into_iter().flat_map(|topic| {
@@ -93,7 +79,7 @@ impl Cluster {
             voters: quorum.iter().flat_map(|quorum| quorum.current_voters.clone()).collect(),
             observers: quorum.into_iter().flat_map(|quorum| quorum.observers).collect(),
             partitions: partitions.collect(),
-            adding,
+            moves,
         })
     }
 
@@ -117,18 +103,28 @@ impl Cluster {
     fn affected(
         &self,
         what: &str,
-        is_affected: impl Fn(&str, &MetadataResponsePartition) -> bool,
+        is_affected: impl Fn(&Partition, &MetadataResponsePartition) -> bool,
     ) -> Option<String> {
-        let affected = self.partitions.iter().filter(|((topic, _), partition)| is_affected(topic, partition));
-        let names: Vec<String> = affected.map(|((topic, index), _)| format!("{topic}-{index}")).collect();
-        if names.is_empty() {
-            return None;
-        }
+        let affected = self.partitions.iter().filter(|(name, partition)| is_affected(name, partition));
+        let names = replicas::named(affected.map(|(name, _)| name));
+        (!names.is_empty()).then(|| format!("{what}: {names}"))
+    }
 
-        let unnamed = names.len().saturating_sub(NAMED_MAX);
-        let more = if unnamed > 0 { format!(" and {unnamed} more") } else { String::new() };
-        let named = names.iter().take(NAMED_MAX).cloned().collect::<Vec<_>>().join(", ");
-        Some(format!("{what}: {named}{more}"))
+    /// Returns the problem of the partitions whose replicas could be in more racks. A stopped broker still counts for its rack, and
+    /// a partition that moves is checked after its move.
+    fn shared_racks(&self) -> Option<String> {
+        let brokers = self.brokers.brokers.iter();
+        let racks: BTreeMap<_, _> =
+            brokers.filter_map(|broker| Some((broker.broker_id, broker.rack.as_deref()?))).collect();
+        let rack_count = racks.values().collect::<BTreeSet<_>>().len();
+        let problem =
+            self.affected("partitions with replicas in fewer racks than possible", |name, partition| {
+                let in_racks: Vec<_> =
+                    partition.replica_nodes.iter().filter_map(|node| racks.get(node)).collect();
+                let distinct = in_racks.iter().collect::<BTreeSet<_>>().len();
+                distinct < in_racks.len().min(rack_count) && !self.moves.contains_key(name)
+            })?;
+        Some(format!("{problem}. The loss of one rack may lose their records: run `norn cluster balance`"))
     }
 
     /// Returns whether the node is an observer now. After a change of disks a node may be listed as both voter and observer, with
@@ -179,16 +175,14 @@ impl Cluster {
         }
         problems
             .extend(self.affected("partitions without a leader", |_, partition| partition.leader_id.0 < 0));
-        problems.extend(self.affected(
-            "partitions with replicas that are not in sync",
-            |topic, partition| {
-                let mut behind =
-                    partition.replica_nodes.iter().filter(|node| !partition.isr_nodes.contains(node));
-                let is_added =
-                    |node: i32| self.adding.contains(&(topic.to_owned(), partition.partition_index, node));
-                partition.leader_id.0 >= 0 && behind.any(|node| !is_added(node.0))
-            },
-        ));
+        problems.extend(self.affected("partitions with replicas that are not in sync", |name, partition| {
+            let mut behind =
+                partition.replica_nodes.iter().filter(|node| !partition.isr_nodes.contains(node));
+            let is_added =
+                |node: i32| self.moves.get(name).is_some_and(|moving| moving.adding.contains(&node));
+            partition.leader_id.0 >= 0 && behind.any(|node| !is_added(node.0))
+        }));
+        problems.extend(self.shared_racks());
         problems
     }
 }
@@ -292,7 +286,7 @@ mod tests {
                 voters: (1..=3).map(|id| ReplicaState::default().with_replica_id(id.into())).collect(),
                 observers: vec![],
                 partitions: BTreeMap::new(),
-                adding: Adding::new(),
+                moves: BTreeMap::new(),
             };
             cluster.problems()
         };
@@ -300,5 +294,32 @@ mod tests {
         assert!(
             matches!(&problems(&[1, 2])[..], [only] if only.starts_with("node 3 is a voter, but has not registered"))
         );
+    }
+
+    #[test]
+    fn a_partition_is_reported_only_if_it_could_be_in_more_racks() {
+        let is_reported = |racks: &[&str], replicas: &[i32]| {
+            let brokers = (1..).zip(racks).map(|(id, rack): (i32, _)| {
+                let rack = Some(str_bytes(rack)).filter(|rack| !rack.is_empty());
+                DescribeClusterBroker::default().with_broker_id(id.into()).with_rack(rack)
+            });
+            let replicas = replicas.iter().map(|id| (*id).into()).collect();
+            let partition = MetadataResponsePartition::default().with_replica_nodes(replicas);
+            let cluster = Cluster {
+                brokers: DescribeClusterResponse::default().with_brokers(brokers.collect()),
+                controller: None,
+                voters: vec![],
+                observers: vec![],
+                partitions: BTreeMap::from([(("t".to_owned(), 0), partition)]),
+                moves: BTreeMap::new(),
+            };
+            cluster.shared_racks().is_some()
+        };
+        assert!(is_reported(&["a", "a", "b"], &[1, 2]));
+        assert!(is_reported(&["a", "a", "b", "c"], &[1, 2, 3]));
+        assert!(!is_reported(&["a", "a", "b"], &[1, 3]));
+        assert!(!is_reported(&["a", "a", "b"], &[1, 2, 3]));
+        assert!(!is_reported(&["a", "a", "b"], &[1]));
+        assert!(!is_reported(&["", "", ""], &[1, 2]));
     }
 }

@@ -29,6 +29,8 @@ mod interrupt;
 #[cfg(not(madsim))]
 mod log;
 #[cfg(not(madsim))]
+mod log_level;
+#[cfg(not(madsim))]
 mod metadata;
 #[cfg(not(madsim))]
 mod mirror;
@@ -37,10 +39,17 @@ mod node;
 pub mod output;
 pub mod position;
 #[cfg(not(madsim))]
+mod preview;
+#[cfg(not(madsim))]
 mod quota;
+pub mod record_format;
 pub mod record_json;
 #[cfg(not(madsim))]
 mod recover;
+#[cfg(not(madsim))]
+mod replicas;
+#[cfg(not(madsim))]
+mod retention;
 #[cfg(not(madsim))]
 mod serve;
 pub mod settings;
@@ -55,7 +64,10 @@ mod tier;
 pub mod topic;
 #[cfg(not(madsim))]
 mod transaction;
+pub mod units;
 #[cfg(not(madsim))]
 mod upgrade;
 #[cfg(not(madsim))]
 mod user;
+#[cfg(not(madsim))]
+mod voter;

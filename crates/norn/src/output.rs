@@ -55,14 +55,17 @@ impl Meter {
         Meter { next_at: clock::now() + FIRST_PROGRESS, is_shown: false }
     }
 
+    pub fn is_due(&self) -> bool {
+        clock::now() >= self.next_at
+    }
+
     /// Prints the report if it is time for one.
     pub fn show(&mut self, report: impl FnOnce() -> String) {
-        let now = clock::now();
-        if now < self.next_at {
+        if !self.is_due() {
             return;
         }
         self.is_shown = std::io::stderr().is_terminal();
-        self.next_at = now + if self.is_shown { PAUSE_ON_TERMINAL } else { PAUSE_IN_FILE };
+        self.next_at = clock::now() + if self.is_shown { PAUSE_ON_TERMINAL } else { PAUSE_IN_FILE };
         // With the cursor at the line's start, a warning overwrites the report.
         let text = if self.is_shown { format!("{ERASE}{}\r", report()) } else { report() + "\n" };
         let _ = std::io::stderr().write_all(text.as_bytes());

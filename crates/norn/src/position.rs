@@ -3,6 +3,8 @@
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
+use crate::units::{duration_ms, number};
+
 /// The forms of a position, for help and errors.
 pub const FORMS: &str = "\
 A POSITION is one of:
@@ -14,9 +16,6 @@ A POSITION is one of:
   2026-03-01T08:00:00Z   the first record since that time; also with +01:00,
                          or a date alone (UTC)
   @1772352000000         the same in milliseconds since 1970";
-
-const UNITS_MS: [(&str, i64); 5] =
-    [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Position {
@@ -57,20 +56,6 @@ impl Position {
         Position::parse(text, norn_env::clock::wall_ms())
             .ok_or_else(|| format!("not a valid position. {FORMS}"))
     }
-}
-
-fn number(digits: &str) -> Option<i64> {
-    if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    digits.parse().ok()
-}
-
-fn duration_ms(text: &str) -> Option<i64> {
-    UNITS_MS.into_iter().find_map(|(unit, unit_ms)| {
-        let digits = text.strip_suffix(unit)?;
-        Some(number(digits)?.saturating_mul(unit_ms))
-    })
 }
 
 fn date_ms(text: &str) -> Option<i64> {

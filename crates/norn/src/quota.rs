@@ -13,7 +13,9 @@ use crate::client::{Client, ClientError, Grant, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::printable;
+use crate::preview::Preview;
 use crate::target::Bootstrap;
+use crate::units;
 
 /// The match types of a filter component in DescribeClientQuotas.
 const MATCH_EXACT: i8 = 0;
@@ -30,7 +32,7 @@ Each broker enforces a quota independently:
 
 Examples:
   norn quota set --user alice \\
-        producer_byte_rate=1048576 consumer_byte_rate=2097152
+        producer_byte_rate=1MB consumer_byte_rate=2MB
   norn quota set --default-user request_percentage=50";
 
 #[derive(Debug, Subcommand)]
@@ -38,9 +40,11 @@ pub(crate) enum QuotaCommand {
     /// Set quotas; other quotas of the same user, client id or address are kept
     #[command(after_help = SET_HELP)]
     Set {
-        /// Quotas to set, such as producer_byte_rate=1048576
+        /// Quotas to set, such as producer_byte_rate=1MB
         #[arg(value_name = "QUOTA=RATE", required = true, value_parser = rate)]
         rates: Vec<(String, f64)>,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         whose: Whose,
         #[command(flatten)]
@@ -63,6 +67,8 @@ pub(crate) enum QuotaCommand {
         /// Succeed if there is no such quota
         #[arg(long)]
         if_exists: bool,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         whose: Whose,
         #[command(flatten)]
@@ -114,50 +120,69 @@ impl Whose {
 
 pub(crate) async fn run(command: QuotaCommand) -> Result<String, Failed> {
     match command {
-        QuotaCommand::Set { rates, whose, at } => {
+        QuotaCommand::Set { rates, preview, whose, at } => {
             let entity = whose.required()?;
             let ops = rates
                 .iter()
                 .map(|(name, rate)| OpData::default().with_key(str_bytes(name)).with_value(*rate));
-            alter(&mut at.connect().await?, &entity, ops.collect()).await?;
+            alter(&mut at.connect().await?, &entity, ops.collect(), preview).await?;
             let set: Vec<_> = rates.iter().map(|(name, rate)| format!("{name}={rate}")).collect();
-            Ok(format!("set {} for {}\n", set.join(", "), described(&entity)))
+            let text =
+                format!("{} {} for {}\n", preview.verb("set", "set"), set.join(", "), described(&entity));
+            Ok(report(preview, entity, rates.into_iter().collect(), text))
         }
         QuotaCommand::List { whose, format, at } => {
             let quotas = read(&mut at.connect().await?, &whose.entity()).await?;
             Ok(format.table(&table(&quotas)))
         }
-        QuotaCommand::Delete { names, if_exists, whose, at } => {
+        QuotaCommand::Delete { names, if_exists, preview, whose, at } => {
             let entity = whose.required()?;
             let mut client = at.connect().await?;
-            let found = read(&mut client, &entity).await?.remove(&entity).unwrap_or_default();
+            let mut found = read(&mut client, &entity).await?.remove(&entity).unwrap_or_default();
             if let Some(missing) = names.iter().find(|name| !if_exists && !found.contains_key(*name)) {
                 return Err(Failed::because(format!("{} has no quota {missing}", described(&entity))));
             }
 
-            let deleted: Vec<_> =
-                found.into_keys().filter(|name| names.is_empty() || names.contains(name)).collect();
-            if deleted.is_empty() {
+            found.retain(|name, _| names.is_empty() || names.contains(name));
+            if found.is_empty() {
                 let text = format!("{} has no such quota", described(&entity));
-                return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
+                if !if_exists {
+                    return Err(Failed::because(text));
+                }
+                return Ok(report(preview, entity, found, text + "\n"));
             }
 
+            let deleted: Vec<&str> = found.keys().map(String::as_str).collect();
             let ops =
                 deleted.iter().map(|name| OpData::default().with_key(str_bytes(name)).with_remove(true));
-            alter(&mut client, &entity, ops.collect()).await?;
-            Ok(format!("deleted {} of {}\n", deleted.join(", "), described(&entity)))
+            alter(&mut client, &entity, ops.collect(), preview).await?;
+            let verb = preview.verb("delete", "deleted");
+            let text = format!("{verb} {} of {}\n", deleted.join(", "), described(&entity));
+            Ok(report(preview, entity, found, text))
         }
     }
 }
 
-pub(crate) async fn alter(client: &mut Client, entity: &Entity, ops: Vec<OpData>) -> Result<(), ClientError> {
+/// Reports the quotas that are set or deleted.
+fn report(preview: Preview, entity: Entity, rates: BTreeMap<String, f64>, text: String) -> String {
+    preview.report(|| json!({ "quotas": table(&BTreeMap::from([(entity, rates)])).to_json() }), || text)
+}
+
+pub(crate) async fn alter(
+    client: &mut Client,
+    entity: &Entity,
+    ops: Vec<OpData>,
+    preview: Preview,
+) -> Result<(), ClientError> {
     let parts = entity.iter().map(|(kind, name)| {
         EntityData::default()
             .with_entity_type(str_bytes(kind))
             .with_entity_name(name.as_deref().map(str_bytes))
     });
     let entry = EntryData::default().with_entity(parts.collect()).with_ops(ops);
-    for result in client.call(&AlterClientQuotasRequest::default().with_entries(vec![entry])).await?.entries {
+    let request =
+        AlterClientQuotasRequest::default().with_entries(vec![entry]).with_validate_only(preview.dry_run);
+    for result in client.call(&request).await?.entries {
         let what = || format!("could not change the quotas of {}", described(entity));
         Grant::cluster(Operation::AlterConfigs).check(
             what,
@@ -225,9 +250,9 @@ fn described(entity: &Entity) -> String {
 }
 
 fn rate(text: &str) -> Result<(String, f64), String> {
-    let parsed = text
-        .split_once('=')
-        .and_then(|(name, rate)| Some((name.trim().to_owned(), rate.trim().parse::<f64>().ok()?)));
-    let valid = parsed.filter(|(_, rate)| rate.is_finite() && *rate > 0.0);
-    valid.ok_or_else(|| "use a name and a positive number, such as producer_byte_rate=1048576".to_owned())
+    let usage = "use a name and a positive number, such as producer_byte_rate=1MB";
+    let (name, rate) = text.split_once('=').ok_or(usage)?;
+    let rate = units::plain_value(name.trim(), rate.trim()).map_err(|error| error.to_string())?;
+    let rate = rate.parse::<f64>().ok().filter(|rate| rate.is_finite() && *rate > 0.0).ok_or(usage)?;
+    Ok((name.trim().to_owned(), rate))
 }

@@ -5,8 +5,10 @@ use kafka_protocol::messages::{ApiVersionsRequest, UpdateFeaturesRequest};
 use norn_core::acl::Operation;
 use norn_core::admin::NORN_VERSION;
 use norn_node::levels::EXEMPT_TAG;
+use serde_json::json;
 
 use crate::client::{Client, ClientError, Grant, str_bytes};
+use crate::preview::Preview;
 
 /// The request's timeout, which is below the time that the client waits for a response.
 const TIMEOUT_MS: i32 = 20_000;
@@ -20,9 +22,8 @@ pub struct UpgradeArgs {
     /// Ignore this dead node's old build; the node can then rejoin only with a newer build. May be repeated
     #[arg(long, value_name = "ID", value_delimiter = ',', value_parser = clap::value_parser!(i32).range(0..))]
     pub exempt: Vec<i32>,
-    /// Show the level and check the nodes without changing anything
-    #[arg(long)]
-    pub dry_run: bool,
+    #[command(flatten)]
+    pub preview: Preview,
 }
 
 /// Raises the level. Succeeds if the cluster has it already, so that the command can be repeated.
@@ -35,7 +36,7 @@ pub async fn upgrade(client: &mut Client, args: &UpgradeArgs) -> Result<String, 
     let request = UpdateFeaturesRequest::default()
         .with_timeout_ms(TIMEOUT_MS)
         .with_feature_updates(vec![update])
-        .with_validate_only(args.dry_run)
+        .with_validate_only(args.preview.dry_run)
         .with_unknown_tagged_field(EXEMPT_TAG, exempt.into());
     if level < current {
         let problem = format!("the cluster is at feature level {current}, and the level cannot be lowered");
@@ -48,13 +49,14 @@ pub async fn upgrade(client: &mut Client, args: &UpgradeArgs) -> Result<String, 
     let message = message.map(|text| text.split_once("had an error: ").map_or(text, |(_, reason)| reason));
     let what = || format!("could not raise the feature level from {current} to {level}");
     Grant::cluster(Operation::Alter).check(what, response.error_code, message)?;
-    Ok(match (level == current, args.dry_run) {
+    let text = || match (level == current, args.preview.dry_run) {
         (true, _) => {
             format!("the cluster is at feature level {level}; the highest of this broker is {highest}\n")
         }
         (false, true) => format!("the feature level can be raised from {current} to {level}\n"),
         (false, false) => format!("raised the feature level from {current} to {level}\n"),
-    })
+    };
+    Ok(args.preview.report(|| json!({ "from": current, "to": level, "highest": highest }), text))
 }
 
 /// Returns the cluster's feature level, and the highest level that the responding broker supports.

@@ -21,6 +21,7 @@ use crate::client::{Client, ClientError, Grant, scram, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
+use crate::preview::{Preview, check_cluster_grant};
 use crate::target::Bootstrap;
 
 const SALT_BYTES: usize = 32;
@@ -59,6 +60,8 @@ pub(crate) enum UserCommand {
         #[arg(long)]
         if_exists: bool,
         #[command(flatten)]
+        preview: Preview,
+        #[command(flatten)]
         at: Bootstrap,
     },
 }
@@ -80,6 +83,8 @@ pub(crate) struct SetArgs {
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
     #[command(flatten)]
+    preview: Preview,
+    #[command(flatten)]
     at: Bootstrap,
 }
 
@@ -98,8 +103,8 @@ pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
             }
             Ok(format.table(&columns))
         }
-        UserCommand::Delete { name, mechanism, if_exists, at } => {
-            delete(&mut at.connect().await?, &name, mechanism, if_exists).await
+        UserCommand::Delete { name, mechanism, if_exists, preview, at } => {
+            delete(&mut at.connect().await?, &name, mechanism, if_exists, preview).await
         }
     }
 }
@@ -108,9 +113,32 @@ async fn set(args: &SetArgs) -> Result<String, Failed> {
     let mut client = args.at.connect().await?;
     let name = &args.name;
     let before = credentials(&mut client, Some(name), Operation::Alter).await?;
+    let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
+    let preview = args.preview;
+    if preview.dry_run {
+        check_grant(&mut client, name).await?;
+        // A dry run validates a password that it is given, but does not ask for one.
+        if args.password_stdin || args.password_file.is_some() {
+            password(args).await?;
+        }
+    } else {
+        store(&mut client, args, &mechanisms).await?;
+    }
+
+    for (_, other, _) in before.iter().filter(|(_, mechanism, _)| !mechanisms.contains(mechanism)) {
+        warn(&format!("the former password of {name} still works with {}", other.name()));
+    }
+    let verb =
+        if before.is_empty() { preview.verb("create", "created") } else { preview.verb("change", "changed") };
+    let object = || json!({ "user": name, "mechanisms": names(&mechanisms), "existed": !before.is_empty() });
+    Ok(preview
+        .report(object, || format!("{verb} user {} ({})\n", printable(name), names(&mechanisms).join(", "))))
+}
+
+async fn store(client: &mut Client, args: &SetArgs, mechanisms: &[ScramMechanism]) -> Result<(), Failed> {
+    let name = &args.name;
     let password = password(args).await?;
     let rounds = NonZeroU32::new(args.iterations).expect("the argument has a range");
-    let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
     let upsertion = |mechanism: &ScramMechanism| {
         let mut salt = vec![0; SALT_BYTES];
         crypto::fill_random(&mut salt);
@@ -122,12 +150,11 @@ async fn set(args: &SetArgs) -> Result<String, Failed> {
             .with_salt(salt.into())
     };
     let upsertions: Vec<_> = mechanisms.iter().map(upsertion).collect();
-    alter(&mut client, name, &upsertions, AlterUserScramCredentialsRequest::with_upsertions).await?;
-    for (_, other, _) in before.iter().filter(|(_, mechanism, _)| !mechanisms.contains(mechanism)) {
-        warn(&format!("the former password of {name} still works with {}", other.name()));
-    }
-    let verb = if before.is_empty() { "created" } else { "changed" };
-    Ok(format!("{verb} user {} ({})\n", printable(name), listed(&mechanisms)))
+    Ok(alter(client, name, &upsertions, AlterUserScramCredentialsRequest::with_upsertions).await?)
+}
+
+async fn check_grant(client: &mut Client, name: &str) -> Result<(), ClientError> {
+    check_cluster_grant(client, Operation::Alter, &format!("could not change user {name}")).await
 }
 
 async fn delete(
@@ -135,24 +162,37 @@ async fn delete(
     name: &str,
     only: Option<ScramMechanism>,
     if_exists: bool,
+    preview: Preview,
 ) -> Result<String, Failed> {
     let found = credentials(client, Some(name), Operation::Alter)
         .await?
         .into_iter()
         .map(|(_, mechanism, _)| mechanism);
     let mechanisms: Vec<_> = found.filter(|mechanism| only.is_none_or(|only| only == *mechanism)).collect();
+    let object =
+        || json!({ "user": name, "mechanisms": names(&mechanisms), "existed": !mechanisms.is_empty() });
     if mechanisms.is_empty() {
         let lack =
             only.map_or("does not exist".to_owned(), |only| format!("has no credential for {}", only.name()));
         let text = format!("user {} {lack}", printable(name));
-        return if if_exists { Ok(text + "\n") } else { Err(Failed::because(text)) };
+        return if if_exists {
+            Ok(preview.report(object, || text + "\n"))
+        } else {
+            Err(Failed::because(text))
+        };
     }
 
     let deletion = ScramCredentialDeletion::default().with_name(str_bytes(name));
     let deletions: Vec<_> =
         mechanisms.iter().map(|mechanism| deletion.clone().with_mechanism(mechanism.code())).collect();
-    alter(client, name, &deletions, AlterUserScramCredentialsRequest::with_deletions).await?;
-    Ok(format!("deleted user {} ({})\n", printable(name), listed(&mechanisms)))
+    if preview.dry_run {
+        check_grant(client, name).await?;
+    } else {
+        alter(client, name, &deletions, AlterUserScramCredentialsRequest::with_deletions).await?;
+    }
+    let verb = preview.verb("delete", "deleted");
+    Ok(preview
+        .report(object, || format!("{verb} user {} ({})\n", printable(name), names(&mechanisms).join(", "))))
 }
 
 /// Sends all changes in one request. Kafka rejects several changes to one user in a request, so this falls back to one request
@@ -252,8 +292,8 @@ fn ask(prompt: &str) -> Result<Vec<u8>, Failed> {
     })
 }
 
-fn listed(mechanisms: &[ScramMechanism]) -> String {
-    mechanisms.iter().map(|mechanism| mechanism.name()).collect::<Vec<_>>().join(", ")
+fn names(mechanisms: &[ScramMechanism]) -> Vec<&'static str> {
+    mechanisms.iter().map(|mechanism| mechanism.name()).collect()
 }
 
 fn mechanism(text: &str) -> Result<ScramMechanism, String> {

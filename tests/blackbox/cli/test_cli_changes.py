@@ -128,7 +128,7 @@ def test_each_listing_has_json(cli):
     cli.create("listed", 2, retention__ms=99999)
     cli.write("listed", numbers(3))
     group_at(cli, group, "listed", 1)
-    assert {"name": "listed", "partitions": 2, "replicationFactor": 1, "internal": False} in cli.json("topic", "list")
+    assert [(t["partitions"], t["replicationFactor"], t["internal"]) for t in cli.json("topic", "list") if t["name"] == "listed"] == [(2, 1, False)]
     (topic,) = cli.json("topic", "describe", "listed")
     assert topic["settings"] == {"retention.ms": "99999"} and [(p["leader"], p["isr"]) for p in topic["partitions"]] == [(1, [1])] * 2
     assert group in [listed["group"] for listed in cli.json("group", "list")]

@@ -270,6 +270,8 @@ def test_acls_are_added_listed_checked_and_removed(node, cli):
         *(f"ALLOW {operation} TRANSACTIONAL_ID PREFIXED shop. *" for operation in ("WRITE", "DESCRIBE"))}
     user.write("shop.a", ["allowed"])
     assert user.values("shop.a") == ["allowed"]
+    for words in (("topic", "delete", "shop.a"), ("topic", "trim", "shop.a", "--before", "end"), ("acl", "add", *producer)):
+        assert "not authorized" in user.failed(*words, "--dry-run")
     assert {(acl["pattern"], acl["name"]) for acl in cli.json("acl", "list", "--principal", "shop", "--topic", "shop.b")} == {
         ("PREFIXED", "shop."), ("LITERAL", "*")}
     check = ("acl", "check", "shop", "--operation", "write", "--topic", "shop.b")

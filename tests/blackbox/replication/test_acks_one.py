@@ -157,7 +157,9 @@ def test_an_unclean_election_ends_the_wait_and_keeps_the_committed_records(tmp_p
             assert node.stop() == 0
 
         start(second, third)
-        wait_for(lambda: "--election-type unclean --topic t --partition 0" in second.get("/healthz")[1])
+        wait_for(lambda: "norn topic elect t --partition 0 --unclean" in second.get("/healthz")[1])
+        preview = Commands(second.bootstrap).done("topic", "elect", "t", "--partition", 0, "--unclean", "--dry-run")
+        assert "would elect broker 2, which loses 0 records, and any further acks=1 records that only broker 1 has" in preview
         admin = admin_of(second.bootstrap)
         [error] = admin.elect_leaders(ElectionType.UNCLEAN, [confluent_kafka.TopicPartition("t", 0)]).result(60).values()
         assert error is None

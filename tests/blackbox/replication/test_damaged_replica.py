@@ -152,7 +152,7 @@ def test_the_only_eligible_replica_stays_offline_until_another_is_elected(cluste
     stop(first)
     shutil.rmtree(first.data / f"{TOPIC}-0")
     start(first, second)
-    wait_for(lambda: "--election-type unclean" in first.logs())
+    wait_for(lambda: "norn topic elect --unclean" in first.logs())
     wait_for(lambda: "offline" in first.get("/healthz")[1])
 
     def second_leads():

@@ -6,14 +6,16 @@ use norn::client::assignment::{
 };
 use norn::client::scram::Scram;
 use norn::position::Position;
-use norn::record_json;
+use norn::record_format::RecordFormat;
+use norn::{record_json, units};
 use norn_core::assignor::Pattern;
 use norn_core::metadata::{OffsetReset, ScramMechanism};
+use norn_protocol::batch::Record;
 
 /// The first byte selects the parser. No input makes one panic, and what it accepts reads back the same once it is written again.
 pub fn commands(input: &[u8]) {
     let Some((parser, input)) = input.split_first() else { return };
-    match parser % 7 {
+    match parser % 9 {
         0 => match Position::parse(&String::from_utf8_lossy(input), 1_000_000) {
             Some(Position::BeforeEnd(number) | Position::Offset(number) | Position::Time(number)) => {
                 assert!(number >= 0)
@@ -45,6 +47,20 @@ pub fn commands(input: &[u8]) {
                 assert!(i64::try_from(age.as_millis()).is_ok());
             }
         }
+        7 => {
+            let text = String::from_utf8_lossy(input);
+            let Ok(format) = text.parse::<RecordFormat>() else { return };
+            let mut printed = Vec::new();
+            format.write(&mut printed, "t", 3, &Record::default(), b"");
+            assert!(printed == text.as_bytes() || text.contains(['%', '\\']));
+        }
+        8 => {
+            let text = String::from_utf8_lossy(input);
+            for name in ["retention.ms", "retention.bytes"] {
+                let Ok(plain) = units::plain_value(name, &text) else { continue };
+                assert!(plain == text || plain.parse::<u64>().is_ok());
+            }
+        }
         _ => {
             let (scram, _) = Scram::begin(ScramMechanism::Sha256, "user", "nonce".to_owned());
             if let Ok((proven, _)) = scram.prove(input, b"password") {
@@ -70,6 +86,9 @@ mod tests {
         b"\x04r=nonce+more,s=c2FsdA==,i=4096",
         b"\x05(^orders-\\d+)|\\Qa.b\\E[a-z]{2,9}",
         b"\x06by_duration:P1DT2H3M4.5S",
+        b"\x07%t-%p@%o %k=%s %h 100%%\\x41\\n",
+        b"\x081.5GiB",
+        b"\x083d",
     ];
 
     proptest! {

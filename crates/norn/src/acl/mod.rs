@@ -5,11 +5,12 @@ mod requests;
 mod selection;
 
 use clap::Subcommand;
-use norn_core::acl::Acl;
+use norn_core::acl::{Acl, Operation};
 use serde_json::json;
 
 use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
+use crate::preview::{Preview, check_cluster_grant};
 use crate::target::Bootstrap;
 use check::CheckArgs;
 use selection::{Resources, Selection, principal};
@@ -39,9 +40,8 @@ pub(crate) enum AclCommand {
     Add {
         #[command(flatten)]
         selection: Selection,
-        /// Show the ACLs without adding them
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -50,9 +50,8 @@ pub(crate) enum AclCommand {
     Remove {
         #[command(flatten)]
         selection: Selection,
-        /// Show the matching ACLs without removing them
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        preview: Preview,
         /// Succeed even if no ACL matches
         #[arg(long)]
         if_exists: bool,
@@ -78,28 +77,32 @@ pub(crate) enum AclCommand {
 
 pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
     match command {
-        AclCommand::Add { selection, dry_run, at } => {
+        AclCommand::Add { selection, preview, at } => {
             let acls = selection.acls().map_err(Failed::because)?;
-            if !dry_run {
-                requests::create(&mut at.connect().await?, &acls).await?;
+            let mut client = at.connect().await?;
+            if preview.dry_run {
+                check_cluster_grant(&mut client, Operation::Alter, "could not add the ACLs").await?;
+                requests::check_authorizer(&mut client).await?;
+            } else {
+                requests::create(&mut client, &acls).await?;
             }
-            Ok(report(if dry_run { "would add" } else { "added" }, &acls))
+            Ok(report(preview, &preview.verb("add", "added"), &acls))
         }
-        AclCommand::Remove { selection, dry_run, if_exists, at } => {
+        AclCommand::Remove { selection, preview, if_exists, at } => {
             let filters = selection.filters().map_err(Failed::because)?;
             let mut client = at.connect().await?;
-            let acls = if dry_run {
+            let acls = if preview.dry_run {
+                check_cluster_grant(&mut client, Operation::Alter, "could not remove the ACLs").await?;
                 requests::describe(&mut client, &filters).await?
             } else {
                 requests::delete(&mut client, &filters).await?
             };
-            match (acls.is_empty(), if_exists) {
-                (true, true) => Ok("no ACL matches\n".to_owned()),
-                (true, false) => Err(Failed::because(
+            if acls.is_empty() && !if_exists {
+                return Err(Failed::because(
                     "no ACL matches; `norn acl list` shows all ACLs, and a prefixed ACL needs --prefixed",
-                )),
-                (false, _) => Ok(report(if dry_run { "would remove" } else { "removed" }, &acls)),
+                ));
             }
+            Ok(report(preview, &preview.verb("remove", "removed"), &acls))
         }
         AclCommand::List { principal, resources, format, at } => {
             let acls = requests::describe(&mut at.connect().await?, &resources.applying(principal)).await?;
@@ -109,8 +112,13 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
     }
 }
 
-fn report(verb: &str, acls: &[Acl]) -> String {
-    format!("{}{verb} {}\n", table(acls), count(acls.len(), "ACL"))
+fn report(preview: Preview, verb: &str, acls: &[Acl]) -> String {
+    let columns = table(acls);
+    let text = || match acls.len() {
+        0 => "no ACL matches\n".to_owned(),
+        number => format!("{columns}{verb} {}\n", count(number, "ACL")),
+    };
+    preview.report(|| json!({ "acls": columns.to_json() }), text)
 }
 
 fn table(acls: &[Acl]) -> Columns {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use norn_core::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType};
 
 use super::selection::Filter;
 use crate::client::{Client, ClientError, Grant, str_bytes};
@@ -41,6 +41,12 @@ pub(super) async fn create(client: &mut Client, acls: &[Acl]) -> Result<(), Clie
         Grant::cluster(Operation::Alter).check(what, result.error_code, result.error_message.as_deref())?;
     }
     Ok(())
+}
+
+/// Fails as a change would if the broker has no authorizer.
+pub(super) async fn check_authorizer(client: &mut Client) -> Result<(), ClientError> {
+    let resource = Some((ResourceType::Cluster, CLUSTER_NAME.to_owned(), Some(PatternType::Literal)));
+    describe(client, &[Filter { resource, ..Filter::default() }]).await.map(drop)
 }
 
 /// Returns the ACLs that match any of the filters, sorted.

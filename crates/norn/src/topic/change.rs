@@ -1,5 +1,7 @@
 //! `norn topic create`, `delete` and `add-partitions`. These commands retry when the controller mutation quota throttles them.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
@@ -9,13 +11,16 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
+use norn_core::metadata::is_internal;
 use norn_protocol::ErrorCode;
+use serde_json::json;
 
 use super::describe::size;
-use crate::client::{Client, ClientError, Grant, Leaders, str_bytes};
+use crate::client::{Client, ClientError, Grant, Leaders, offsets, str_bytes};
 use crate::columns::count;
 use crate::configs::{Resource, key_value};
-use crate::output::note;
+use crate::output::{note, printable};
+use crate::preview::{self, Outcomes, Preview};
 
 /// How long a change may take.
 const ADMIN_TIMEOUT_MS: i32 = 15_000;
@@ -35,13 +40,18 @@ pub struct NewTopic {
     /// Replicas of each partition [default: the broker's default.replication.factor]
     #[arg(long, short, value_name = "N", value_parser = clap::value_parser!(i16).range(1..))]
     pub replication_factor: Option<i16>,
-    /// A topic setting that overrides the broker's default; may be repeated
+    /// A topic setting that overrides the broker's default, such as retention.ms=3d; may be repeated
     #[arg(long = "config", short, value_name = "KEY=VALUE", value_parser = key_value)]
     pub configs: Vec<(String, String)>,
 }
 
 /// Creates a topic. With `if_not_exists`, an existing topic is not an error.
-pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) -> Result<String, ClientError> {
+pub async fn create(
+    client: &mut Client,
+    new: &NewTopic,
+    if_not_exists: bool,
+    preview: Preview,
+) -> Result<String, ClientError> {
     let config = |(name, value): &(String, String)| {
         CreatableTopicConfig::default().with_name(str_bytes(name)).with_value(Some(str_bytes(value)))
     };
@@ -50,11 +60,15 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
         .with_num_partitions(new.partitions.unwrap_or(-1))
         .with_replication_factor(new.replication_factor.unwrap_or(-1))
         .with_configs(new.configs.iter().map(config).collect());
-    let request = CreateTopicsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
+    let request = CreateTopicsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(ADMIN_TIMEOUT_MS)
+        .with_validate_only(preview.dry_run);
     let sending = unthrottled(client, &request, |response| {
         response.topics.iter().any(|topic| topic.error_code == THROTTLED).then_some(response.throttle_time_ms)
     });
     let mut out = String::new();
+    let mut object = json!({ "topic": new.name, "existed": true });
     for topic in sending.await?.topics {
         let name = topic.name.0.to_string();
         if if_not_exists && topic.error_code == ErrorCode::TopicAlreadyExists.code() {
@@ -76,15 +90,101 @@ pub async fn create(client: &mut Client, new: &NewTopic, if_not_exists: bool) ->
             }
             _ => String::new(),
         };
-        out.push_str(&format!("created topic {name}{size}\n"));
+        out.push_str(&format!("{} topic {name}{size}\n", preview.verb("create", "created")));
+
+        let settings: BTreeMap<_, _> = new.configs.iter().cloned().collect();
+        if preview.dry_run {
+            out.extend(settings.iter().map(|(name, value)| format!("  {name}={}\n", printable(value))));
+        }
+        object = json!({
+            "topic": name,
+            "existed": false,
+            "partitions": topic.num_partitions,
+            "replicationFactor": topic.replication_factor,
+            "settings": settings,
+        });
     }
-    Ok(out)
+    Ok(preview.report(|| object, || out))
 }
 
 /// Deletes topics. With `if_exists`, a missing topic is not an error.
-pub async fn delete(client: &mut Client, names: &[String], if_exists: bool) -> Result<String, ClientError> {
+pub async fn delete(
+    client: &mut Client,
+    names: &[String],
+    if_exists: bool,
+    preview: Preview,
+) -> Result<String, ClientError> {
+    let mut contents = BTreeMap::new();
+    let outcomes = if preview.dry_run {
+        let outcomes = check_deletions(client, names).await?;
+        contents = describe_contents(client, &outcomes).await?;
+        outcomes
+    } else {
+        send_deletions(client, names).await?
+    };
+
     let mut out = String::new();
+    let mut topics = vec![];
     let mut errors = vec![];
+    for (name, outcome) in outcomes {
+        match outcome {
+            Ok(()) => {
+                let content = contents.get(&name).map_or("", String::as_str);
+                out.push_str(&format!("{} topic {name}{content}\n", preview.verb("delete", "deleted")));
+                topics.push(json!({ "topic": name, "existed": true }));
+            }
+            Err(error) if if_exists && error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
+                out.push_str(&format!("topic {name} does not exist\n"));
+                topics.push(json!({ "topic": name, "existed": false }));
+            }
+            Err(error) => errors.push(error),
+        }
+    }
+    ClientError::partial(preview.report(|| json!({ "topics": topics }), || out), errors)
+}
+
+/// Predicts the deletions, because DeleteTopics has no `validate_only`.
+async fn check_deletions(client: &mut Client, names: &[String]) -> Result<Outcomes, ClientError> {
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let mut outcomes = preview::permitted_topics(client, &names, Operation::Delete, "delete").await?;
+    for (name, outcome) in &mut outcomes {
+        if outcome.is_ok() && is_internal(name) {
+            let what = || format!("could not delete topic {name}");
+            *outcome = ClientError::check(what, ErrorCode::InvalidTopicException.code(), None);
+        }
+    }
+    Ok(outcomes)
+}
+
+/// Describes what each deletion would remove.
+async fn describe_contents(
+    client: &mut Client,
+    outcomes: &Outcomes,
+) -> Result<BTreeMap<String, String>, ClientError> {
+    let names = outcomes.iter().filter(|(_, outcome)| outcome.is_ok()).map(|(name, _)| name.as_str());
+    let leaders = Leaders::of_existing(client, names.clone()).await?;
+    let bounds = offsets::bounds(client, &leaders, leaders.partitions(), &mut Vec::new()).await;
+
+    let content = |name: &str| {
+        let partitions = leaders.count(name);
+        let length = |index: i32| {
+            let bounds = bounds.get(&(name.to_owned(), index))?.as_ref()?;
+            Some((bounds.end - bounds.start).max(0))
+        };
+        let records = match (0..partitions).map(length).sum::<Option<i64>>() {
+            Some(total) => count(total as usize, "offset"),
+            None => "all records".to_owned(),
+        };
+        format!(
+            " with {records} in {}, and the offsets that groups have committed",
+            count(partitions as usize, "partition")
+        )
+    };
+    Ok(names.map(|name| (name.to_owned(), content(name))).collect())
+}
+
+async fn send_deletions(client: &mut Client, names: &[String]) -> Result<Outcomes, ClientError> {
+    let mut outcomes = Outcomes::new();
     let mut left = names.to_vec();
     for attempt in 1..=THROTTLED_ATTEMPTS_MAX {
         let connection = client.any().await?;
@@ -92,28 +192,22 @@ pub async fn delete(client: &mut Client, names: &[String], if_exists: bool) -> R
         let response = connection.call(&request).await?;
         for result in response.responses {
             let name = result.name.map(|name| name.0.to_string()).unwrap_or_default();
-            let what = || format!("could not delete topic {name}");
-            match Grant::topic(Operation::Delete, &name).check(
-                what,
-                result.error_code,
-                result.error_message.as_deref(),
-            ) {
-                Ok(()) => out.push_str(&format!("deleted topic {name}\n")),
-                Err(error) if if_exists && error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
-                    out.push_str(&format!("topic {name} does not exist\n"));
-                }
-                Err(_) if result.error_code == THROTTLED && attempt < THROTTLED_ATTEMPTS_MAX => {
-                    left.push(name)
-                }
-                Err(error) => errors.push(error),
+            if result.error_code == THROTTLED && attempt < THROTTLED_ATTEMPTS_MAX {
+                left.push(name);
+                continue;
             }
+
+            let what = || format!("could not delete topic {name}");
+            let grant = Grant::topic(Operation::Delete, &name);
+            let outcome = grant.check(what, result.error_code, result.error_message.as_deref());
+            outcomes.push((name, outcome));
         }
         if left.is_empty() {
             break;
         }
         wait_for_quota(client, response.throttle_time_ms).await?;
     }
-    ClientError::partial(out, errors)
+    Ok(outcomes)
 }
 
 fn deletion(names: Vec<String>, version: i16) -> DeleteTopicsRequest {
@@ -128,18 +222,27 @@ fn deletion(names: Vec<String>, version: i16) -> DeleteTopicsRequest {
 
 /// Increases a topic's partition count to `total`. Succeeds if the topic already has that count, so that the command is
 /// idempotent.
-pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Result<String, ClientError> {
+pub async fn add_partitions(
+    client: &mut Client,
+    name: &str,
+    total: i32,
+    preview: Preview,
+) -> Result<String, ClientError> {
     let before = Leaders::read(client, [name], Operation::Alter).await?.count(name);
+    let object = || json!({ "topic": name, "from": before, "to": total });
     if before == total {
-        return Ok(format!("topic {name} has {} already\n", count(total as usize, "partition")));
+        let text = || format!("topic {name} has {} already\n", count(total as usize, "partition"));
+        return Ok(preview.report(object, text));
     }
 
     let topic = CreatePartitionsTopic::default()
         .with_name(TopicName(str_bytes(name)))
         .with_count(total)
         .with_assignments(None);
-    let request =
-        CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(ADMIN_TIMEOUT_MS);
+    let request = CreatePartitionsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(ADMIN_TIMEOUT_MS)
+        .with_validate_only(preview.dry_run);
     let sending = unthrottled(client, &request, |response| {
         response
             .results
@@ -155,7 +258,12 @@ pub async fn add_partitions(client: &mut Client, name: &str, total: i32) -> Resu
             result.error_message.as_deref(),
         )?;
     }
-    Ok(format!("topic {name} has {total} partitions now, instead of {before}\n"))
+    let text = if preview.dry_run {
+        format!("topic {name} would have {total} partitions, instead of {before}\n")
+    } else {
+        format!("topic {name} has {total} partitions now, instead of {before}\n")
+    };
+    Ok(preview.report(object, || text))
 }
 
 /// Retries the request while the quota rejects it. `throttled` returns the throttle time in milliseconds for a rejected response.

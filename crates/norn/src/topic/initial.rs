@@ -6,6 +6,7 @@ use norn_protocol::topic::{self, TopicNameError};
 
 use super::change::{self, NewTopic};
 use crate::client::{Client, ClientError};
+use crate::preview::Preview;
 
 /// A topic as `NAME[:PARTITIONS[:REPLICAS[:POLICY]]]`. A part that is empty or missing has the cluster's default.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +85,7 @@ pub(crate) async fn create(client: &mut Client, topics: &[InitialTopic]) -> Resu
             replication_factor: topic.replicas,
             configs: policy.into_iter().collect(),
         };
-        lines.push_str(&change::create(client, &new, true).await?);
+        lines.push_str(&change::create(client, &new, true, Preview::OFF).await?);
     }
     Ok(lines)
 }

@@ -9,10 +9,13 @@ use serde_json::json;
 
 use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, through_failover};
-use crate::columns::{Columns, Format, count};
+use crate::columns::{Columns, count};
+use crate::configs::Resource;
 use crate::failed::Failed;
 use crate::output::printable;
 use crate::position::Position;
+use crate::preview::{self, Preview};
+use crate::retention::Retention;
 use crate::target::Bootstrap;
 use crate::tier;
 
@@ -29,11 +32,8 @@ pub(crate) struct TrimArgs {
     /// Partitions, separated by commas [default: all]
     #[arg(long, short, value_name = "N", value_delimiter = ',')]
     partition: Vec<i32>,
-    /// Show the new start offsets without deleting anything
-    #[arg(long)]
-    dry_run: bool,
     #[command(flatten)]
-    format: Format,
+    preview: Preview,
     #[command(flatten)]
     at: Bootstrap,
 }
@@ -66,11 +66,13 @@ pub(super) async fn run(args: &TrimArgs) -> Result<String, Failed> {
             left.insert(partition, start);
         }
     }
-    if !args.dry_run {
+    if args.preview.dry_run {
+        check(&mut client, topic).await?;
+    } else {
         let partitions = left.len();
         let deleted = through_failover(async || delete(&mut client, topic, &mut left).await).await;
         let done = partitions - left.len();
-        let output = if done == 0 || args.format.json {
+        let output = if done == 0 || args.preview.format.json {
             String::new()
         } else {
             format!("trimmed {done} of {partitions} partitions\n")
@@ -80,9 +82,28 @@ pub(super) async fn run(args: &TrimArgs) -> Result<String, Failed> {
         }
     }
 
-    let verb = if args.dry_run { "would trim" } else { "trimmed" };
+    let verb = args.preview.verb("trim", "trimmed");
     let total = count(total as usize, "offset");
-    Ok(args.format.either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
+    Ok(args
+        .preview
+        .format
+        .either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
+}
+
+/// Predicts the errors of a trim, because DeleteRecords has no `validate_only`.
+async fn check(client: &mut Client, topic: &str) -> Result<(), ClientError> {
+    for (_, outcome) in preview::permitted_topics(client, &[topic], Operation::Delete, "trim").await? {
+        outcome?;
+    }
+
+    // A trim needs no permission to read the settings.
+    let settings = Resource::Topic(topic).settings(client).await.unwrap_or_default();
+    if Retention::of(&settings).only_compacts() {
+        let what = format!("could not trim topic {topic}");
+        let message = Some("its cleanup.policy lacks delete".to_owned());
+        return Err(ClientError::Rejected { what, code: ErrorCode::PolicyViolation, message });
+    }
+    Ok(())
 }
 
 /// Adds the leader's tiered storage error, if any, to the message. DeleteRecords has no error message field, so its response

@@ -10,6 +10,7 @@ use norn_core::quota::QuotaKind;
 use super::reader::TIMEOUT;
 use crate::client::{Client, ClientError, retrying, str_bytes};
 use crate::output::warn;
+use crate::preview::Preview;
 use crate::quota::{self, Entity};
 
 const OF_READERS: [QuotaKind; 2] = [QuotaKind::Fetch, QuotaKind::Request];
@@ -77,5 +78,5 @@ async fn set_own(client: &mut Client, rates: &Rates) -> Result<(), ClientError> 
         }
     });
     let entity = own_entity();
-    retrying(TIMEOUT, async || quota::alter(client, &entity, ops.to_vec()).await).await
+    retrying(TIMEOUT, async || quota::alter(client, &entity, ops.to_vec(), Preview::OFF).await).await
 }

@@ -2,11 +2,13 @@
 
 mod batches;
 mod fetcher;
+mod filter;
 mod member;
 mod printer;
 mod reader;
 
 use std::collections::BTreeSet;
+use std::io::{self, IsTerminal};
 
 use clap::Args;
 use norn_core::acl::Operation;
@@ -19,11 +21,16 @@ use crate::client::{Leaders, committed, retrying, while_silent};
 use crate::failed::Failed;
 use crate::interrupt;
 use crate::position::Position;
+use crate::record_format::RecordFormat;
 use crate::target::Bootstrap;
 use fetcher::Fetcher;
+use filter::Filter;
 use member::Member;
 use printer::{Layout, Printer};
 use reader::{Ended, Range, Reader};
+
+/// The text for a null key or value, as in kcat.
+const NULL: &str = "NULL";
 
 pub const EXAMPLES: &str = "\
 Examples:
@@ -33,6 +40,8 @@ Examples:
   norn topic consume orders --from -10 -e --json
   # The records of one hour
   norn topic consume orders --from 2h --until 1h
+  # The history of one key, with its tombstones
+  norn topic consume orders -e --key alice -Z -f '%p %o %s\\n'
   # The next hundred of this group
   norn topic consume orders --group audit -n 100";
 
@@ -65,6 +74,14 @@ pub(crate) struct ConsumeArgs {
     /// Print the key and this separator before each value; \t means a tab
     #[arg(long, short = 'K', value_name = "TEXT", conflicts_with = "json", value_parser = super::separator::parse)]
     key_separator: Option<String>,
+    #[command(flatten)]
+    filter: Filter,
+    /// Print each record in this format
+    #[arg(long, short, conflicts_with_all = ["json", "key_separator"])]
+    format: Option<RecordFormat>,
+    /// Print a null key, and the null value of a tombstone, as NULL or as this text [default: NULL on a terminal, otherwise empty]
+    #[arg(long, short = 'Z', value_name = "TEXT", num_args = 0..=1, require_equals = true, default_missing_value = NULL, conflicts_with = "json")]
+    null: Option<String>,
     /// Print each record as JSON, with partition, offset, timestamp, key and headers
     #[arg(long)]
     json: bool,
@@ -73,6 +90,20 @@ pub(crate) struct ConsumeArgs {
     timeout: u32,
     #[command(flatten)]
     at: Bootstrap,
+}
+
+impl ConsumeArgs {
+    fn layout(&self) -> Layout {
+        if self.json {
+            return Layout::Json;
+        }
+
+        // `produce --tombstones` reads an empty value from a pipe as a tombstone, and would read NULL as a value.
+        let default_null = if io::stdout().is_terminal() { NULL } else { "" };
+        let null = self.null.as_deref().unwrap_or(default_null).to_owned();
+        let format = self.format.clone().unwrap_or_else(|| RecordFormat::line(self.key_separator.as_deref()));
+        Layout::Text { format, null }
+    }
 }
 
 pub(super) async fn run(args: &ConsumeArgs) -> Result<String, Failed> {
@@ -88,15 +119,11 @@ pub(super) async fn run(args: &ConsumeArgs) -> Result<String, Failed> {
         partitions.extend(leaders.select(topic, &args.partition)?);
     }
 
-    let layout = if args.json {
-        Layout::Json
-    } else {
-        args.key_separator.clone().map_or(Layout::Value, Layout::KeyAndValue)
-    };
     let range = Range { from: args.from, until: args.until, exit_at_end: args.exit_at_end };
     let isolation = if args.read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
     let fetcher = Fetcher::new(client, topics.clone(), leaders, isolation, timeout);
-    let mut reader = Reader::new(fetcher, Printer::new(layout, args.count), range);
+    let printer = Printer::new(args.layout(), args.filter.clone(), args.count);
+    let mut reader = Reader::new(fetcher, printer, range);
     let (_watch, mut interrupted) = interrupt::catch()?;
     if let Some(group) = &args.group {
         let mut member = Member::new(args.at.connect_within(timeout).await?, group, topics, timeout);

@@ -5,23 +5,28 @@ use std::io::{self, IsTerminal, Write};
 use norn_env::task;
 use norn_protocol::batch::Record;
 
+use super::filter::Filter;
 use crate::client::Partition;
 use crate::failed::Failed;
 use crate::output::{Meter, size};
+use crate::record_format::RecordFormat;
 use crate::{record_json, terminal};
 
 /// A buffer above this size is flushed before the next batch is decoded.
 const BUFFER_BYTES: usize = 256 << 10;
 
 pub enum Layout {
-    Value,
-    /// The key, this separator, and the value.
-    KeyAndValue(String),
+    /// The format, and the text that stands for a null key or value.
+    Text {
+        format: RecordFormat,
+        null: String,
+    },
     Json,
 }
 
 pub struct Printer {
     layout: Layout,
+    filter: Filter,
     buffer: Vec<u8>,
     records: u64,
     records_max: u64,
@@ -33,26 +38,35 @@ pub struct Printer {
 }
 
 impl Printer {
-    pub fn new(layout: Layout, records_max: Option<u64>) -> Printer {
+    pub fn new(layout: Layout, filter: Filter, records_max: Option<u64>) -> Printer {
         let records_max = records_max.unwrap_or(u64::MAX);
         let meter = if io::stdout().is_terminal() { None } else { Some(Meter::start()) };
-        Printer { layout, buffer: Vec::new(), records: 0, records_max, bytes: 0, is_closed: false, meter }
+        Printer {
+            layout,
+            filter,
+            buffer: Vec::new(),
+            records: 0,
+            records_max,
+            bytes: 0,
+            is_closed: false,
+            meter,
+        }
     }
 
-    /// Adds a record to the next flush. A null key or value is an empty text, except in JSON.
+    /// Adds a record to the next flush, if the filter accepts it.
     pub fn add(&mut self, partition: &Partition, record: &Record) {
+        if !self.filter.accepts(record) {
+            return;
+        }
+
         let (topic, index) = partition;
         self.records += 1;
         match &self.layout {
-            Layout::Json => return record_json::write(&mut self.buffer, topic, *index, record),
-            Layout::KeyAndValue(separator) => {
-                self.buffer.extend_from_slice(record.key.as_deref().unwrap_or_default());
-                self.buffer.extend_from_slice(separator.as_bytes());
+            Layout::Json => record_json::write(&mut self.buffer, topic, *index, record),
+            Layout::Text { format, null } => {
+                format.write(&mut self.buffer, topic, *index, record, null.as_bytes())
             }
-            Layout::Value => {}
         }
-        self.buffer.extend_from_slice(record.value.as_deref().unwrap_or_default());
-        self.buffer.push(b'\n');
     }
 
     pub fn is_full(&self) -> bool {

@@ -1,10 +1,9 @@
 //! Rejects records that retention would delete right after their acknowledgement. A restored or copied record keeps its timestamp,
 //! but a new topic has the default retention.
 
-use norn_core::metadata::list;
-
 use crate::client::Client;
 use crate::configs::Resource;
+use crate::retention::Retention;
 
 /// The age at which a topic's records expire.
 pub struct Expiry {
@@ -18,10 +17,9 @@ impl Expiry {
     pub async fn of(client: &mut Client, topic: &str) -> Option<Expiry> {
         let settings = Resource::Topic(topic).settings(client).await.ok()?;
         let value = |name: &str| settings.iter().find(|setting| setting.name == name)?.value.as_deref();
-        let retention_ms: i64 = value("retention.ms")?.parse().ok()?;
-        let deletes = retention_ms >= 0 && list(value("cleanup.policy")?).contains(&"delete");
+        let retention_ms = Retention::of(&settings).ms?;
         let keeps_timestamps = value("message.timestamp.type")? == "CreateTime";
-        (deletes && keeps_timestamps).then(|| Expiry { topic: topic.to_owned(), retention_ms })
+        keeps_timestamps.then(|| Expiry { topic: topic.to_owned(), retention_ms })
     }
 
     /// Checks a record's timestamp. A negative one means that the record has none.

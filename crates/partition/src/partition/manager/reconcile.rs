@@ -260,7 +260,7 @@ impl PartitionManager {
                 code = "log-incomplete",
                 %log,
                 "{error}. No other replica is known to have every committed record, so the partition is offline. Put the files back and \
-                 restart the broker, or elect another replica: kafka-leader-election.sh --election-type unclean"
+                 restart the broker, or elect another replica: norn topic elect --unclean"
             );
         } else if !is_still_taken {
             norn_env::sometimes!("log cannot be opened");
