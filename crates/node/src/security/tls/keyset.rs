@@ -84,8 +84,13 @@ impl KeySet {
         let Some(peers) = peers else { return Ok(KeySet { contents, certificate, server, client: None }) };
         let client =
             ClientTls::new(&options, settings.host_check).map_err(|error| blame(&error, settings))?;
-        if let Err(error) = options.check_own_identity(peers.host.as_deref()) {
+        if let Err(error) = options.check_own_identity(None) {
             return Err(KeysError::NotForPeers { file, cause: error.to_string() });
+        }
+        if let Some(host) = &peers.host
+            && options.check_own_identity(Some(host)).is_err()
+        {
+            return Err(KeysError::NotForPeers { file, cause: wrong_host(host, &certificate) });
         }
         if !peers.admits(&certificate.subject, &certificate.subject, &settings.rules) {
             let cause = format!(
@@ -117,6 +122,21 @@ impl KeySet {
         };
         Err(KeysError::Invalid { file: settings.key_store.to_string(), cause })
     }
+}
+
+/// Explains that the certificate does not name this node's address for other nodes. That address is often a default, so it may be
+/// wrong rather than the certificate.
+fn wrong_host(host: &str, certificate: &Certificate) -> String {
+    let cause = format!("the certificate is not valid for the host {host}, at which they would reach it");
+    let reissue = format!("the certificate with {host} as a subject alternative name (SAN)");
+    if certificate.alt_names.is_empty() {
+        return format!("{cause}. The CN does not count: reissue {reissue}");
+    }
+    let names = certificate.alt_names.join(", ").replace(char::is_control, "?");
+    format!(
+        "{cause}. If they can reach it as one of the certificate's names ({names}), add the controller listener with that name to \
+         advertised.listeners, as in CONTROLLER://NAME:PORT. Otherwise reissue {reissue}"
+    )
 }
 
 /// The certificate of `identity`, or why no client would accept it.

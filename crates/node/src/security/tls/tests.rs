@@ -145,11 +145,15 @@ fn invalid_files_leave_the_former_keys_in_use() {
         let node = authority.node("node", "ssl.allow.dn.changes=false").await;
         let keys = node.keys().unwrap();
         let path = authority.dir.join("node");
-        let changes: [(&dyn Fn(), &str); 5] = [
+        let changes: [(&dyn Fn(), &str); 6] = [
             (&|| remove_file(&path), "could not read"),
             (&|| write_file(&path, b"-----BEGIN CERTIFICATE-----\nMII"), "keeps its former keys"),
             (&|| authority.issue("node", "node", "127.0.0.1", 2001), "expired on 2001-01-01"),
             (&|| authority.issue("node", "node", "elsewhere", 4000), "is not valid for the host 127.0.0.1"),
+            (
+                &|| authority.issue("node", "node", "advertised", 4000),
+                "with that name to advertised.listeners",
+            ),
             (&|| authority.issue("node", "other", "127.0.0.1", 4000), "ssl.allow.dn.changes"),
         ];
         for (change, cause) in changes {
