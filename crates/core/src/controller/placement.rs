@@ -4,7 +4,9 @@
 //! the fewest replicas. If the topic's replicas can be divided equally, followers are then moved until all brokers have the same
 //! number.
 //!
-//! A broker that is down gets followers only where the others do not suffice, and no preferred leader. One that is being removed gets nothing.
+//! A broker that is down gets no preferred leader. It gets followers where the others do not suffice, or where its rack would have
+//! no replica otherwise, since an outage ends and the placement stays. Racks claim at most half of a partition's replicas in this
+//! way, so three replicas with `min.insync.replicas=2` accept writes at once. A broker that is being removed gets nothing.
 //!
 //! Unlike Kafka's `StripedReplicaPlacer`, the placement uses no randomness, so equal images give equal assignments.
 
@@ -256,15 +258,17 @@ impl Placement {
         let mut replicas: Vec<NodeId> = Vec::with_capacity(factor);
         let mut racks = BTreeSet::new();
         while replicas.len() < factor {
+            let follower = || self.follower(&replicas, &racks, replicas.len() >= factor.div_ceil(2));
             let chosen = match replicas[..] {
                 [] => self.leader(),
-                [leader] => self.successor_of(leader).or_else(|| self.follower(&replicas, &racks)),
-                _ => self.follower(&replicas, &racks),
+                [leader] => follower().filter(|(_, load)| !load.active).or_else(|| self.successor_of(leader)),
+                _ => follower(),
             };
             let Some((node, load)) = chosen else { break };
             racks.extend(load.rack.clone());
             replicas.push(*node);
         }
+        replicas.sort_by_key(|node| !self.brokers[node].active);
         self.count_partition(&replicas);
         self.count_for_topic(&replicas);
         replicas
@@ -277,8 +281,14 @@ impl Placement {
         active.min_by_key(|(_, load)| (load.of_topic.preferred, load.replicas.preferred, load.replicas.all))
     }
 
-    /// A further follower for a partition that has `replicas` in `racks`. A broker without a rack is a rack of its own.
-    fn follower(&self, replicas: &[NodeId], racks: &BTreeSet<String>) -> Option<(&NodeId, &Load)> {
+    /// A further follower for a partition that has `replicas` in `racks`. A broker without a rack is a rack of its own. With
+    /// `may_be_down`, a further rack matters more than a running broker.
+    fn follower(
+        &self,
+        replicas: &[NodeId],
+        racks: &BTreeSet<String>,
+        may_be_down: bool,
+    ) -> Option<(&NodeId, &Load)> {
         let active = self.brokers.values().filter(|load| load.active);
         // Tolerate one replica more than the minimum, so that the brokers' totals can even out.
         let share = active.map(|load| load.of_topic.all + 1).min()?;
@@ -286,7 +296,9 @@ impl Placement {
         free.min_by_key(|(_, load)| {
             let shares_rack = load.rack.as_ref().is_some_and(|rack| racks.contains(rack));
             let excess = load.of_topic.all.saturating_sub(share);
-            (!load.active, shares_rack, excess, load.replicas.all, load.replicas.preferred)
+            let adds_rack = load.rack.is_some() && !shares_rack;
+            let is_suitable = load.active || (may_be_down && adds_rack);
+            (!is_suitable, shares_rack, !load.active, excess, load.replicas.all, load.replicas.preferred)
         })
     }
 

@@ -18,10 +18,14 @@ impl Placement {
         for replicas in assigned {
             let used: Vec<NodeId> =
                 replicas.iter().copied().take_while(|node| active.contains(node)).collect();
-            assert_eq!(
-                used.len(),
-                replicas.len().min(active.len()),
+            assert!(
+                replicas[used.len()..].iter().all(|node| !active.contains(node)),
                 "active brokers must come first in the replica list: {replicas:?}"
+            );
+            let added_racks = self.racks(replicas) - self.racks(&used);
+            assert!(
+                used.len() + added_racks.min(replicas.len() / 2) >= replicas.len().min(active.len()),
+                "a broker that is down replaces an active one only for its rack: {replicas:?}"
             );
             assert_eq!(
                 self.racks(&used),

@@ -166,6 +166,53 @@ fn a_new_broker_gets_only_its_share_of_a_new_topic() {
 }
 
 #[test]
+fn a_rack_that_is_down_gets_replicas_while_half_of_them_are_on_running_brokers() {
+    // Capital letters are the racks of brokers that are down.
+    for (racks, replication_factor, expected) in [
+        ("aaB", 1, "a"),
+        ("aaB", 2, "aB"),
+        ("aabC", 2, "ab"),
+        ("aabC", 3, "abC"),
+        ("aaaB", 4, "aaaB"),
+        ("aaBB", 3, "aaB"),
+        ("aaA", 2, "aa"),
+    ] {
+        let mut cluster = Cluster::with(settings());
+        for (letter, node) in racks.chars().zip(0..) {
+            let rack = Some(letter.to_ascii_lowercase().to_string());
+            cluster.start(Request::RegisterBroker(Registration {
+                rack,
+                ..registration(node, node as u128, &[])
+            }));
+            if letter.is_ascii_uppercase() {
+                cluster.fence(node);
+            }
+        }
+        cluster.create(CreatableTopic { partitions: 6, replication_factor, ..plain("t") }).unwrap();
+        for (_, partition) in cluster.image().topic_by_name("t").unwrap().partitions() {
+            let mut letters: Vec<u8> =
+                partition.replicas.iter().map(|node| racks.as_bytes()[node.0 as usize]).collect();
+            letters.sort_by_key(u8::to_ascii_lowercase);
+            assert_eq!(letters, expected.as_bytes(), "{racks}: {partition:?}");
+        }
+    }
+}
+
+#[test]
+fn two_racks_that_are_down_leave_two_of_three_replicas_in_sync() {
+    let mut cluster = Cluster::with(settings());
+    for (letter, node) in "aabc".chars().zip(1..) {
+        let rack = Some(letter.to_string());
+        cluster
+            .start(Request::RegisterBroker(Registration { rack, ..registration(node, node as u128, &[]) }));
+    }
+    cluster.fence(3);
+    cluster.fence(4);
+    cluster.create(CreatableTopic { partitions: 6, replication_factor: 3, ..plain("t") }).unwrap();
+    assert_eq!([1, 2, 3, 4].map(|node| cluster.image().replicas_on(NodeId(node)).all), [6, 6, 3, 3]);
+}
+
+#[test]
 fn a_topic_needs_one_broker_that_is_up() {
     let mut cluster = Cluster::with_brokers(1);
     cluster.fence(1);
