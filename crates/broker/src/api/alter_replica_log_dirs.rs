@@ -1,5 +1,6 @@
-//! AlterReplicaLogDirs (key 34). Replicas cannot move between the disks of a broker, so only a replica's current directory is
-//! accepted. Kafka's reassignment tool lists the current directories in the rollback plan that it prints.
+//! AlterReplicaLogDirs (key 34). Chooses the data directory of a replica that a reassignment is about to add, as the rollback plans
+//! of Kafka's reassignment tool do. Replicas cannot move between the disks of a broker, so an existing one accepts only its current
+//! directory.
 
 use std::{path::Path, sync::Arc};
 
@@ -8,7 +9,10 @@ use kafka_protocol::messages::{
     alter_replica_log_dirs_response::{AlterReplicaLogDirPartitionResult, AlterReplicaLogDirTopicResult},
 };
 use norn_partition::{data_dirs::DataDirs, partition::PartitionTable};
-use norn_protocol::{ErrorCode, types::TopicId};
+use norn_protocol::{
+    ErrorCode,
+    types::{PartitionId, PartitionIndex, TopicId},
+};
 
 use super::{Call, Replicas, Yielder};
 use crate::server::Reply;
@@ -20,6 +24,10 @@ pub(super) async fn handle(
     data_dirs: &Arc<DataDirs>,
 ) -> Reply {
     let table = replicas.table();
+    let image = replicas.controller.image();
+    let requested_dirs = &replicas.shared_status.requested_dirs;
+    requested_dirs.retain(|id| image.partition(id).is_some() && table.find(id).is_none());
+
     let mut results = vec![];
     let mut yielder = Yielder::default();
     for requested in request.dirs {
@@ -27,10 +35,16 @@ pub(super) async fn handle(
         let dir = find_dir(data_dirs, requested.path.as_str());
         for topic in requested.topics {
             yielder.tick().await;
+            let known = image.topic_by_name(topic.name.as_str());
             let mut partitions = vec![];
             for index in topic.partitions {
                 yielder.tick().await;
                 let error = dir.and_then(|dir| check(&table, topic.name.as_str(), index, dir)).err();
+                if let (Some(ErrorCode::ReplicaNotAvailable), Some(known), Ok(dir)) = (error, known, dir)
+                    && known.partition(PartitionIndex(index)).is_some()
+                {
+                    requested_dirs.insert(PartitionId::new(known.id, PartitionIndex(index)), dir);
+                }
                 let result = AlterReplicaLogDirPartitionResult::default().with_partition_index(index);
                 partitions.push(result.with_error_code(error.map_or(0, |error| error.code())));
             }

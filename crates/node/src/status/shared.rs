@@ -15,7 +15,7 @@ use norn_log::LogId;
 use norn_protocol::types::{NodeId, TopicId};
 use tokio::sync::watch;
 
-use super::{EarlyExpiry, MirrorHealth, Rejections, StateMemory, TierFailures, TierWork};
+use super::{EarlyExpiry, MirrorHealth, Rejections, RequestedDirs, StateMemory, TierFailures, TierWork};
 use crate::budgets::MemoryPlan;
 
 /// The watcher's latest findings.
@@ -47,6 +47,7 @@ pub struct SharedStatus {
     pub early_expiry: EarlyExpiry,
     /// Each task of tiered storage writes its own entry.
     pub tier: TierFailures,
+    pub requested_dirs: RequestedDirs,
     /// Set when shutdown begins, so that partitions that become leader later also hand over.
     pub shutdown: OnceLock<Handover>,
 }

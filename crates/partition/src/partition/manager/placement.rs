@@ -24,7 +24,8 @@ pub(super) fn dirs_to_open(
     dirs
 }
 
-/// The data directories where a log may be created, best first: the one in the image, then those with the fewest logs.
+/// The data directories where a log may be created, best first: the one that an operator has requested or else the one in the
+/// image, then those with the fewest logs.
 ///
 /// Returns none if the directory in the image is missing and may contain the only replica: an empty log would hide the loss
 /// of its records. A replica that is not in sync gets a new log, unless one of `log.dirs` could not be opened: that
@@ -53,7 +54,8 @@ pub(super) fn dirs_for_new_log(
     }
 
     let mut dirs = emptiest_dirs(setup, logs);
-    let position = dirs.iter().position(|dir| Some(*dir) == available);
+    let first = setup.shared_status.requested_dirs.get(log.partition_id()).or(available);
+    let position = dirs.iter().position(|dir| Some(*dir) == first);
     if let Some(position) = position {
         dirs[..=position].rotate_right(1);
     }
