@@ -26,6 +26,8 @@ TESTS = {
     "auto.create.topics.enable": "false",
     # The cleaner replaces files while a test reads them, and takes memory while a test measures it.
     "log.cleaner.enable": "false",
+    # A leader that a test has displaced would return at any moment.
+    "leader.imbalance.check.interval.seconds": "300",
     # With the default of 50 partitions, the first request of a group waits for hundreds of syncs.
     "offsets.topic.num.partitions": "2",
     "transaction.state.log.num.partitions": "2",

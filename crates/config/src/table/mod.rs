@@ -165,7 +165,7 @@ const REPLICATION: [ConfigDef; 4] = [
     with_default(
         "leader.imbalance.check.interval.seconds",
         Long,
-        "300",
+        "10",
         Allowed::AtLeast(1),
         "Interval at which the controller moves leadership to the preferred replicas.",
     ),

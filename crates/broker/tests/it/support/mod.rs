@@ -69,6 +69,7 @@ pub fn config(dir: &Path, settings: &[(&str, &str)]) -> Config {
         ("offsets.topic.num.partitions", "2"),
         ("transaction.state.log.num.partitions", "2"),
         ("share.coordinator.state.topic.num.partitions", "2"),
+        ("leader.imbalance.check.interval.seconds", "300"),
         ("internal.journal.file.bytes", "1048576"),
         ("internal.reserve.bytes", "65536"),
     ];
