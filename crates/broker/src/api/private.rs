@@ -54,7 +54,7 @@ impl AnyCommand {
                 | Command::Remove { .. }
                 | Command::CancelRemoval { .. }
                 | Command::Balance {}
-                | Command::CancelBalance {},
+                | Command::CancelBalance { .. },
             ) => Operation::Alter,
         }
     }
@@ -119,13 +119,16 @@ fn execute_for_nodes(correlation: i32, command: Command, client: &Arc<Client>, c
 
 /// Describes the command's change for the audit log. Returns `None` for a read-only command.
 fn described(command: Command) -> Option<String> {
+    if command.is_read_only() {
+        return None;
+    }
     Some(match command {
         Command::List {} | Command::PlanBalance {} => return None,
-        Command::Add { node } => format!("give node {node} a vote"),
-        Command::Remove { node } => format!("remove node {node}"),
-        Command::CancelRemoval { node } => format!("cancel the removal of node {node}"),
+        Command::Add { node, .. } => format!("give node {node} a vote"),
+        Command::Remove { node, .. } => format!("remove node {node}"),
+        Command::CancelRemoval { node, .. } => format!("cancel the removal of node {node}"),
         Command::Balance {} => "balance the replicas".to_owned(),
-        Command::CancelBalance {} => "cancel the balance".to_owned(),
+        Command::CancelBalance { .. } => "cancel the balance".to_owned(),
     })
 }
 

@@ -2,7 +2,7 @@
 
 use norn_core::{
     controller::{Failure, NodeError, NodeRequest, Request},
-    nodes::{self, Command, DefaultFactor, Layout, NodesResponse},
+    nodes::{self, Command, DefaultFactor, Layout, NodesResponse, Objective},
 };
 use norn_env::{
     clock::{self, Instant},
@@ -31,33 +31,55 @@ pub(crate) async fn execute(
     }
 
     let mut warnings = vec![];
-    match command {
-        Command::List {} | Command::PlanBalance {} => {}
-        Command::Add { node } => add(controller, meter, node, deadline).await?,
-        Command::Remove { node } => warnings = remove(controller, meter, factors, node, deadline).await?,
-        Command::CancelRemoval { node } => {
-            if image.broker(node).is_none()
-                && !image.is_leaving(node)
-                && !roster(controller).members.contains(&node)
-            {
-                return Err(NodeError::Unknown { node }.into());
-            }
-            record(controller, NodeRequest::CancelRemoval { node }, deadline).await?;
+    let request = match command {
+        Command::List {} | Command::PlanBalance {} => None,
+        Command::Add { node, dry_run } => {
+            add(controller, meter, node, dry_run, deadline).await?;
+            None
         }
-        Command::Balance {} => record(controller, NodeRequest::Balance, deadline).await?,
-        Command::CancelBalance {} => record(controller, NodeRequest::CancelBalance, deadline).await?,
+        Command::Remove { node, .. } => match check_removal(controller, meter, factors, node).await? {
+            Some(found) => {
+                warnings = found;
+                Some(NodeRequest::Remove { node })
+            }
+            None => None,
+        },
+        Command::CancelRemoval { node, .. } => {
+            nodes::check_cancellation(&image, &roster(controller), node)?;
+            Some(NodeRequest::CancelRemoval { node })
+        }
+        Command::Balance {} => Some(NodeRequest::Balance),
+        Command::CancelBalance { .. } => Some(NodeRequest::CancelBalance),
+    };
+    if let Some(request) = &request
+        && !command.is_read_only()
+    {
+        record(controller, request.clone(), deadline).await?;
     }
 
     // The image is read before the usage reports: a node that has just removed itself may end while it waits for them.
     let image = controller.image();
-    let roster = roster(controller);
+    let mut roster = roster(controller);
+    if let Command::Add { node, dry_run: true } = command {
+        roster.voters.insert(node);
+    }
     let usage = meter.usage(controller).await;
-    let mut response = task::compute(true, || match command {
-        Command::PlanBalance {} => {
-            let layout = Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
-            nodes::describe_plan_for(&layout, &image, &roster, &usage, listener)
+    let mut response = task::compute(true, || {
+        let mut response = nodes::describe(&image, &roster, &usage, listener);
+        let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
+        match (command, &request) {
+            (Command::PlanBalance {}, _) => {
+                nodes::preview(&mut response, &layout(), Objective::Balance, &image, &usage);
+            }
+            (Command::Remove { node, dry_run: true }, _) => {
+                nodes::preview(&mut response, &layout().without(node), Objective::of(&image), &image, &usage);
+            }
+            (_, Some(request)) if command.is_read_only() => {
+                nodes::keep_reverted(&mut response, &image, request)
+            }
+            _ => {}
         }
-        _ => nodes::describe(&image, &roster, &usage, listener),
+        response
     });
     if matches!(command, Command::Add { .. }) {
         warnings.extend(meter.internal_factors.short_topics(&image).iter().map(ToString::to_string));
@@ -80,7 +102,13 @@ async fn record(controller: &Controller, request: NodeRequest, deadline: Instant
     }
 }
 
-async fn add(controller: &Controller, meter: &Meter, node: NodeId, deadline: Instant) -> Result<(), Failure> {
+async fn add(
+    controller: &Controller,
+    meter: &Meter,
+    node: NodeId,
+    dry_run: bool,
+    deadline: Instant,
+) -> Result<(), Failure> {
     let image = controller.image();
     let roster = roster(controller);
     if image.is_leaving(node) {
@@ -90,7 +118,13 @@ async fn add(controller: &Controller, meter: &Meter, node: NodeId, deadline: Ins
         return Err(NodeError::NotRunning { node }.into());
     }
     let id = u64::try_from(node.0).map_err(|_| NodeError::Unknown { node })?;
-    promote(controller, meter, id, deadline).await
+    if !dry_run {
+        return promote(controller, meter, id, deadline).await;
+    }
+    if !roster.members.contains(&node) {
+        return Err(NodeError::Unknown { node }.into());
+    }
+    check_promotion(controller, meter, id).await
 }
 
 /// Makes a node a voter, unless some node would then bootstrap a second cluster after losing its disk.
@@ -100,28 +134,31 @@ pub(crate) async fn promote(
     node: u64,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let change = Change::Promote(node);
-    if controller.members().fulfil(change) == Ok(false) {
+    check_promotion(controller, meter, node).await?;
+    Ok(controller.change_members(Change::Promote(node), deadline).await?)
+}
+
+async fn check_promotion(controller: &Controller, meter: &Meter, node: u64) -> Result<(), Failure> {
+    if controller.members().fulfil(Change::Promote(node)) == Ok(false) {
         let usage = meter.usage(controller).await;
         nodes::check_promotion(&controller.image(), &roster(controller), &usage)?;
     }
-    Ok(controller.change_members(change, deadline).await?)
+    Ok(())
 }
 
-/// Marks the node for removal, unless its removal has already started or finished. Returns warnings.
-async fn remove(
+/// Checks that the node can leave. Returns warnings, or `None` if its removal has already started or finished.
+async fn check_removal(
     controller: &Controller,
     meter: &Meter,
     factors: &[DefaultFactor],
     node: NodeId,
-    deadline: Instant,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Option<Vec<String>>, Failure> {
     let usage = meter.usage(controller).await;
     let image = controller.image();
     let roster = roster(controller);
     let is_present = image.broker(node).is_some() || roster.members.contains(&node);
     if image.is_leaving(node) || (!is_present && image.node_changes().departures.contains_key(&node)) {
-        return Ok(vec![]);
+        return Ok(None);
     }
 
     let mut warnings = task::compute(true, || nodes::check_removal(&image, &roster, &usage, node))?;
@@ -130,8 +167,7 @@ async fn remove(
     let factors: Vec<_> =
         factors.iter().copied().filter(|factor| factor.topic.is_some() || !is_dedicated).collect();
     warnings.extend(nodes::unmet_defaults(&image, node, &factors));
-    record(controller, NodeRequest::Remove { node }, deadline).await?;
-    Ok(warnings)
+    Ok(Some(warnings))
 }
 
 /// Removes a broker that has neither replicas nor a vote, and waits until it is gone.

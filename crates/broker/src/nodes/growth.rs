@@ -12,7 +12,7 @@ use norn_core::{
         ConfigEdit, ConfigOp, ConfigTarget, Failure, PartitionMove, Request, ResourceEdits, Response, Wanted,
     },
     metadata::Image,
-    nodes::{InternalFactors, Layout, Usage, plan_growth},
+    nodes::{InternalFactors, Layout, Objective, Usage, plan},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -84,7 +84,7 @@ async fn add_replicas(
     }
 
     let layout = || Layout::of(&image, &Usage::default()).growing(&image, &factors);
-    let moves: Vec<PartitionMove> = task::compute(true, || plan_growth(&layout()))
+    let moves: Vec<PartitionMove> = task::compute(true, || plan(&layout(), Objective::Repair).moves)
         .into_iter()
         .map(|planned| PartitionMove {
             topic: planned.topic,

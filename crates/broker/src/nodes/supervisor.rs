@@ -90,11 +90,9 @@ async fn move_replicas(controller: &Controller, meter: &Meter) {
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
-            let objective = nodes::Objective::of(&image);
             let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
-            let plan = task::compute(true, || nodes::plan(&layout(), objective));
-            obstacles.set(nodes::obstacles(&image, &plan));
-            mover.set_plan(plan, &image, clock::now());
+            task::compute(true, || mover.update_plan(layout(), &image, clock::now()));
+            obstacles.set(nodes::obstacles(&image, mover.stranded()));
         }
 
         let image = images.borrow_and_update().clone();

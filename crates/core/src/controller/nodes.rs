@@ -14,7 +14,7 @@ use super::placement::Placement;
 use super::reach::{self, check_store_remains};
 use super::reassignment::{PartitionMove, cancel_moves, records_of_move};
 use super::replication::partition;
-use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Partition, Record};
+use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Record};
 use crate::nodes::PlannedMove;
 
 /// A step of a node removal or of replica balancing. Each request is safe to retry.
@@ -58,6 +58,22 @@ pub enum NodeRequest {
     TakeBack {
         partitions: Vec<PartitionId>,
     },
+}
+
+impl NodeRequest {
+    /// The planned reassignments that the request cancels. Reassignments that an operator started are not affected.
+    pub(crate) fn reverted_moves(&self, image: &Image) -> Vec<PartitionId> {
+        let is_balancing = image.node_changes().balance == Balance::Running;
+        let reverted = image.planned_moves().filter(|(id, partition)| match self {
+            NodeRequest::CancelRemoval { node } => {
+                image.is_leaving(*node) && partition.removing().any(|removed| removed == *node)
+            }
+            NodeRequest::CancelBalance => is_balancing && !image.evacuates(partition),
+            NodeRequest::TakeBack { partitions } => partitions.contains(id),
+            _ => false,
+        });
+        reverted.map(|(id, _)| id).collect()
+    }
 }
 
 /// The reason why a node cannot be changed.
@@ -138,10 +154,11 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
 
     let mut changes = image.node_changes().clone();
     let mut response = Response::Done;
+    let reverted = request.reverted_moves(&image);
     match request {
         NodeRequest::Remove { node } => remove(&image, &mut changes, node)?,
         NodeRequest::RemoveEmpty { node } => remove_empty(&image, &mut changes, node)?,
-        NodeRequest::CancelRemoval { node } => cancel_removal(draft, &mut changes, node)?,
+        NodeRequest::CancelRemoval { node } => cancel_removal(&image, &mut changes, node)?,
         NodeRequest::Stop { node } => {
             if image.departure(node) == Some(Departure::Draining) && image.replicas_on(node).all == 0 {
                 check_store_remains(&image, node)?;
@@ -168,7 +185,6 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::CancelBalance => {
             if changes.balance == Balance::Running {
                 changes.balance = Balance::Cancelled;
-                take_back(draft, |_, partition| !image.evacuates(partition));
             }
         }
         NodeRequest::EndBalance { balances } => {
@@ -177,8 +193,9 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
             }
         }
         NodeRequest::Move { moves } => response = begin_moves(draft, &mut changes, moves),
-        NodeRequest::TakeBack { partitions } => take_back(draft, |id, _| partitions.contains(&id)),
+        NodeRequest::TakeBack { .. } => {}
     }
+    cancel_moves(draft, reverted);
 
     changes.moves.retain(|id, target| draft.image().moving_to(*id, target).is_some());
     if changes != *image.node_changes() {
@@ -240,13 +257,12 @@ pub(crate) fn check_remaining_brokers(image: &Image, node: NodeId) -> Result<(),
     Ok(())
 }
 
-fn cancel_removal(draft: &mut Draft<'_>, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
-    if draft.image().is_stopping(node) {
+fn cancel_removal(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
+    if image.is_stopping(node) {
         return Err(NodeError::TooLate { node });
     }
-    if draft.image().is_leaving(node) {
+    if image.is_leaving(node) {
         changes.departures.remove(&node);
-        take_back(draft, |_, partition| partition.removing().any(|removed| removed == node));
     }
     Ok(())
 }
@@ -269,11 +285,4 @@ fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<Plan
         Ok(())
     };
     Response::Items(moves.into_iter().map(begin).collect())
-}
-
-/// Cancels the planned reassignments that `is_chosen` selects. Reassignments that an operator started are not affected.
-fn take_back(draft: &mut Draft<'_>, is_chosen: impl Fn(PartitionId, &Partition) -> bool) {
-    let image = draft.image().clone();
-    let chosen = image.planned_moves().filter(|(id, partition)| is_chosen(*id, partition));
-    cancel_moves(draft, chosen.map(|(id, _)| id).collect());
 }

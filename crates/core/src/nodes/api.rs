@@ -17,17 +17,43 @@ pub enum Command {
     /// Makes a node that has joined a voter.
     Add {
         node: NodeId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
+    /// A dry run returns the reassignments that the removal would start.
     Remove {
         node: NodeId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
+    /// A dry run returns the reassignments that the cancellation would revert.
     CancelRemoval {
         node: NodeId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
     },
     Balance {},
     /// Returns the reassignments that balancing would start.
     PlanBalance {},
-    CancelBalance {},
+    /// A dry run returns the reassignments that the cancellation would revert.
+    CancelBalance {
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
+    },
+}
+
+impl Command {
+    /// Whether the command changes nothing.
+    pub fn is_read_only(self) -> bool {
+        match self {
+            Command::List {} | Command::PlanBalance {} => true,
+            Command::Balance {} => false,
+            Command::Add { dry_run, .. }
+            | Command::Remove { dry_run, .. }
+            | Command::CancelRemoval { dry_run, .. }
+            | Command::CancelBalance { dry_run } => dry_run,
+        }
+    }
 }
 
 /// The state of the cluster's nodes after a command, or the command's error.
@@ -46,6 +72,8 @@ pub struct NodesResponse {
     pub nodes: Vec<NodeStatus>,
     /// The moves in progress, or those of a plan.
     pub moves: Vec<MoveStatus>,
+    /// What a plan changes for each broker.
+    pub shares: Vec<ShareChange>,
     /// The reasons why a removal or a reassignment is currently blocked.
     pub waits: Vec<String>,
 }
@@ -70,6 +98,10 @@ pub struct NodeStatus {
     pub leaders: usize,
     /// The size of its replicas; `None` if it is unknown.
     pub bytes: Option<u64>,
+    /// The bytes of its disks that are not free for replicas; `None` if they are unknown.
+    pub used_bytes: Option<u64>,
+    /// The free bytes of its disks, without what `log.dir.min.free.bytes` keeps free; `None` if they are unknown.
+    pub free_bytes: Option<u64>,
 }
 
 /// Whether a node serves.
@@ -91,4 +123,31 @@ pub struct MoveStatus {
     pub to: Vec<NodeId>,
     /// The number of bytes that the new replicas still have to copy; `None` if it is unknown.
     pub bytes_left: Option<u64>,
+    pub leader: Option<NodeId>,
+    /// The leader at the end of a plan; `None` for a move in progress.
+    pub new_leader: Option<NodeId>,
+}
+
+/// One broker's share of the cluster before and after a plan.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct ShareChange {
+    pub node: NodeId,
+    pub before: Share,
+    pub after: Share,
+}
+
+/// A broker's replicas, the number of them that lead, and their size.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct Share {
+    pub replicas: usize,
+    pub leaders: usize,
+    pub bytes: u64,
+}
+
+impl Share {
+    pub(super) fn add(&mut self, bytes: u64, is_leader: bool) {
+        self.replicas += 1;
+        self.leaders += usize::from(is_leader);
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
 }

@@ -63,7 +63,7 @@ pub fn check_removal(
     let mut plan = plan(&Layout::of(image, usage).without(node), Objective::Evacuate);
     plan.stranded.retain(|stranded| stranded.node == node);
     if !plan.stranded.is_empty() {
-        return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan).join("; ") });
+        return Err(NodeError::Stranded { node, reasons: obstacles(image, &plan.stranded).join("; ") });
     }
 
     let tolerated = |voters: usize| voters.saturating_sub(1) / 2;
@@ -78,6 +78,17 @@ pub fn check_removal(
         )
     });
     Ok(warning.into_iter().collect::<Vec<_>>())
+}
+
+/// Checks that the node exists, and that it is not too late to cancel its removal.
+pub fn check_cancellation(image: &Image, roster: &Roster, node: NodeId) -> Result<(), NodeError> {
+    if image.broker(node).is_none() && !image.is_leaving(node) && !roster.members.contains(&node) {
+        return Err(NodeError::Unknown { node });
+    }
+    if image.is_stopping(node) {
+        return Err(NodeError::TooLate { node });
+    }
+    Ok(())
 }
 
 /// A setting that gives new topics their number of replicas.

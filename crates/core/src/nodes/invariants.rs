@@ -1,121 +1,80 @@
 //! Invariants of each plan, and of the reassignments that start together. Production builds do not check them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use norn_protocol::types::NodeId;
 
 use super::MOVES_PER_BROKER;
 use super::layout::{Layout, Mobility, Placed, Role};
-use super::loads::{Effect, Loads};
-use super::planner::{PlannedMove, Stranded};
-use crate::metadata::{Image, MoveWait, ReplicaCount};
+use super::planner::{Objective, Plan, PlannedMove};
+use crate::metadata::{Image, MoveWait};
 
 /// The maximum number of partitions of a plan that is checked.
 const PARTITIONS_CHECKED_MAX: usize = 256;
 
-/// Checks the partitions before and after a plan, and the loads that the planner has kept.
-pub(super) fn check_plan(
-    layout: &Layout,
-    loads: &Loads<'_>,
-    before: &[&Placed],
-    after: &[Placed],
-    stranded: &[Stranded],
-    balance: bool,
-) {
-    if after.len() > PARTITIONS_CHECKED_MAX {
+/// Checks a plan against its layout.
+pub(super) fn check_plan(layout: &Layout, objective: Objective, plan: &Plan) {
+    if layout.partitions.len() > PARTITIONS_CHECKED_MAX {
         return;
     }
-    for (node, host) in &layout.hosts {
-        assert_eq!(
-            loads.on(*node),
-            count(after, *node),
-            "the computed load of node {node} must match its replicas"
-        );
-        for partitions in after.chunk_by(|one, next| one.topic == next.topic) {
-            let of_topic = partitions.first().map(|first| loads.for_topic(first.topic, *node));
+    let mut added_bytes: BTreeMap<NodeId, u64> = BTreeMap::new();
+    for placed in &layout.partitions {
+        let planned = plan.moves.iter().find(|planned| planned.id() == placed.id());
+        let replicas = planned.map_or(&placed.replicas, |planned| &planned.to);
+        for node in placed.replicas.iter().filter(|node| layout.role(**node) == Role::Leaving) {
+            let replica = (placed.topic, placed.index, *node);
             assert_eq!(
-                of_topic,
-                Some(count(partitions, *node)),
-                "the computed load of node {node} must match its replicas of each topic"
+                replicas.contains(node),
+                plan.stranded.iter().any(|other| (other.topic, other.index, other.node) == replica),
+                "a replica on a broker that is being removed must be moved, or be reported as stranded: {placed:?}"
             );
         }
 
-        let mut added_bytes = 0_u64;
-        for (former, next) in before.iter().zip(after) {
-            let had = former.replicas.contains(node);
-            let has = next.replicas.contains(node);
-            if has && !had {
-                let can_serve = host.role == Role::Available && (host.has_store || !next.is_tiered);
-                assert!(can_serve, "a replica goes to a broker that can serve it: node {node} of {next:?}");
-                added_bytes = added_bytes.saturating_add(next.bytes);
-            }
-            match host.role {
-                Role::Leaving => {
-                    let replica = (next.topic, next.index, *node);
-                    let is_reported =
-                        stranded.iter().any(|other| (other.topic, other.index, other.node) == replica);
-                    assert_eq!(
-                        has, is_reported,
-                        "a replica on a broker that is being removed must be moved, or be reported as \
-                         stranded: {next:?}"
-                    );
-                }
-                Role::Available if balance && next.mobility == Mobility::Free => {}
-                _ => assert!(has || !had, "a replica moves only for a reason: {former:?} to {next:?}"),
-            }
+        let Some(planned) = planned else { continue };
+        check_move(layout, objective, placed, planned);
+        for node in planned.added() {
+            let bytes = added_bytes.entry(node).or_default();
+            *bytes = bytes.saturating_add(placed.bytes);
         }
-        assert!(
-            host.space.is_none_or(|space| added_bytes <= space.free),
-            "a plan must not exceed the free disk space of node {node}"
-        );
     }
-
-    for (former, next) in before.iter().zip(after) {
-        let is_balanced = balance && next.mobility == Mobility::Free;
-        let wanted = if is_balanced { layout.factors.get(&next.topic).copied().unwrap_or(0) } else { 0 };
-        let factors = former.replicas.len()..=former.replicas.len().max(wanted);
-        assert!(
-            factors.contains(&next.replicas.len()),
-            "only an internal topic may gain replicas: {former:?} to {next:?}"
-        );
-        if is_balanced {
-            check_balanced(loads, next);
-        } else {
-            let is_left = former.replicas.iter().any(|node| loads.role(*node) == Role::Leaving);
-            let may_move = is_left && next.mobility != Mobility::Leaderless;
-            assert!(
-                may_move || former.replicas == next.replicas,
-                "a node removal must not move unrelated partitions: {next:?}"
-            );
-        }
+    for (node, bytes) in added_bytes {
+        let fits = layout.hosts[&node].space.is_none_or(|space| bytes <= space.free);
+        assert!(fits, "a plan must not exceed the free disk space of node {node}");
     }
 }
 
-fn count(partitions: &[Placed], node: NodeId) -> ReplicaCount {
-    ReplicaCount {
-        all: partitions.iter().filter(|partition| partition.replicas.contains(&node)).count(),
-        preferred: partitions.iter().filter(|partition| partition.replicas.first() == Some(&node)).count(),
+fn check_move(layout: &Layout, objective: Objective, placed: &Placed, planned: &PlannedMove) {
+    let PlannedMove { from, to, .. } = planned;
+    assert_eq!(to.iter().collect::<BTreeSet<_>>().len(), to.len(), "replicas must be distinct: {planned:?}");
+    for node in planned.added() {
+        let host = &layout.hosts[&node];
+        let can_serve = host.role == Role::Available && (host.has_store || !placed.is_tiered);
+        assert!(can_serve, "a replica goes to a broker that can serve it: node {node} of {planned:?}");
     }
-}
 
-/// Checks that no single step with this partition would improve the balance.
-fn check_balanced(loads: &Loads<'_>, partition: &Placed) {
-    for from in loads.available().filter(|node| partition.replicas.contains(node)) {
-        for to in loads.available() {
-            let improves = if partition.replicas.contains(&to) {
-                partition.replicas.first() == Some(&from)
-                    && loads.can_serve(to, partition)
-                    && loads.on(from).preferred > loads.on(to).preferred + 1
-            } else {
-                loads.effect(partition, from, to) < Effect::default()
-                    && loads.can_take(to, partition)
-                    && loads.may_fill(partition, from, to)
-            };
-            assert!(
-                !improves,
-                "a balancing plan must include each move that improves the balance: from node {from} to \
-                 {to} in {partition:?}"
-            );
-        }
+    let wanted = layout.factors.get(&placed.topic).copied();
+    let is_included = objective == Objective::Balance || (objective == Objective::Repair && wanted.is_some());
+    let is_free = is_included && placed.mobility == Mobility::Free;
+    let factor_max = if is_free { wanted.unwrap_or(0).max(from.len()) } else { from.len() };
+    assert!(
+        (from.len()..=factor_max).contains(&to.len()),
+        "only a topic with a wanted replication factor may gain replicas: {planned:?}"
+    );
+
+    let mut evacuates = false;
+    for node in from.iter().filter(|node| !to.contains(node)) {
+        let role = layout.role(*node);
+        evacuates |= role == Role::Leaving;
+        let has_reason = role == Role::Leaving || (role == Role::Available && is_free);
+        assert!(has_reason, "a replica moves only for a reason: {planned:?}");
     }
+    let may_change = match placed.mobility {
+        Mobility::Free => is_free || evacuates,
+        Mobility::Moved => objective == Objective::Balance || evacuates,
+        Mobility::Pinned => evacuates,
+        Mobility::Leaderless => false,
+    };
+    assert!(may_change, "a plan must not move unrelated partitions: {planned:?}");
 }
 
 /// Checks that these moves are still possible, and that with them no broker sends or copies the records of too many partitions.

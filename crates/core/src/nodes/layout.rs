@@ -1,10 +1,12 @@
 //! The planner's view of a cluster: where the replicas will be once the moves in progress are complete.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 
 use super::InternalFactors;
+use super::disk::Disk;
+use super::planner::PlannedMove;
 use super::usage::{Space, Usage};
 use crate::metadata::{Broker, Image, StoreReach};
 
@@ -34,6 +36,8 @@ pub(super) struct Host {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mobility {
     Free,
+    /// The balance that runs has moved the partition already. Only its leader may change again, to even out its topic.
+    Moved,
     /// The partition is already being reassigned, or has too few in-sync replicas to finish a reassignment. It is moved only off
     /// a leaving broker.
     Pinned,
@@ -50,12 +54,18 @@ pub(super) struct Placed {
     pub is_tiered: bool,
 }
 
+impl Placed {
+    pub fn id(&self) -> PartitionId {
+        PartitionId::new(self.topic, self.index)
+    }
+}
+
 /// The brokers and partitions of a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) partitions: Vec<Placed>,
-    /// The replication factor to which a balance raises each of these topics.
+    /// The replication factor to which a repair or a balance raises each of these topics.
     pub(super) factors: BTreeMap<TopicId, usize>,
 }
 
@@ -104,7 +114,7 @@ impl Layout {
         Layout { hosts, partitions, factors: BTreeMap::new() }
     }
 
-    /// Lets a balance add the replicas that internal topics lack.
+    /// Lets a repair or a balance add the replicas that internal topics lack.
     pub fn growing(self, image: &Image, factors: &InternalFactors) -> Layout {
         Layout {
             factors: factors.existing(image).map(|(_, topic, wanted)| (topic.id, wanted)).collect(),
@@ -112,8 +122,49 @@ impl Layout {
         }
     }
 
+    pub(super) fn role(&self, node: NodeId) -> Role {
+        self.hosts.get(&node).map_or(Role::Down, |host| host.role)
+    }
+
+    /// The brokers that are down, and are not leaving.
+    pub(super) fn down(&self) -> impl Iterator<Item = NodeId> {
+        self.hosts.iter().filter(|(_, host)| host.role == Role::Down).map(|(node, _)| *node)
+    }
+
+    /// Whether the brokers still have the space for these moves, without a disk that gets a replica ending up nearly full.
+    pub(super) fn has_space_for<'a>(&self, moves: impl IntoIterator<Item = &'a PlannedMove>) -> bool {
+        let sizes: BTreeMap<PartitionId, u64> =
+            self.partitions.iter().map(|placed| (placed.id(), placed.bytes)).collect();
+        let mut disks: BTreeMap<NodeId, Disk> =
+            self.hosts.iter().map(|(node, host)| (*node, Disk::new(host.space, host.spare_logs))).collect();
+        let mut receivers = BTreeSet::new();
+        for planned in moves {
+            let bytes = sizes.get(&planned.id()).copied().unwrap_or(0);
+            for node in planned.added() {
+                let Some(disk) = disks.get_mut(&node).filter(|disk| disk.can_copy(bytes)) else {
+                    return false;
+                };
+                disk.add(bytes, true);
+                receivers.insert(node);
+            }
+            for node in planned.from.iter().filter(|node| !planned.to.contains(node)) {
+                disks.entry(*node).and_modify(|disk| disk.remove(bytes, false));
+            }
+        }
+        receivers.iter().all(|node| !disks[node].is_nearly_full())
+    }
+
+    /// Keeps the partitions in place that have reached these targets.
+    pub(super) fn keep_moved(&mut self, targets: &BTreeMap<PartitionId, Vec<NodeId>>) {
+        for placed in &mut self.partitions {
+            if placed.mobility == Mobility::Free && targets.get(&placed.id()) == Some(&placed.replicas) {
+                placed.mobility = Mobility::Moved;
+            }
+        }
+    }
+
     /// The layout if this node were leaving too.
-    pub(super) fn without(mut self, node: NodeId) -> Layout {
+    pub fn without(mut self, node: NodeId) -> Layout {
         if let Some(host) = self.hosts.get_mut(&node) {
             host.role = Role::Leaving;
         }

@@ -1,184 +1,456 @@
 //! Tracks each broker's load while a plan is made, and computes the effect of a single step on it.
+//!
+//! Brokers, topics and partitions are named by their positions here, so that a large plan needs few lookups.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 
 use norn_protocol::types::{NodeId, TopicId};
 
-use super::layout::{Host, Layout, Placed, Role};
-use crate::metadata::ReplicaCount;
+use super::disk::Disk;
+use super::layout::{Layout, Mobility, Placed, Role};
 
-/// A disk counts as too full above this percentage.
-const FULL_PERCENT: u64 = 85;
-/// A balance fills a disk up to this percentage. The gap to [`FULL_PERCENT`] keeps a growing replica from moving straight back.
-const FILL_PERCENT: u64 = 80;
-/// The percentage points by which balancing may fill a disk beyond the disk that it relieves, if all disks exceed
-/// [`FILL_PERCENT`].
-const FILL_MARGIN_PERCENT: u64 = 5;
+/// A broker's bytes count as even within this percentage of the mean.
+const EVEN_PERCENT: u64 = 4;
+/// Brokers that differ by no more than a disk block count as even, however little they store.
+pub(super) const NEGLIGIBLE_BYTES: u64 = 4096;
 
-/// The effect of moving one replica, with the fields in order of importance. Lower is better.
+/// What a step gives to another broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Unit {
+    Replica,
+    /// The role of the preferred leader, which goes to another replica of the partition.
+    Leader,
+}
+
+/// Gives one [`Unit`] of a partition to another broker.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Step {
+    pub partition: usize,
+    pub from: usize,
+    pub to: usize,
+}
+
+/// The change of a placement's cost, with the goals in order of importance. Lower is better.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Effect {
-    /// Pairs of the partition's replicas that share a rack.
-    pub rack_pairs: i64,
-    /// Bytes above [`FULL_PERCENT`], on both disks together.
-    pub excess_bytes: i128,
-    /// Half the change of the sum of the squared replica counts.
-    pub replicas: i64,
+    /// Pairs of a partition's replicas that share a rack.
+    rack_pairs: i64,
+    /// Bytes beyond the level at which a disk is nearly full.
+    excess_bytes: i128,
+    /// The sum of the squared counts of each topic on each broker.
+    topic_counts: i64,
+    /// The sum of the squared bytes by which brokers are outside [`EVEN_PERCENT`].
+    uneven_bytes: i128,
+    /// The sum of the squared counts of the brokers.
+    counts: i64,
+}
+
+impl Effect {
+    fn plus(self, other: Effect) -> Effect {
+        Effect {
+            rack_pairs: self.rack_pairs + other.rack_pairs,
+            excess_bytes: self.excess_bytes + other.excess_bytes,
+            topic_counts: self.topic_counts + other.topic_counts,
+            uneven_bytes: self.uneven_bytes + other.uneven_bytes,
+            counts: self.counts + other.counts,
+        }
+    }
+
+    pub fn improves(self) -> bool {
+        self < Effect::default()
+    }
+}
+
+/// A number of replicas or leaders, and the size of their partitions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Amount {
+    pub count: usize,
+    pub bytes: u64,
+}
+
+impl Amount {
+    pub fn add(&mut self, bytes: u64) {
+        self.count += 1;
+        self.bytes = self.bytes.saturating_add(bytes);
+    }
+
+    pub fn remove(&mut self, bytes: u64) {
+        self.count -= 1;
+        self.bytes = self.bytes.saturating_sub(bytes);
+    }
 }
 
 #[derive(Debug)]
-struct Load<'a> {
-    host: &'a Host,
-    count: ReplicaCount,
-    /// The bytes on its disks once the steps so far are done.
-    used: u64,
-    /// The bytes and logs that the broker can still take. Departing replicas free nothing here, since they may leave only after
-    /// new ones arrive.
-    spare_bytes: u64,
-    spare_logs: usize,
+pub(super) struct Load {
+    pub node: NodeId,
+    pub role: Role,
+    /// The broker's replicas or leaders, depending on the [`Unit`].
+    pub amount: Amount,
+    pub disk: Disk,
+    pub rack: Option<usize>,
+    has_store: bool,
 }
 
-impl Load<'_> {
-    fn excess(&self, used: u64) -> i128 {
-        self.host.space.map_or(0, |space| used.saturating_sub(space.total / 100 * FULL_PERCENT)).into()
-    }
+/// A partition, with the steps so far.
+#[derive(Debug)]
+pub(super) struct Assignment<'a> {
+    pub placed: &'a Placed,
+    pub topic: usize,
+    pub replicas: Vec<usize>,
+    /// The preferred leader, which matters only once the replicas are placed.
+    leader: usize,
+    original: Vec<usize>,
+}
 
-    fn percent(&self, used: u64) -> u64 {
-        self.host.space.map_or(0, |space| used / (space.total / 100).max(1))
+impl Assignment<'_> {
+    /// The replicas, with each one that stays at its former place in the list.
+    fn ordered(&self) -> Vec<usize> {
+        let mut added = self.replicas.iter().filter(|broker| !self.original.contains(broker));
+        let mut ordered = vec![];
+        for broker in &self.original {
+            if self.replicas.contains(broker) {
+                ordered.push(*broker);
+            } else {
+                ordered.extend(added.next());
+            }
+        }
+        ordered.extend(added);
+        ordered
     }
 }
 
-/// The loads of all brokers.
+/// The loads of all brokers. A plan places the replicas first, and then the leaders.
 #[derive(Debug)]
 pub(super) struct Loads<'a> {
-    brokers: BTreeMap<NodeId, Load<'a>>,
-    of_topics: BTreeMap<(TopicId, NodeId), ReplicaCount>,
+    pub brokers: Vec<Load>,
+    /// The partitions, in the order of the layout.
+    pub partitions: Vec<Assignment<'a>>,
+    /// The partitions of each topic.
+    pub topics: Vec<Vec<usize>>,
+    /// The brokers that may get replicas.
+    pub available: Vec<usize>,
+    pub unit: Unit,
+    /// The mean bytes of the available brokers.
+    pub mean_bytes: u64,
+    /// The bytes of each partition, close together because searches read little else.
+    sizes: Vec<u64>,
+    /// For each topic, the count on each broker that has any.
+    topic_counts: Vec<BTreeMap<usize, usize>>,
 }
 
 impl<'a> Loads<'a> {
     pub fn new(layout: &'a Layout) -> Loads<'a> {
-        let load = |host: &'a Host| Load {
-            host,
-            count: ReplicaCount::default(),
-            used: host.space.map_or(0, |space| space.total.saturating_sub(space.free)),
-            spare_bytes: host.space.map_or(u64::MAX, |space| space.free),
-            spare_logs: host.spare_logs.unwrap_or(usize::MAX),
+        let mut nodes: BTreeSet<NodeId> = layout.hosts.keys().copied().collect();
+        nodes.extend(layout.partitions.iter().flat_map(|partition| &partition.replicas));
+        let positions: BTreeMap<NodeId, usize> = nodes.iter().copied().zip(0..).collect();
+        let racks: Vec<&String> = layout.hosts.values().filter_map(|host| host.rack.as_ref()).collect();
+        let load = |node: NodeId| {
+            let host = layout.hosts.get(&node);
+            let rack = host.and_then(|host| host.rack.as_ref());
+            Load {
+                node,
+                role: host.map_or(Role::Down, |host| host.role),
+                amount: Amount::default(),
+                disk: Disk::new(host.and_then(|host| host.space), host.and_then(|host| host.spare_logs)),
+                rack: racks.iter().position(|other| Some(*other) == rack),
+                has_store: host.is_some_and(|host| host.has_store),
+            }
         };
-        let brokers = layout.hosts.iter().map(|(node, host)| (*node, load(host))).collect();
-        let mut loads = Loads { brokers, of_topics: BTreeMap::new() };
-        for partition in &layout.partitions {
-            loads.count(partition, 1);
+        let brokers: Vec<Load> = nodes.into_iter().map(load).collect();
+        let available =
+            (0..brokers.len()).filter(|broker| brokers[*broker].role == Role::Available).collect();
+
+        let mut topic_positions: BTreeMap<TopicId, usize> = BTreeMap::new();
+        let mut topics: Vec<Vec<usize>> = vec![];
+        let mut partitions = vec![];
+        for placed in &layout.partitions {
+            let topic = *topic_positions.entry(placed.topic).or_insert(topics.len());
+            if topic == topics.len() {
+                topics.push(vec![]);
+            }
+            topics[topic].push(partitions.len());
+            let original: Vec<usize> = placed.replicas.iter().map(|node| positions[node]).collect();
+            let leader = original.first().copied().unwrap_or(0);
+            partitions.push(Assignment { placed, topic, replicas: original.clone(), leader, original });
         }
+
+        let unit = Unit::Replica;
+        let sizes = layout.partitions.iter().map(|placed| placed.bytes).collect();
+        let mut loads = Loads {
+            brokers,
+            partitions,
+            topics,
+            available,
+            unit,
+            mean_bytes: 0,
+            sizes,
+            topic_counts: vec![],
+        };
+        loads.count_all();
         loads
     }
 
-    fn count(&mut self, partition: &Placed, by: isize) {
-        for (place, node) in partition.replicas.iter().enumerate() {
-            let adjust = |count: &mut ReplicaCount| {
-                count.all = count.all.saturating_add_signed(by);
-                if place == 0 {
-                    count.preferred = count.preferred.saturating_add_signed(by);
-                }
-            };
-            adjust(self.of_topics.entry((partition.topic, *node)).or_default());
-            if let Some(load) = self.brokers.get_mut(node) {
-                adjust(&mut load.count);
+    /// Ends the placement of replicas. Further steps change preferred leaders.
+    pub fn turn_to_leaders(&mut self) {
+        for assignment in &mut self.partitions {
+            assignment.replicas = assignment.ordered();
+            assignment.leader = assignment.replicas.first().copied().unwrap_or(0);
+        }
+        self.unit = Unit::Leader;
+        self.count_all();
+    }
+
+    fn count_all(&mut self) {
+        self.topic_counts = vec![BTreeMap::new(); self.topics.len()];
+        for load in &mut self.brokers {
+            load.amount = Amount::default();
+        }
+        for partition in 0..self.partitions.len() {
+            for place in 0..self.holders(partition).len() {
+                self.count_in(partition, self.holders(partition)[place]);
+            }
+        }
+        self.update_mean();
+    }
+
+    /// Recomputes the mean, which changes only when replicas are added, or leave a broker that is not available.
+    pub fn update_mean(&mut self) {
+        let bytes = self.available.iter().map(|broker| self.brokers[*broker].amount.bytes);
+        self.mean_bytes = bytes.fold(0, u64::saturating_add) / self.available.len().max(1) as u64;
+    }
+
+    fn count_in(&mut self, partition: usize, broker: usize) {
+        let assignment = &self.partitions[partition];
+        self.brokers[broker].amount.add(assignment.placed.bytes);
+        *self.topic_counts[assignment.topic].entry(broker).or_default() += 1;
+    }
+
+    fn count_out(&mut self, partition: usize, broker: usize) {
+        let assignment = &self.partitions[partition];
+        self.brokers[broker].amount.remove(assignment.placed.bytes);
+        self.topic_counts[assignment.topic].entry(broker).and_modify(|count| *count -= 1);
+    }
+
+    /// The partition's replicas, with the preferred leader first.
+    pub fn replicas(&self, partition: usize) -> Vec<NodeId> {
+        let assignment = &self.partitions[partition];
+        let mut replicas = assignment.ordered();
+        if self.unit == Unit::Leader
+            && let Some(place) = replicas.iter().position(|broker| *broker == assignment.leader)
+        {
+            replicas.swap(0, place);
+        }
+        replicas.into_iter().map(|broker| self.brokers[broker].node).collect()
+    }
+
+    /// The brokers that have a unit of the partition.
+    pub fn holders(&self, partition: usize) -> &[usize] {
+        let assignment = &self.partitions[partition];
+        match self.unit {
+            Unit::Leader if !assignment.replicas.is_empty() => slice::from_ref(&assignment.leader),
+            _ => &assignment.replicas,
+        }
+    }
+
+    pub fn bytes(&self, partition: usize) -> u64 {
+        self.sizes[partition]
+    }
+
+    pub fn mobility(&self, partition: usize) -> Mobility {
+        self.partitions[partition].placed.mobility
+    }
+
+    /// The broker's count of the partition's topic.
+    pub fn topic_count(&self, partition: usize, broker: usize) -> usize {
+        self.topic_counts[self.partitions[partition].topic].get(&broker).copied().unwrap_or(0)
+    }
+
+    /// The highest count of the topic on any broker.
+    pub fn topic_count_max(&self, topic: usize) -> usize {
+        self.topic_counts[topic].values().copied().max().unwrap_or(0)
+    }
+
+    /// Whether the broker had this unit of the partition before the plan.
+    pub fn is_original(&self, partition: usize, broker: usize) -> bool {
+        let original = &self.partitions[partition].original;
+        match self.unit {
+            Unit::Replica => original.contains(&broker),
+            Unit::Leader => original.first() == Some(&broker),
+        }
+    }
+
+    /// Whether the broker could read all records of the partition, also tiered ones.
+    pub fn can_serve(&self, partition: usize, broker: usize) -> bool {
+        !self.partitions[partition].placed.is_tiered || self.brokers[broker].has_store
+    }
+
+    /// Whether the broker lacks a replica of the partition, can serve it, and has the space and the memory for it.
+    pub fn can_take(&self, partition: usize, broker: usize) -> bool {
+        let assignment = &self.partitions[partition];
+        if assignment.replicas.contains(&broker) {
+            return false;
+        }
+        let can_copy =
+            self.can_serve(partition, broker) && self.brokers[broker].disk.can_copy(self.bytes(partition));
+        can_copy || assignment.original.contains(&broker)
+    }
+
+    /// Whether a step that no removal forces may be taken.
+    pub fn permits(&self, step: Step) -> bool {
+        let Step { partition, from, to } = step;
+        if !self.holders(partition).contains(&from) {
+            return false;
+        }
+        match self.unit {
+            Unit::Replica => {
+                self.rack_pairs(step) <= 0
+                    && self.can_take(partition, to)
+                    && self.brokers[to].disk.may_fill(self.bytes(partition), &self.brokers[from].disk)
+            }
+            Unit::Leader => {
+                self.partitions[partition].replicas.contains(&to) && self.can_serve(partition, to)
             }
         }
     }
 
-    pub fn role(&self, node: NodeId) -> Role {
-        self.brokers.get(&node).map_or(Role::Down, |load| load.host.role)
+    /// How many other replicas of the partition stay in the rack of `broker`. The replica on `except` does not count.
+    pub fn rack_mates(&self, partition: usize, broker: usize, except: usize) -> i64 {
+        let Some(rack) = self.brokers[broker].rack else { return 0 };
+        let others = self.partitions[partition].replicas.iter().filter(|other| **other != except);
+        let loads = others.map(|other| &self.brokers[*other]);
+        loads.filter(|load| load.role != Role::Leaving && load.rack == Some(rack)).count() as i64
     }
 
-    /// The brokers that may get replicas.
-    pub fn available(&self) -> impl Iterator<Item = NodeId> {
-        self.brokers.iter().filter(|(_, load)| load.host.role == Role::Available).map(|(node, _)| *node)
+    /// The change of the number of replica pairs that share a rack.
+    pub fn rack_pairs(&self, step: Step) -> i64 {
+        self.rack_mates(step.partition, step.to, step.from)
+            - self.rack_mates(step.partition, step.from, step.from)
     }
 
-    pub fn on(&self, node: NodeId) -> ReplicaCount {
-        self.brokers.get(&node).map(|load| load.count).unwrap_or_default()
+    /// Whether moving a replica relieves a nearly full disk by more than it burdens another.
+    pub fn frees_space(&self, step: Step) -> bool {
+        let bytes = self.bytes(step.partition);
+        let added = self.brokers[step.to].disk.excess_added(bytes);
+        let freed = self.brokers[step.from].disk.excess_freed(bytes);
+        added < freed
     }
 
-    pub fn for_topic(&self, topic: TopicId, node: NodeId) -> ReplicaCount {
-        self.of_topics.get(&(topic, node)).copied().unwrap_or_default()
+    pub fn effect(&self, step: Step) -> Effect {
+        self.departure(step.partition, step.from).plus(self.arrival(step.partition, step.to, step.from))
     }
 
-    /// Whether the broker could read all records of the partition, also tiered ones.
-    pub fn can_serve(&self, node: NodeId, partition: &Placed) -> bool {
-        !partition.is_tiered || self.brokers.get(&node).is_some_and(|load| load.host.has_store)
-    }
-
-    /// Whether the broker can serve the partition, and has the space and the memory for a replica.
-    pub fn can_take(&self, node: NodeId, partition: &Placed) -> bool {
-        let has_capacity = |load: &Load<'_>| load.spare_logs > 0 && load.spare_bytes > partition.bytes;
-        self.can_serve(node, partition) && self.brokers.get(&node).is_some_and(has_capacity)
-    }
-
-    /// Returns whether the disks of `to` keep enough free space for an optional move.
-    pub fn may_fill(&self, partition: &Placed, from: NodeId, to: NodeId) -> bool {
-        let (Some(from), Some(to)) = (self.brokers.get(&from), self.brokers.get(&to)) else { return false };
-        let limit = FILL_PERCENT.max(from.percent(from.used) + FILL_MARGIN_PERCENT);
-        to.percent(to.used.saturating_add(partition.bytes)) <= limit
-    }
-
-    /// The effect of moving the partition's replica from one registered broker to another.
-    pub fn effect(&self, partition: &Placed, from: NodeId, to: NodeId) -> Effect {
-        let (Some(source), Some(target)) = (self.brokers.get(&from), self.brokers.get(&to)) else {
-            return Effect::default();
+    /// The effect of giving the broker a unit of the partition, once `replaced` has none.
+    pub fn arrival(&self, partition: usize, broker: usize, replaced: usize) -> Effect {
+        let Load { amount, disk, .. } = &self.brokers[broker];
+        let bytes = self.bytes(partition);
+        let mut effect = Effect {
+            topic_counts: 2 * self.topic_count(partition, broker) as i64 + 1,
+            uneven_bytes: self.unevenness(amount.bytes.saturating_add(bytes)) - self.unevenness(amount.bytes),
+            counts: 2 * amount.count as i64 + 1,
+            ..Effect::default()
         };
-        let rack_mates = |load: &Load<'_>| {
-            let others = partition.replicas.iter().filter(|node| **node != from);
-            let staying = others.filter_map(|node| self.brokers.get(node)).map(|other| other.host);
-            let is_mate = |other: &&Host| other.role != Role::Leaving && other.rack == load.host.rack;
-            staying.filter(is_mate).filter(|other| other.rack.is_some()).count() as i64
+        if self.unit == Unit::Replica {
+            effect.rack_pairs = self.rack_mates(partition, broker, replaced);
+            effect.excess_bytes = disk.excess_added(bytes).into();
+        }
+        effect
+    }
+
+    /// The effect of taking its unit of the partition from the broker.
+    pub fn departure(&self, partition: usize, broker: usize) -> Effect {
+        let Load { amount, disk, .. } = &self.brokers[broker];
+        let bytes = self.bytes(partition);
+        let mut effect = Effect {
+            topic_counts: 1 - 2 * self.topic_count(partition, broker) as i64,
+            uneven_bytes: self.unevenness(amount.bytes.saturating_sub(bytes)) - self.unevenness(amount.bytes),
+            counts: 1 - 2 * amount.count as i64,
+            ..Effect::default()
         };
-        let added = target.excess(target.used.saturating_add(partition.bytes)) - target.excess(target.used);
-        let freed = source.excess(source.used) - source.excess(source.used.saturating_sub(partition.bytes));
-        Effect {
-            rack_pairs: rack_mates(target) - rack_mates(source),
-            excess_bytes: added - freed,
-            replicas: target.count.all as i64 + 1 - source.count.all as i64,
+        if self.unit == Unit::Replica {
+            effect.rack_pairs = -self.rack_mates(partition, broker, broker);
+            effect.excess_bytes = -i128::from(disk.excess_freed(bytes));
+        }
+        effect
+    }
+
+    /// The distance from the mean within which a broker's bytes count as even.
+    pub fn tolerated_bytes(&self) -> u64 {
+        (self.mean_bytes / 100 * EVEN_PERCENT).max(NEGLIGIBLE_BYTES / 2)
+    }
+
+    /// The effect on the evenness of bytes if this number of bytes moves. Lower is better.
+    pub fn byte_effect(&self, bytes: u64, from: usize, to: usize) -> i128 {
+        let source = self.brokers[from].amount.bytes;
+        let target = self.brokers[to].amount.bytes;
+        let before = self.unevenness(source) + self.unevenness(target);
+        self.unevenness(source.saturating_sub(bytes)) + self.unevenness(target.saturating_add(bytes)) - before
+    }
+
+    fn unevenness(&self, bytes: u64) -> i128 {
+        let distance = bytes.abs_diff(self.mean_bytes).saturating_sub(self.tolerated_bytes());
+        // The limit is beyond any disk, and keeps sums of squares from overflowing.
+        i128::from(distance.min(1 << 60)).pow(2)
+    }
+
+    /// Takes the steps if each is permitted, and they improve the placement together.
+    pub fn try_steps(&mut self, steps: &[Step]) -> bool {
+        let mut effect = Effect::default();
+        let mut taken = 0;
+        while let Some(&step) = steps.get(taken)
+            && self.permits(step)
+        {
+            effect = effect.plus(self.effect(step));
+            self.apply(step);
+            taken += 1;
+        }
+        if taken == steps.len() && effect.improves() {
+            return true;
+        }
+        for step in steps[..taken].iter().rev() {
+            self.apply(Step { from: step.to, to: step.from, ..*step });
+        }
+        false
+    }
+
+    pub fn apply(&mut self, step: Step) {
+        match self.unit {
+            Unit::Replica => {
+                self.remove_replica(step.partition, step.from);
+                self.add_replica(step.partition, step.to);
+            }
+            Unit::Leader => {
+                self.count_out(step.partition, step.from);
+                self.count_in(step.partition, step.to);
+                self.partitions[step.partition].leader = step.to;
+            }
         }
     }
 
-    /// Gives the replica at this place in the partition's list to another broker.
-    pub fn replace(&mut self, partition: &mut Placed, place: usize, to: NodeId) {
-        self.count(partition, -1);
-        let from = std::mem::replace(&mut partition.replicas[place], to);
-        self.count(partition, 1);
-        if let Some(load) = self.brokers.get_mut(&from) {
-            load.used = load.used.saturating_sub(partition.bytes);
+    pub fn add_replica(&mut self, partition: usize, broker: usize) {
+        self.count_in(partition, broker);
+        let is_copy = !self.is_original(partition, broker);
+        let assignment = &mut self.partitions[partition];
+        assignment.replicas.push(broker);
+        self.brokers[broker].disk.add(assignment.placed.bytes, is_copy);
+    }
+
+    pub fn remove_replica(&mut self, partition: usize, broker: usize) {
+        self.count_out(partition, broker);
+        let is_copy = !self.is_original(partition, broker);
+        let assignment = &mut self.partitions[partition];
+        assignment.replicas.retain(|other| *other != broker);
+        self.brokers[broker].disk.remove(assignment.placed.bytes, is_copy);
+    }
+
+    /// Whether the plan changes this unit of the partition anyway, so that choosing another broker for it costs nothing.
+    pub fn is_undecided(&self, partition: usize, broker: usize) -> bool {
+        let assignment = &self.partitions[partition];
+        match self.unit {
+            Unit::Replica => !assignment.original.contains(&broker),
+            Unit::Leader => {
+                assignment.original.first().is_some_and(|first| !assignment.replicas.contains(first))
+            }
         }
-        self.occupy(partition, to);
-    }
-
-    /// Gives the partition one more replica.
-    pub fn add(&mut self, partition: &mut Placed, to: NodeId) {
-        self.count(partition, -1);
-        partition.replicas.push(to);
-        self.count(partition, 1);
-        self.occupy(partition, to);
-    }
-
-    /// How many of the partition's replicas are in the rack of this broker.
-    pub fn rack_mates(&self, partition: &Placed, node: NodeId) -> usize {
-        let rack = |node: &NodeId| self.brokers.get(node).and_then(|load| load.host.rack.as_ref());
-        partition.replicas.iter().filter(|other| rack(other).is_some() && rack(other) == rack(&node)).count()
-    }
-
-    fn occupy(&mut self, partition: &Placed, to: NodeId) {
-        if let Some(load) = self.brokers.get_mut(&to) {
-            load.used = load.used.saturating_add(partition.bytes);
-            load.spare_bytes = load.spare_bytes.saturating_sub(partition.bytes);
-            load.spare_logs = load.spare_logs.saturating_sub(1);
-        }
-    }
-
-    /// Makes the replica at this place the preferred leader.
-    pub fn prefer(&mut self, partition: &mut Placed, place: usize) {
-        self.count(partition, -1);
-        partition.replicas.swap(0, place);
-        self.count(partition, 1);
     }
 }

@@ -2,18 +2,23 @@
 //!
 //! The metadata records which nodes are leaving and whether balancing is running ([`NodeChanges`](crate::metadata::NodeChanges)).
 //! Everything else follows from the image, so a new controller continues the work. `planner` decides where replicas go, the
-//! [`Mover`] decides when, and `departure` finishes the removal of a node without replicas. `status` describes all this for the
-//! operator.
+//! [`Mover`] decides when, and `departure` finishes the removal of a node without replicas. `status` and `preview` describe all
+//! this for the operator.
 
 mod api;
 mod departure;
+mod disk;
+mod exchange;
+mod factor;
 mod internal;
 mod invariants;
 mod layout;
 mod loads;
 mod mover;
 mod planner;
+mod preview;
 mod promotion;
+mod spread;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -23,15 +28,17 @@ use std::collections::BTreeSet;
 
 use norn_protocol::types::NodeId;
 
-pub use api::{Command, MoveStatus, NodeState, NodeStatus, NodesResponse};
-pub use departure::{DefaultFactor, Step, check_removal, next_steps, unmet_defaults};
+pub use api::{Command, MoveStatus, NodeState, NodeStatus, NodesResponse, Share, ShareChange};
+pub use departure::{DefaultFactor, Step, check_cancellation, check_removal, next_steps, unmet_defaults};
+pub use factor::{BrokerLoad, ReplicaSet, with_factor};
 pub use internal::{InternalFactors, ShortTopic};
 pub use layout::Layout;
 pub use mover::{MOVES_PER_BROKER, Mover};
-pub use planner::{Objective, Plan, PlannedMove, plan, plan_growth};
+pub use planner::{Objective, Plan, PlannedMove, plan};
+pub use preview::preview;
 pub(crate) use promotion::bootstraps_alone;
 pub use promotion::check_promotion;
-pub use status::{blocked_removals, describe, describe_plan_for, obstacles};
+pub use status::{blocked_removals, describe, keep_reverted, obstacles};
 pub use usage::{Space, Usage, UsageReport};
 
 /// The nodes of the metadata quorum, which the image does not contain.

@@ -1,14 +1,18 @@
 //! Decides when the moves of a plan begin, when a new plan is due, and when a balance is complete.
 //!
-//! A plan costs time in proportion to all partitions, so it is kept while the brokers stay the same. Nothing here has to survive
-//! a change of controller: the next one makes a new plan.
+//! A plan runs to its end while the brokers stay the same and have the space, so the moves are those of the preview. Further plans
+//! follow until one is empty. Logs grow and shrink meanwhile, so those plans leave the moved partitions in place. Otherwise a
+//! replica could move back and forth, and a balance might never end.
+//!
+//! Nothing here has to survive a change of controller: the next one makes a new plan.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use norn_protocol::types::{NodeId, PartitionId};
 
-use super::planner::{Plan, PlannedMove};
+use super::layout::Layout;
+use super::planner::{Objective, PlannedMove, Stranded, plan};
 use crate::controller::NodeRequest;
 use crate::metadata::{Balance, Broker, Image, MoveWait, StoreReach};
 
@@ -19,8 +23,8 @@ pub const MOVES_PER_BROKER: usize = 4;
 const MOVES_MAX: usize = 1_000;
 /// How long a move may wait for a broker before it is cancelled. A restart should not discard what was copied.
 const BLOCKED_MAX: Duration = Duration::from_secs(15);
-/// The age after which the log sizes that a plan used count as outdated.
-const PLAN_AGE_MAX: Duration = Duration::from_secs(60);
+/// The time between two checks that the brokers still have the space for a plan.
+const REVIEW_PAUSE: Duration = Duration::from_secs(60);
 /// The minimum time between two plans from the same inputs, if the first had moves.
 const REPLAN_PAUSE: Duration = Duration::from_millis(100);
 /// The minimum time between two plans from the same inputs, if the first had no moves.
@@ -74,6 +78,7 @@ struct Planned {
     at: Instant,
     /// The moves that have not begun.
     queue: VecDeque<PlannedMove>,
+    stranded: Vec<Stranded>,
     was_empty: bool,
     /// Whether no move of an earlier plan was in progress when this plan was made. The planner leaves out the partitions of such
     /// moves.
@@ -84,12 +89,15 @@ struct Planned {
 #[derive(Debug, Default)]
 pub struct Mover {
     planned: Option<Planned>,
+    /// The basis of the last plan, and the targets of all moves that have begun on that basis.
+    last_basis: Option<Basis>,
+    begun: BTreeMap<PartitionId, Vec<NodeId>>,
     /// For each blocked move, the time since which it has been waiting for something other than its own progress.
     blocked: BTreeMap<PartitionId, Instant>,
 }
 
 impl Mover {
-    /// Whether the caller should make a plan before it asks for the next request.
+    /// Whether the caller should update the plan before it asks for the next request.
     pub fn needs_plan(&self, image: &Image, now: Instant) -> bool {
         let basis = Basis::new(image);
         let has_replicas = |(node, _)| image.replicas_on(node).all > 0;
@@ -101,19 +109,40 @@ impl Mover {
         };
         let pause = if planned.was_empty { IDLE_REPLAN_PAUSE } else { REPLAN_PAUSE };
         let is_spent = planned.queue.is_empty() && copying(image).is_empty();
-        let lifetime = if is_spent { pause } else { PLAN_AGE_MAX };
+        let lifetime = if is_spent { pause } else { REVIEW_PAUSE };
         now >= planned.at + lifetime
     }
 
-    /// Stores the plan that was made for this image.
-    pub fn set_plan(&mut self, plan: Plan, image: &Image, now: Instant) {
+    /// Makes a plan for the image's layout, unless the present plan can go on.
+    pub fn update_plan(&mut self, mut layout: Layout, image: &Image, now: Instant) {
+        let basis = Basis::new(image);
+        if let Some(planned) = self.planned.as_mut().filter(|planned| planned.basis == basis) {
+            let is_under_way = !planned.queue.is_empty() && planned.stranded.is_empty();
+            if is_under_way && layout.has_space_for(&planned.queue) {
+                planned.at = now;
+                return;
+            }
+        }
+        if self.last_basis.as_ref() != Some(&basis) {
+            self.last_basis = Some(basis.clone());
+            self.begun.clear();
+        }
+
+        layout.keep_moved(&self.begun);
+        let plan = plan(&layout, Objective::of(image));
         self.planned = Some(Planned {
-            basis: Basis::new(image),
+            basis,
             at: now,
             was_empty: plan.moves.is_empty(),
             was_quiet: image.planned_moves().next().is_none(),
             queue: plan.moves.into(),
+            stranded: plan.stranded,
         });
+    }
+
+    /// The replicas that the plan has to leave on leaving brokers.
+    pub fn stranded(&self) -> &[Stranded] {
+        self.planned.as_ref().map(|planned| planned.stranded.as_slice()).unwrap_or_default()
     }
 
     /// Returns the next request for the controller. Its moves are removed from the plan. If the request fails, the next plan
@@ -132,6 +161,7 @@ impl Mover {
         if moves.is_empty() {
             return None;
         }
+        self.begun.extend(moves.iter().map(|begun| (begun.id(), begun.to.clone())));
         if cfg!(debug_assertions) {
             super::invariants::check_begun(image, &moves);
         }

@@ -1,20 +1,28 @@
-//! Plans the moves that empty leaving brokers, and those that balance the others.
+//! Plans the moves that bring a cluster's placement closer to these goals, in order:
 //!
-//! The planner weighs racks, then disk space, then replica counts, then counts of preferred leaders. A balance consists of steps that
-//! each improve this order, so it ends and never returns to an earlier placement. Equal layouts give equal plans.
+//! 1. No replica is on a leaving broker, and each partition has its replication factor, in as many racks as possible.
+//! 2. No disk is nearly full.
+//! 3. The replicas and the leaders of each topic are spread evenly.
+//! 4. The brokers store and lead equal bytes, and equal numbers of partitions.
 //!
-//! The planner treats the data directories of a broker as one disk, and counts a volume twice if two
-//! directories share it. A broker that does not report its free space within 2 s is assumed to have enough.
+//! Each step lowers a cost with this order, and a plan takes steps until it finds no more. So planning ends, and a second plan from
+//! the same sizes is empty, unless the first has freed space or reached [`VISITS_MAX`].
+//! Equal layouts give equal plans.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
-use super::layout::{Layout, Mobility, Placed, Role};
-use super::loads::{Effect, Loads};
-use crate::metadata::{Balance, Image, ReplicaCount};
+use super::layout::{Layout, Mobility, Role};
+use super::loads::{Loads, Step};
+use super::spread::{Freedom, spread};
+use crate::metadata::{Balance, Image};
+
+/// The limit on partitions times rounds of steps. Late rounds gain little, so a large cluster leaves them to its next plan.
+const VISITS_MAX: usize = 200_000;
+/// The number of rounds that a cluster of any size may take.
+const ROUNDS_MIN: usize = 2;
 
 /// A planned reassignment of one partition: different replicas, or the same ones in another order.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -64,56 +72,14 @@ pub struct Plan {
     pub stranded: Vec<Stranded>,
 }
 
-/// A balancing pass, which selects the kinds of steps that may even out the counts. The stricter passes run first. Without them,
-/// a new broker would get all of one topic, and some brokers would give away replicas that they need back later.
-#[derive(Clone, Copy, Debug)]
-enum Pass {
-    /// As `Shares`, and the step also evens out the partition's topic.
-    Topics,
-    /// Steps from a broker above the mean count to one below it.
-    Shares,
-    Any,
-}
-
-const PASSES: [Pass; 3] = [Pass::Topics, Pass::Shares, Pass::Any];
-
-/// The count that a pass evens out, and its mean among the available brokers as a fraction.
-struct Goal {
-    pass: Pass,
-    count: fn(ReplicaCount) -> usize,
-    sum: usize,
-    brokers: usize,
-}
-
-impl Goal {
-    fn new(pass: Pass, count: fn(ReplicaCount) -> usize, loads: &Loads<'_>) -> Goal {
-        let sum = loads.available().map(|node| count(loads.on(node))).sum();
-        Goal { pass, count, sum, brokers: loads.available().count() }
-    }
-
-    /// By how much `from` is ahead of `to` within the topic.
-    fn lead_in_topic(&self, loads: &Loads<'_>, topic: TopicId, from: NodeId, to: NodeId) -> i64 {
-        let count = |node| (self.count)(loads.for_topic(topic, node)) as i64;
-        count(from) - count(to)
-    }
-
-    fn admits(&self, loads: &Loads<'_>, topic: TopicId, from: NodeId, to: NodeId) -> bool {
-        let scaled = |node| (self.count)(loads.on(node)) * self.brokers;
-        let crosses_mean = scaled(from) > self.sum && scaled(to) < self.sum;
-        match self.pass {
-            Pass::Topics => crosses_mean && self.lead_in_topic(loads, topic, from, to) > 1,
-            Pass::Shares => crosses_mean,
-            Pass::Any => true,
-        }
-    }
-}
-
-/// What a plan achieves.
+/// The goals for which a plan may copy replicas. Each objective includes those before it. All four goals decide where a copy goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Objective {
     /// Empties the leaving brokers.
     Evacuate,
-    /// Also adds the replicas that internal topics lack, and evens out the available brokers.
+    /// Restores the replication factor and the racks of the topics for which the layout has a wanted factor.
+    Repair,
+    /// Pursues all goals for all topics.
     Balance,
 }
 
@@ -130,180 +96,130 @@ impl Objective {
 
 /// Plans the moves that achieve the objective.
 pub fn plan(layout: &Layout, objective: Objective) -> Plan {
-    let before = largest_first(layout);
-    let mut after: Vec<Placed> = before.iter().map(|partition| (*partition).clone()).collect();
     let mut loads = Loads::new(layout);
+    // Large partitions choose first, while there is space.
+    let mut partitions: Vec<usize> = (0..layout.partitions.len()).collect();
+    partitions.sort_by_key(|partition| Reverse(loads.bytes(*partition)));
+
     let mut stranded = vec![];
-    for partition in &mut after {
+    for &partition in &partitions {
         stranded.extend(evacuate(&mut loads, partition));
     }
-    let balance = objective == Objective::Balance;
-    if balance {
-        for partition in after.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
-            let factor = layout.factors.get(&partition.topic).copied().unwrap_or(0);
-            grow(&mut loads, partition, factor);
+
+    let wanted_factor = |partition: usize| layout.factors.get(&layout.partitions[partition].topic).copied();
+    partitions.retain(|partition| {
+        let is_included = match objective {
+            Objective::Evacuate => false,
+            Objective::Repair => wanted_factor(*partition).is_some(),
+            Objective::Balance => true,
+        };
+        is_included && loads.mobility(*partition) == Mobility::Free
+    });
+    let freedom = if objective == Objective::Balance { Freedom::All } else { Freedom::Undecided };
+    let rounds_max = (VISITS_MAX / layout.partitions.len().max(1)).max(ROUNDS_MIN);
+    for _ in 0..rounds_max {
+        let mut has_changed = false;
+        for &partition in &partitions {
+            has_changed |= grow(&mut loads, partition, wanted_factor(partition).unwrap_or(0));
+            has_changed |= repair(&mut loads, partition, freedom);
         }
-        even_out(&mut loads, &mut after, |count| count.all, move_replica);
-        even_out(&mut loads, &mut after, |count| count.preferred, move_leader);
+        loads.update_mean();
+        has_changed |= spread(&mut loads, freedom);
+        if !has_changed {
+            break;
+        }
     }
 
+    loads.turn_to_leaders();
+    for _ in 0..rounds_max {
+        if !spread(&mut loads, freedom) {
+            break;
+        }
+    }
+
+    let plan = Plan { moves: moves(layout, &loads), stranded };
     if cfg!(debug_assertions) {
-        super::invariants::check_plan(layout, &loads, &before, &after, &stranded, balance);
+        super::invariants::check_plan(layout, objective, &plan);
     }
-
-    let changed = before.into_iter().zip(after).filter(|(before, after)| before.replicas != after.replicas);
-    let planned = |(before, after): (&Placed, Placed)| PlannedMove {
-        topic: before.topic,
-        index: before.index,
-        from: before.replicas.clone(),
-        to: after.replicas,
-    };
-    let mut moves: Vec<PlannedMove> = changed.map(planned).collect();
-    moves.sort_by_key(|planned| !planned.from.iter().any(|node| loads.role(*node) == Role::Leaving));
-    Plan { moves, stranded }
+    plan
 }
 
-/// Plans to add the replicas that internal topics lack, and moves no others.
-pub fn plan_growth(layout: &Layout) -> Vec<PlannedMove> {
-    let mut loads = Loads::new(layout);
+fn moves(layout: &Layout, loads: &Loads<'_>) -> Vec<PlannedMove> {
     let mut moves = vec![];
-    for before in layout.partitions.iter().filter(|partition| partition.mobility == Mobility::Free) {
-        let Some(factor) = layout.factors.get(&before.topic) else { continue };
-        let mut after = before.clone();
-        grow(&mut loads, &mut after, *factor);
-        if after.replicas != before.replicas {
-            let from = before.replicas.clone();
-            moves.push(PlannedMove { topic: before.topic, index: before.index, from, to: after.replicas });
+    for (partition, placed) in layout.partitions.iter().enumerate() {
+        let to = loads.replicas(partition);
+        if to != placed.replicas {
+            moves.push(PlannedMove {
+                topic: placed.topic,
+                index: placed.index,
+                from: placed.replicas.clone(),
+                to,
+            });
         }
     }
+    moves.sort_by_key(|planned| !planned.from.iter().any(|node| layout.role(*node) == Role::Leaving));
     moves
 }
 
-/// Sorts the partitions by size. Large topics choose first, while there is space and their replicas can still be spread evenly.
-fn largest_first(layout: &Layout) -> Vec<&Placed> {
-    let mut topics: BTreeMap<TopicId, u64> = BTreeMap::new();
-    for partition in &layout.partitions {
-        let bytes = topics.entry(partition.topic).or_default();
-        *bytes = bytes.saturating_add(partition.bytes);
-    }
-    let mut partitions: Vec<&Placed> = layout.partitions.iter().collect();
-    partitions.sort_by_cached_key(|partition| {
-        (Reverse(topics[&partition.topic]), partition.topic, Reverse(partition.bytes), partition.index)
-    });
-    partitions
-}
-
 /// Replaces the partition's replicas on leaving brokers. Returns those that have to stay.
-fn evacuate(loads: &mut Loads<'_>, partition: &mut Placed) -> Vec<Stranded> {
-    let topic = partition.topic;
-    let index = partition.index;
-    let first = partition.replicas.first().copied();
-    let mut stranded = vec![];
-    for place in 0..partition.replicas.len() {
-        let node = partition.replicas[place];
-        if loads.role(node) == Role::Leaving {
-            match successor(loads, partition, node) {
-                Ok(to) => loads.replace(partition, place, to),
-                Err(obstacle) => stranded.push(Stranded { topic, index, node, obstacle }),
-            }
-        }
-    }
+fn evacuate(loads: &mut Loads<'_>, partition: usize) -> Vec<Stranded> {
+    let placed = loads.partitions[partition].placed;
+    let mut leaving = loads.holders(partition).to_vec();
+    leaving.retain(|broker| loads.brokers[*broker].role == Role::Leaving);
 
-    // The preferred leader changes anyway, so choosing the best one costs nothing.
-    if partition.replicas.first().copied() != first {
-        let can_lead = |node: NodeId| loads.role(node) == Role::Available && loads.can_serve(node, partition);
-        let places = partition.replicas.iter().enumerate().filter(|(_, node)| can_lead(**node));
-        let without_this = |place: usize, count: ReplicaCount| count.preferred - usize::from(place == 0);
-        let best = places.min_by_key(|(place, node)| {
-            (without_this(*place, loads.for_topic(topic, **node)), without_this(*place, loads.on(**node)))
-        });
-        if let Some(place) = best.map(|(place, _)| place) {
-            loads.prefer(partition, place);
+    let mut stranded = vec![];
+    for from in leaving {
+        match best_broker(loads, partition) {
+            Ok(to) => loads.apply(Step { partition, from, to }),
+            Err(obstacle) => {
+                let node = loads.brokers[from].node;
+                stranded.push(Stranded { topic: placed.topic, index: placed.index, node, obstacle });
+            }
         }
     }
     stranded
 }
 
-/// The best broker for the partition's replica on `from`.
-fn successor(loads: &Loads<'_>, partition: &Placed, from: NodeId) -> Result<NodeId, Obstacle> {
-    if partition.mobility == Mobility::Leaderless {
+/// Adds replicas up to `factor`, as far as brokers can take them. Returns whether it has added any.
+pub(super) fn grow(loads: &mut Loads<'_>, partition: usize, factor: usize) -> bool {
+    let before = loads.holders(partition).len();
+    while loads.holders(partition).len() < factor
+        && let Ok(broker) = best_broker(loads, partition)
+    {
+        loads.add_replica(partition, broker);
+    }
+    loads.holders(partition).len() > before
+}
+
+/// The best broker for another replica of the partition.
+fn best_broker(loads: &Loads<'_>, partition: usize) -> Result<usize, Obstacle> {
+    if loads.mobility(partition) == Mobility::Leaderless {
         return Err(Obstacle::Leaderless);
     }
-    let free = loads.available().filter(|node| !partition.replicas.contains(node));
-    let mut others = free.filter(|node| loads.can_serve(*node, partition)).peekable();
+    let free = loads.available.iter().copied().filter(|broker| !loads.holders(partition).contains(broker));
+    let mut others = free.filter(|broker| loads.can_serve(partition, *broker)).peekable();
     if others.peek().is_none() {
         return Err(Obstacle::NoBroker);
     }
-    let able = others.filter(|to| loads.can_take(*to, partition));
-    able.min_by_key(|to| (loads.effect(partition, from, *to), loads.for_topic(partition.topic, *to).all))
-        .ok_or(Obstacle::NoSpace)
+    let able = others.filter(|broker| loads.can_take(partition, *broker));
+    able.min_by_key(|broker| loads.arrival(partition, *broker, *broker)).ok_or(Obstacle::NoSpace)
 }
 
-/// Adds replicas up to `factor`, as far as brokers can take them.
-fn grow(loads: &mut Loads<'_>, partition: &mut Placed, factor: usize) {
-    while partition.replicas.len() < factor {
-        let able =
-            loads.available().filter(|to| !partition.replicas.contains(to) && loads.can_take(*to, partition));
-        let best = able
-            .min_by_key(|to| (loads.rack_mates(partition, *to), loads.for_topic(partition.topic, *to).all));
-        let Some(to) = best else { return };
-        loads.add(partition, to);
-    }
-}
-
-/// Offers each partition to `step` in each pass, until it changes none.
-fn even_out(
-    loads: &mut Loads<'_>,
-    partitions: &mut [Placed],
-    count: fn(ReplicaCount) -> usize,
-    step: fn(&mut Loads<'_>, &Goal, &mut Placed) -> bool,
-) {
-    for pass in PASSES {
-        let goal = Goal::new(pass, count, loads);
-        let mut has_changed = true;
-        while has_changed {
-            has_changed = false;
-            for partition in partitions.iter_mut().filter(|partition| partition.mobility == Mobility::Free) {
-                has_changed |= step(loads, &goal, partition);
-            }
-        }
-    }
-}
-
-/// Moves one replica of the partition between available brokers, if that improves racks, space or replica counts.
-fn move_replica(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> bool {
+/// Moves one replica of the partition to another rack, or in a balance off a nearly full disk. Returns whether it has moved one.
+fn repair(loads: &mut Loads<'_>, partition: usize, freedom: Freedom) -> bool {
     let mut steps = vec![];
-    for to in loads.available().filter(|to| !partition.replicas.contains(to)) {
-        for (place, from) in partition.replicas.iter().copied().enumerate() {
-            let effect = loads.effect(partition, from, to);
-            if effect >= Effect::default() || loads.role(from) != Role::Available {
-                continue;
-            }
-            let is_repair = (effect.rack_pairs, effect.excess_bytes) < (0, 0);
-            let fits = loads.can_take(to, partition) && loads.may_fill(partition, from, to);
-            if fits && (is_repair || goal.admits(loads, partition.topic, from, to)) {
-                // Among equally good steps, prefer moving a follower, since that keeps the leader.
-                let lead = goal.lead_in_topic(loads, partition.topic, from, to);
-                steps.push((effect, Reverse(lead), Reverse(place), to));
-            }
+    // Among equally good steps, prefer moving a follower, since that keeps the leader.
+    for &from in loads.holders(partition).iter().rev() {
+        let load = &loads.brokers[from];
+        let needs_space = freedom == Freedom::All && load.disk.is_nearly_full();
+        let shares_rack = loads.rack_mates(partition, from, from) > 0;
+        if load.role == Role::Available && (needs_space || shares_rack) {
+            let possible = loads.available.iter().map(|to| Step { partition, from, to: *to });
+            let helps =
+                |step: &Step| loads.rack_pairs(*step) < 0 || (needs_space && loads.frees_space(*step));
+            steps.extend(possible.filter(helps).filter(|step| loads.permits(*step)));
         }
     }
-    let Some((_, _, Reverse(place), to)) = steps.into_iter().min() else { return false };
-    loads.replace(partition, place, to);
-    true
-}
-
-/// Prefers another replica of the partition as its leader, if that evens out the counts. No record is copied for it.
-fn move_leader(loads: &mut Loads<'_>, goal: &Goal, partition: &mut Placed) -> bool {
-    let is_available = |node: NodeId| loads.role(node) == Role::Available;
-    let Some(from) = partition.replicas.first().copied().filter(|node| is_available(*node)) else {
-        return false;
-    };
-    let improves = |to: NodeId| loads.on(from).preferred > loads.on(to).preferred + 1;
-    let can_lead = |node: NodeId| is_available(node) && loads.can_serve(node, partition);
-    let others = partition.replicas.iter().copied().enumerate().filter(|(_, to)| can_lead(*to));
-    let better = others.filter(|(_, to)| improves(*to) && goal.admits(loads, partition.topic, from, *to));
-    let Some((place, _)) = better.min_by_key(|(_, to)| loads.on(*to).preferred) else { return false };
-    loads.prefer(partition, place);
-    true
+    let best = steps.into_iter().min_by_key(|step| loads.effect(*step));
+    best.is_some_and(|step| loads.try_steps(&[step]))
 }

@@ -6,9 +6,9 @@ use norn_protocol::types::{NodeId, PartitionId};
 
 use super::api::{MoveStatus, NodeState, NodeStatus, NodesResponse};
 use super::departure::check_remaining_voters;
-use super::planner::{Objective, Obstacle, Plan, PlannedMove, plan};
+use super::planner::{Objective, Obstacle, Stranded, plan};
 use super::{Roster, layout::Layout, usage::Usage};
-use crate::controller::{check_store_remains, lack_of_store};
+use crate::controller::{NodeRequest, check_store_remains, lack_of_store};
 use crate::health::Partitions;
 use crate::metadata::{Departure, Endpoint, Image, MoveWait, Partition, StoreReach};
 
@@ -32,6 +32,8 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
             from: partition.original().to_vec(),
             to: partition.target().to_vec(),
             bytes_left: partition.adding().map(|node| usage.lacking(id, partition, node)).sum(),
+            leader: partition.leader,
+            new_leader: None,
         }
     });
     NodesResponse {
@@ -47,36 +49,17 @@ pub fn describe(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -
     }
 }
 
-/// As [`describe`], with the moves that a balance of the image's `layout` would make instead of those in progress.
-pub fn describe_plan_for(
-    layout: &Layout,
-    image: &Image,
-    roster: &Roster,
-    usage: &Usage,
-    listener: &str,
-) -> NodesResponse {
-    let status = |planned: PlannedMove| {
-        let topic = image.topic(planned.topic)?;
-        let partition = topic.partition(planned.index)?;
-        let bytes_left = planned.added().map(|node| usage.lacking(planned.id(), partition, node)).sum();
-        let PlannedMove { index, from, to, .. } = planned;
-        Some(MoveStatus { topic: topic.name.to_string(), partition: index, from, to, bytes_left })
-    };
-    let down = image.brokers().filter(|broker| !broker.is_active() && !image.is_leaving(broker.node));
-    let warnings = down
-        .map(|broker| format!("broker {} is down: it keeps its replicas, and gets no new ones", broker.node));
-    let mut warnings: Vec<String> = warnings.collect();
-    let without_store = active_without_store(image);
-    if !without_store.is_empty() && image.topics().any(|topic| topic.is_tiered()) {
-        warnings.push(format!("tiered replicas stay uneven, since {}", lack_of_store(&without_store)));
-    }
-
-    let moves = plan(layout, Objective::Balance).moves.into_iter().filter_map(status).collect();
-    NodesResponse { warnings, moves, ..describe(image, roster, usage, listener) }
+/// Keeps only the moves in `response` that the request would revert.
+pub fn keep_reverted(response: &mut NodesResponse, image: &Image, request: &NodeRequest) {
+    let reverted: BTreeSet<PartitionId> = request.reverted_moves(image).into_iter().collect();
+    response.moves.retain(|status| {
+        let topic = image.topic_by_name(&status.topic);
+        topic.is_some_and(|topic| reverted.contains(&PartitionId::new(topic.id, status.partition)))
+    });
 }
 
 /// The brokers that could take tiered replicas if they could access the object store.
-fn active_without_store(image: &Image) -> Vec<NodeId> {
+pub(super) fn active_without_store(image: &Image) -> Vec<NodeId> {
     let is_active = |node: &NodeId| image.broker(*node).is_some_and(|broker| broker.is_active());
     image.brokers_below(StoreReach::Found).filter(is_active).collect()
 }
@@ -94,6 +77,7 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
 
     let status = |id: NodeId| {
         let broker = image.broker(id);
+        let space = usage.0.get(&id).and_then(|report| report.space);
         NodeStatus {
             id,
             address: broker.and_then(|broker| broker.endpoints.get(listener)).map(Endpoint::address),
@@ -108,6 +92,8 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
             replicas: image.replicas_on(id).all,
             leaders: leaders.get(&id).copied().unwrap_or(0),
             bytes: usage.0.get(&id).map(|report| report.logs.values().sum()),
+            used_bytes: space.map(|space| space.used()),
+            free_bytes: space.map(|space| space.free),
         }
     };
     ids.into_iter().map(status).collect()
@@ -116,7 +102,7 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
 /// Returns the reasons why reassignments and node removals are blocked.
 fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
     let mut waits = blocked_moves(image, |_| true);
-    waits.extend(obstacles(image, &evacuation(image, usage)));
+    waits.extend(obstacles(image, &stranded(image, usage)));
     for (node, _) in image.node_changes().leaving() {
         if let Err(error) = check_remaining_voters(image, roster, node) {
             waits.push(error.to_string());
@@ -128,13 +114,13 @@ fn waits(image: &Image, roster: &Roster, usage: &Usage) -> Vec<String> {
 
 /// The leaving nodes whose removals cannot go on, each with the reasons. Takes time in proportion to all partitions.
 pub fn blocked_removals(image: &Image, roster: &Roster, usage: &Usage) -> BTreeMap<NodeId, String> {
-    let stranded = evacuation(image, usage).stranded;
+    let stranded = stranded(image, usage);
     let mut blocked = BTreeMap::new();
     for (node, _) in image.node_changes().leaving() {
         let mut reasons =
             blocked_moves(image, |partition| partition.removing().any(|removed| removed == node));
-        let stranded = stranded.iter().copied().filter(|replica| replica.node == node).collect();
-        reasons.extend(obstacles(image, &Plan { moves: vec![], stranded }));
+        let own: Vec<Stranded> = stranded.iter().copied().filter(|replica| replica.node == node).collect();
+        reasons.extend(obstacles(image, &own));
         if let Err(error) = check_remaining_voters(image, roster, node) {
             reasons.push(error.to_string());
         }
@@ -154,12 +140,12 @@ fn wait_for_store(image: &Image, node: NodeId) -> Option<String> {
     check_store_remains(image, node).err().map(|error| error.to_string())
 }
 
-/// The plan that empties the leaving brokers.
-fn evacuation(image: &Image, usage: &Usage) -> Plan {
+/// The replicas that cannot leave the leaving brokers now.
+fn stranded(image: &Image, usage: &Usage) -> Vec<Stranded> {
     if image.node_changes().leaving().any(|(node, _)| image.replicas_on(node).all > 0) {
-        plan(&Layout::of(image, usage), Objective::Evacuate)
+        plan(&Layout::of(image, usage), Objective::Evacuate).stranded
     } else {
-        Plan::default()
+        vec![]
     }
 }
 
@@ -178,15 +164,15 @@ fn blocked_moves(image: &Image, is_chosen: impl Fn(&Partition) -> bool) -> Vec<S
 }
 
 /// The reason why replicas have to stay on leaving brokers, with advice.
-pub fn obstacles(image: &Image, plan: &Plan) -> Vec<String> {
+pub fn obstacles(image: &Image, replicas: &[Stranded]) -> Vec<String> {
     let without_store = active_without_store(image);
     let mut tiered: BTreeMap<NodeId, Partitions> = BTreeMap::new();
     let mut grouped: BTreeMap<(NodeId, Obstacle), Partitions> = BTreeMap::new();
-    for stranded in &plan.stranded {
+    for stranded in replicas {
         if let Some(topic) = image.topic(stranded.topic) {
-            let replicas =
+            let target =
                 topic.partition(stranded.index).map(|partition| partition.target()).unwrap_or_default();
-            let needs_store = topic.is_tiered() && without_store.iter().any(|node| !replicas.contains(node));
+            let needs_store = topic.is_tiered() && without_store.iter().any(|node| !target.contains(node));
             let names = if needs_store && stranded.obstacle == Obstacle::NoBroker {
                 tiered.entry(stranded.node).or_default()
             } else {

@@ -1,5 +1,7 @@
 //! What the planner does to layouts. Whole removals and balances are among the controller's tests.
 
+mod evenness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::{NodeId, PartitionIndex, TopicId};
@@ -8,9 +10,9 @@ use uuid::Uuid;
 
 use super::layout::{Host, Mobility, Placed, Role};
 use super::planner::Obstacle;
-use super::{Command, Layout, Objective, Plan, Space, plan, plan_growth};
+use super::{Command, Layout, Objective, Plan, Space, plan};
 
-const DISK: u64 = 10_000;
+const DISK: u64 = 10_000_000;
 
 fn host(role: Role) -> Host {
     Host { role, rack: None, space: None, spare_logs: None, has_store: true }
@@ -89,13 +91,17 @@ fn counts(layout: &Layout, places: usize, is_chosen: impl Fn(&Placed) -> bool) -
     layout.hosts.keys().map(count).collect()
 }
 
+fn topics(layout: &Layout) -> BTreeSet<TopicId> {
+    layout.partitions.iter().map(|partition| partition.topic).collect()
+}
+
 fn spread(counts: &[usize]) -> usize {
     counts.iter().max().unwrap() - counts.iter().min().unwrap()
 }
 
-/// The order that a balance improves, computed from scratch: replicas on leaving brokers, pairs in a rack, bytes above 85 %, and
-/// the squared counts of replicas and of preferred leaders.
-fn cost(layout: &Layout) -> [usize; 5] {
+/// The order that no plan worsens, computed from scratch: replicas on leaving brokers, pairs in a rack, bytes above 85 %, and the
+/// squared counts of each topic's replicas.
+fn cost(layout: &Layout) -> [usize; 4] {
     let mut leaving = 0;
     let mut pairs = 0;
     for partition in &layout.partitions {
@@ -112,8 +118,10 @@ fn cost(layout: &Layout) -> [usize; 5] {
 
     let spaces = layout.hosts.values().filter_map(|host| host.space);
     let excess: u64 = spaces.map(|space| (space.total - space.free).saturating_sub(DISK / 100 * 85)).sum();
-    let squares = |places| counts(layout, places, |_| true).iter().map(|count| count * count).sum();
-    [leaving, pairs, excess as usize, squares(usize::MAX), squares(1)]
+    let of_topics = topics(layout)
+        .into_iter()
+        .flat_map(|topic| counts(layout, usize::MAX, |partition| partition.topic == topic));
+    [leaving, pairs, excess as usize, of_topics.map(|count| count * count).sum()]
 }
 
 /// Any brokers and partitions. The disks have what the replicas need, and some other files.
@@ -160,14 +168,14 @@ proptest! {
     }
 
     #[test]
-    fn each_plan_improves_the_order_so_that_balances_end_and_never_oscillate(mut layout in layouts()) {
+    fn no_plan_worsens_the_order_and_the_plans_end(mut layout in layouts()) {
         for round in 0.. {
             let planned = plan(&layout, Objective::Balance);
             if planned.moves.is_empty() {
                 break;
             }
             let next = after(&layout, &planned);
-            prop_assert!(cost(&next) < cost(&layout), "{:?} after {:?}", cost(&next), cost(&layout));
+            prop_assert!(cost(&next) <= cost(&layout), "{:?} after {:?}", cost(&next), cost(&layout));
             prop_assert!(round < 50);
             layout = next;
         }
@@ -177,7 +185,7 @@ proptest! {
     fn without_limits_one_plan_is_enough(mut layout in layouts()) {
         for host in layout.hosts.values_mut() {
             host.space = None;
-        host.spare_logs = None;
+            host.spare_logs = None;
         }
         prop_assert_eq!(plan(&after(&layout, &plan(&layout, Objective::Balance)), Objective::Balance).moves, vec![]);
     }
@@ -272,7 +280,7 @@ fn a_command_with_an_unknown_field_is_rejected() {
     let parse = |text| serde_json::from_str::<Command>(text).ok();
     assert_eq!(
         parse(r#"{"command":"cancel_removal","node":4}"#),
-        Some(Command::CancelRemoval { node: NodeId(4) })
+        Some(Command::CancelRemoval { node: NodeId(4), dry_run: false })
     );
     assert_eq!(parse(r#"{"command":"balance"}"#), Some(Command::Balance {}));
     for text in
@@ -300,17 +308,44 @@ proptest! {
 }
 
 #[test]
-fn growth_adds_replicas_on_running_brokers_and_changes_nothing_else() {
+fn a_repair_adds_replicas_on_running_brokers_and_changes_nothing_else() {
     let mut layout = bootstrapped(&[Role::Available; 4], &[(3, 0), (3, 0)]);
     layout.hosts.insert(NodeId(5), host(Role::Down));
     let topic = layout.partitions[0].topic;
     layout.factors.insert(topic, 5);
     layout.partitions[0].mobility = Mobility::Pinned;
 
-    let moves = plan_growth(&layout);
+    let moves = plan(&layout, Objective::Repair).moves;
     assert_eq!(moves.len(), 2);
     for planned in moves {
         assert_eq!(planned.topic, topic);
         assert_eq!(planned.to, [planned.from, vec![NodeId(4)]].concat());
+    }
+}
+
+#[test]
+fn a_repair_restores_the_racks_of_the_topics_with_a_wanted_factor_only() {
+    let mut layout = bootstrapped(&[Role::Available; 4], &[(3, 10), (3, 10)]);
+    for (node, host) in &mut layout.hosts {
+        host.rack = Some(if node.0 < 4 { "a" } else { "b" }.to_owned());
+    }
+    let topic = layout.partitions[0].topic;
+    layout.factors.insert(topic, 3);
+
+    let moves = plan(&layout, Objective::Repair).moves;
+    assert_eq!(moves.len(), 3);
+    assert!(
+        moves.iter().all(|planned| planned.topic == topic && planned.added().eq([NodeId(4)])),
+        "{moves:?}"
+    );
+}
+
+#[test]
+fn a_plan_has_no_space_once_a_receiving_disk_would_be_nearly_full() {
+    let mut layout = bootstrapped(&[Role::Available; 4], &[(4, DISK / 10)]);
+    let moves = plan(&layout, Objective::Balance).moves;
+    for (free, has_space) in [(DISK / 2, true), (DISK * 2 / 5, false), (DISK / 5, false)] {
+        layout.hosts.get_mut(&NodeId(4)).unwrap().space = Some(Space { total: DISK, free });
+        assert_eq!(layout.has_space_for(&moves), has_space, "{free} bytes are free");
     }
 }

@@ -14,6 +14,13 @@ pub struct Space {
     pub free: u64,
 }
 
+impl Space {
+    /// The bytes that are not free for replicas, including other files and reserved space.
+    pub fn used(self) -> u64 {
+        self.total.saturating_sub(self.free)
+    }
+}
+
 /// One node's report of its disk usage.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UsageReport {

@@ -1,6 +1,7 @@
 //! `norn node` and `norn cluster balance`. The cluster does the work. A command starts the operation, and reports progress until
 //! it finishes.
 
+mod plan;
 mod refusal;
 mod report;
 mod session;
@@ -16,7 +17,9 @@ use norn_protocol::{ErrorCode, NodeId};
 
 use crate::client::ClientError;
 use crate::columns::Format;
+use crate::preview::Preview;
 use crate::target::Bootstrap;
+use plan::PlanFlags;
 use report::Progress;
 use session::Session;
 
@@ -29,7 +32,7 @@ const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// List the nodes with their quorum roles and replica counts, and the reassignments in progress
+    /// List the nodes with their quorum roles, replicas and disk space, and the reassignments in progress
     List {
         #[command(flatten)]
         format: Format,
@@ -42,6 +45,8 @@ pub(crate) enum NodeCommand {
         /// The node's node.id
         #[arg(value_parser = clap::value_parser!(i32).range(0..))]
         id: i32,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -58,6 +63,8 @@ pub(crate) enum NodeCommand {
         #[arg(long)]
         cancel: bool,
         #[command(flatten)]
+        flags: PlanFlags,
+        #[command(flatten)]
         at: Bootstrap,
     },
     /// Let a stopped node start again that was refused as a duplicate, or for lost data
@@ -71,15 +78,11 @@ pub(crate) enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct BalanceArgs {
-    /// Show the planned moves without making them
-    #[arg(long)]
-    dry_run: bool,
     /// Cancel a running balance, and revert the reassignments in progress
-    #[arg(long, conflicts_with = "dry_run")]
+    #[arg(long)]
     cancel: bool,
-    /// Print the moves of a dry run as JSON
-    #[arg(long, requires = "dry_run")]
-    json: bool,
+    #[command(flatten)]
+    flags: PlanFlags,
     #[command(flatten)]
     at: Bootstrap,
 }
@@ -125,19 +128,21 @@ pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
             report::warn(&response);
             Ok(format.either(|| report::nodes_json(&response), || report::nodes(&response)))
         }
-        NodeCommand::Add { id, at } => add(&at, NodeId(id)).await,
-        NodeCommand::Remove { id, cancel: false, at } => remove(&at, NodeId(id)).await,
-        NodeCommand::Remove { id, cancel: true, at } => cancel_removal(&at, NodeId(id)).await,
+        NodeCommand::Add { id, preview, at } => add(&at, NodeId(id), preview).await,
+        NodeCommand::Remove { id, cancel: false, flags, at } => remove(&at, NodeId(id), flags).await,
+        NodeCommand::Remove { id, cancel: true, flags, at } => {
+            cancel_removal(&at, NodeId(id), flags.preview).await
+        }
         NodeCommand::ClearRefusal { dirs } => refusal::clear(dirs).await,
     }
 }
 
-async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+async fn add(at: &Bootstrap, node: NodeId, preview: Preview) -> Result<String, NodeError> {
     let (mut session, _) = Session::open(at).await?;
-    let mut progress = Progress::default();
+    let mut progress = Progress::new(preview.format);
     let deadline = clock::now() + JOIN_TIMEOUT;
     loop {
-        match session.ask(Command::Add { node }, &mut progress).await {
+        match session.ask(Command::Add { node, dry_run: preview.dry_run }, &mut progress).await {
             Err(NodeError::Refused { code: ErrorCode::BrokerIdNotRegistered, .. })
                 if clock::now() < deadline =>
             {
@@ -147,17 +152,24 @@ async fn add(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
             Err(error) => return Err(error),
             Ok(response) => {
                 report::warn(&response);
-                return Ok(format!("node {node} votes; {}\n", report::voters(&response)));
+                let text =
+                    format!("node {node} {}; {}\n", preview.verb("vote", "votes"), report::voters(&response));
+                return Ok(report::outcome(preview, &response, text));
             }
         }
     }
 }
 
-async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+async fn remove(at: &Bootstrap, node: NodeId, flags: PlanFlags) -> Result<String, NodeError> {
+    let preview = flags.preview;
     let (mut session, _) = Session::open(at).await?;
-    let mut progress = Progress::default();
-    let mut response = session.ask(Command::Remove { node }, &mut progress).await?;
+    let mut progress = Progress::new(preview.format);
+    let mut response = session.ask(Command::Remove { node, dry_run: preview.dry_run }, &mut progress).await?;
     report::warn(&response);
+    if preview.dry_run {
+        return Ok(flags.show(&response));
+    }
+
     let mut pause = POLL_PAUSE_MIN;
     let mut was_stopping = false;
     while let Some(status) = response.nodes.iter().find(|status| status.id == node) {
@@ -170,34 +182,43 @@ async fn remove(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
         progress.show(report::removal(status, &response));
         response = poll(&mut session, &mut pause, &mut progress).await?;
     }
-    Ok(format!("node {node} is removed; {}\n", report::voters(&response)))
+    let text = format!("node {node} is removed; {}\n", report::voters(&response));
+    Ok(report::outcome(preview, &response, text))
 }
 
-async fn cancel_removal(at: &Bootstrap, node: NodeId) -> Result<String, NodeError> {
+async fn cancel_removal(at: &Bootstrap, node: NodeId, preview: Preview) -> Result<String, NodeError> {
     let (mut session, _) = Session::open(at).await?;
-    let response = session.ask(Command::CancelRemoval { node }, &mut Progress::default()).await?;
-    Ok(format!(
+    let command = Command::CancelRemoval { node, dry_run: preview.dry_run };
+    let response = session.ask(command, &mut Progress::new(preview.format)).await?;
+    if preview.dry_run {
+        return Ok(plan::reverted(preview.format, &response));
+    }
+    let text = format!(
         "node {node} stays; {}\nRun `norn cluster balance` to move replicas back to it.\n",
         report::voters(&response)
-    ))
+    );
+    Ok(report::outcome(preview, &response, text))
 }
 
 pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
+    let preview = args.flags.preview;
     let (mut session, _) = Session::open(&args.at).await?;
-    let mut progress = Progress::default();
+    let mut progress = Progress::new(preview.format);
     if args.cancel {
-        session.ask(Command::CancelBalance {}, &mut progress).await?;
-        return Ok("no balance is running now\n".to_owned());
+        let response =
+            session.ask(Command::CancelBalance { dry_run: preview.dry_run }, &mut progress).await?;
+        if preview.dry_run {
+            return Ok(plan::reverted(preview.format, &response));
+        }
+        return Ok(report::outcome(preview, &response, "no balance is running now\n".to_owned()));
     }
 
-    let plan = session.ask(Command::PlanBalance {}, &mut progress).await?;
-    report::warn(&plan);
-    if args.dry_run {
-        return Ok(
-            Format { json: args.json }.either(|| report::moves_json(&plan.moves), || report::plan(&plan))
-        );
+    let planned = session.ask(Command::PlanBalance {}, &mut progress).await?;
+    report::warn(&planned);
+    if preview.dry_run {
+        return Ok(args.flags.show(&planned));
     }
-    progress.show(report::plan_summary(&plan));
+    progress.show(plan::totals(&planned));
 
     let mut response = session.ask(Command::Balance {}, &mut progress).await?;
     let mut pause = POLL_PAUSE_MIN;
@@ -205,10 +226,11 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
         progress.show(report::balance(&response));
         response = poll(&mut session, &mut pause, &mut progress).await?;
     }
-    match response.balance {
-        Balance::Cancelled => Err(NodeError::Cancelled("the balance".to_owned())),
-        _ => Ok(format!("{}the balance is done\n", report::nodes(&response))),
+    if response.balance == Balance::Cancelled {
+        return Err(NodeError::Cancelled("the balance".to_owned()));
     }
+    let text = format!("{}the balance is done\n", report::nodes(&response));
+    Ok(report::outcome(preview, &response, text))
 }
 
 async fn poll(

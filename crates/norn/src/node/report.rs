@@ -7,23 +7,35 @@ use norn_core::nodes::{MoveStatus, NodeState, NodeStatus, NodesResponse, listed}
 use norn_protocol::NodeId;
 use serde_json::{Value, json};
 
-use crate::columns::{Columns, count};
-use crate::output::size;
+use crate::columns::{Columns, Format, count};
+use crate::output::{note, print, size};
+use crate::preview::Preview;
 
-/// Prints lines of progress to standard output.
-#[derive(Default)]
+pub(super) const MOVE_HEADINGS: [&str; 4] = ["TOPIC", "PARTITION", "FROM", "TO"];
+
+/// Prints lines of progress to standard output, or to standard error if the output is JSON.
 pub(super) struct Progress {
+    format: Format,
     last: String,
 }
 
 impl Progress {
+    pub fn new(format: Format) -> Progress {
+        Progress { format, last: String::new() }
+    }
+
     /// Prints the text, unless it equals the previous text. Write errors are ignored, so a closed output does not stop the
     /// command.
     pub fn show(&mut self, text: String) {
-        if text != self.last {
-            let _ = writeln!(std::io::stdout(), "{text}");
-            self.last = text;
+        if text == self.last {
+            return;
         }
+        if self.format.json {
+            note(&text);
+        } else {
+            print(&format!("{text}\n"));
+        }
+        self.last = text;
     }
 }
 
@@ -36,8 +48,9 @@ pub(super) fn warn(response: &NodesResponse) {
 
 /// Formats the table of nodes, followed by the operations in progress.
 pub(super) fn nodes(response: &NodesResponse) -> String {
-    let mut columns =
-        Columns::new(&["NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "SIZE"]);
+    let mut columns = Columns::new(&[
+        "NODE", "ADDRESS", "RACK", "STATE", "QUORUM", "LEADERS", "REPLICAS", "SIZE", "USED", "FREE",
+    ]);
     for node in &response.nodes {
         let state = match node.state {
             NodeState::Active => "active",
@@ -53,11 +66,13 @@ pub(super) fn nodes(response: &NodesResponse) -> String {
             node.leaders.to_string(),
             node.replicas.to_string(),
             node.bytes.map(size).unwrap_or_default(),
+            node.used_bytes.map(size).unwrap_or_default(),
+            node.free_bytes.map(size).unwrap_or_default(),
         ]);
     }
     let balance = if response.balance == Balance::Running { "a balance is running\n" } else { "" };
     let waits = response.waits.iter().map(|reason| format!("waiting: {}\n", plain(reason)));
-    format!("{columns}{}{balance}{}", moves(&response.moves, "LEFT"), waits.into_iter().collect::<String>())
+    format!("{columns}{}{balance}{}", moves(&response.moves), waits.into_iter().collect::<String>())
 }
 
 pub(super) fn nodes_json(response: &NodesResponse) -> Value {
@@ -72,6 +87,8 @@ pub(super) fn nodes_json(response: &NodesResponse) -> Value {
             "leaders": node.leaders,
             "replicas": node.replicas,
             "bytes": node.bytes,
+            "usedBytes": node.used_bytes,
+            "freeBytes": node.free_bytes,
         })
     };
     json!({
@@ -90,33 +107,35 @@ pub(super) fn moves_json(moves: &[MoveStatus]) -> Value {
             "from": status.from,
             "to": status.to,
             "bytesLeft": status.bytes_left,
+            "leader": status.leader,
+            "newLeader": status.new_leader,
         })
     };
     moves.iter().map(one).collect()
 }
 
-fn moves(moves: &[MoveStatus], bytes_heading: &str) -> String {
+/// Formats the moves in progress.
+pub(super) fn moves(moves: &[MoveStatus]) -> String {
     if moves.is_empty() {
         return String::new();
     }
-    let ids = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
-    let mut columns = Columns::new(&["TOPIC", "PARTITION", "FROM", "TO", bytes_heading]);
-    for MoveStatus { topic, partition, from, to, bytes_left } in moves {
-        let bytes = bytes_left.map(size).unwrap_or_default();
-        columns.row([topic.clone(), partition.to_string(), ids(from), ids(to), bytes]);
+    let mut columns = Columns::new(&[&MOVE_HEADINGS[..], &["LEFT"]].concat());
+    for status in moves {
+        columns.row(move_cells(status));
     }
     columns.to_string()
 }
 
-pub(super) fn plan(plan: &NodesResponse) -> String {
-    format!("{}{}\n", moves(&plan.moves, "COPIES"), plan_summary(plan))
+/// The cells under [`MOVE_HEADINGS`], and the bytes to copy.
+pub(super) fn move_cells(status: &MoveStatus) -> [String; 5] {
+    let ids = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(",");
+    let bytes = status.bytes_left.map(size).unwrap_or_default();
+    [status.topic.clone(), status.partition.to_string(), ids(&status.from), ids(&status.to), bytes]
 }
 
-pub(super) fn plan_summary(plan: &NodesResponse) -> String {
-    match plan.moves.len() {
-        0 => "nothing to move".to_owned(),
-        moves => format!("{} to move, {} to copy", count(moves, "partition"), bytes_left(&plan.moves)),
-    }
+/// Returns the text, or with `--json` the nodes after the command.
+pub(super) fn outcome(preview: Preview, response: &NodesResponse, text: String) -> String {
+    preview.report(|| nodes_json(response), || text)
 }
 
 pub(super) fn voters(response: &NodesResponse) -> String {
@@ -151,7 +170,7 @@ fn waits(response: &NodesResponse) -> String {
     response.waits.iter().map(|reason| format!("\n  waiting: {}", plain(reason))).collect()
 }
 
-fn bytes_left(moves: &[MoveStatus]) -> String {
+pub(super) fn bytes_left(moves: &[MoveStatus]) -> String {
     let known = size(moves.iter().filter_map(|status| status.bytes_left).sum());
     if moves.iter().all(|status| status.bytes_left.is_some()) { known } else { format!("at least {known}") }
 }

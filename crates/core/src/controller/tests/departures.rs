@@ -1,6 +1,6 @@
 //! Removals of nodes and balances, from the operator's request to their end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use proptest::prelude::*;
@@ -9,8 +9,8 @@ use super::reassignment::reassign;
 use super::*;
 use crate::metadata::MoveWait;
 use crate::nodes::{
-    DefaultFactor, Layout, MOVES_PER_BROKER, Mover, Objective, Roster, Step, Usage, blocked_removals,
-    check_removal, next_steps, plan, unmet_defaults,
+    DefaultFactor, Layout, MOVES_PER_BROKER, Mover, Objective, Roster, Step, Usage, UsageReport,
+    blocked_removals, check_removal, next_steps, plan, unmet_defaults,
 };
 
 fn change(request: NodeRequest) -> Request {
@@ -26,6 +26,7 @@ struct World {
     cluster: Cluster,
     roster: Roster,
     mover: Mover,
+    usage: Usage,
     now: Instant,
 }
 
@@ -44,7 +45,7 @@ impl World {
         let roster = Roster { voters: members.clone(), members, controller: None };
         #[allow(clippy::disallowed_methods, reason = "some instant to count from")]
         let now = Instant::now();
-        World { cluster, roster, mover: Mover::default(), now }
+        World { cluster, roster, mover: Mover::default(), usage: Usage::default(), now }
     }
 
     fn replicas(&self) -> Vec<usize> {
@@ -64,8 +65,7 @@ impl World {
         self.now += Duration::from_secs(1);
         let image = self.cluster.image().clone();
         if self.mover.needs_plan(&image, self.now) {
-            let objective = Objective::of(&image);
-            self.mover.set_plan(plan(&Layout::of(&image, &Usage::default()), objective), &image, self.now);
+            self.mover.update_plan(Layout::of(&image, &self.usage), &image, self.now);
         }
         if let Some(request) = self.mover.next_request(&image, self.now) {
             self.cluster.ask(change(request));
@@ -276,6 +276,37 @@ fn a_balance_fills_a_new_broker_and_a_late_end_does_not_end_the_next() {
 
 proptest! {
     #![proptest_config(norn_test_size::config(64))]
+    #[test]
+    fn a_balance_ends_and_copies_no_partition_twice_however_the_sizes_change(
+        sizes in prop::collection::vec(prop::collection::vec(1..100_000_000_u64, 10), 2..8),
+    ) {
+        let mut world = World::new(5, 10);
+        world.cluster.ask(change(NodeRequest::Balance));
+        let mut targets: BTreeMap<PartitionIndex, BTreeSet<BTreeSet<NodeId>>> = BTreeMap::new();
+        for (round, sizes) in sizes.iter().cycle().enumerate() {
+            if world.cluster.image().node_changes().balance != crate::metadata::Balance::Running {
+                break;
+            }
+            prop_assert!(round < 50);
+            let ids = (0..).map(|index| PartitionId::new(id(1), PartitionIndex(index)));
+            let report = UsageReport { logs: ids.zip(sizes.iter().copied()).collect(), ..UsageReport::default() };
+            world.usage = Usage((1..=5).map(|node| (NodeId(node), report.clone())).collect());
+
+            let before = world.cluster.image().clone();
+            world.supervise();
+            for (index, partition) in world.cluster.image().topic(id(1)).unwrap().partitions() {
+                let target: BTreeSet<NodeId> = partition.target().iter().copied().collect();
+                let former = before.partition(PartitionId::new(id(1), index)).unwrap().target();
+                if former.iter().any(|node| !target.contains(node)) {
+                    targets.entry(index).or_default().insert(target);
+                }
+            }
+            world.work();
+        }
+        prop_assert!(targets.values().all(|targets| targets.len() == 1), "{targets:?}");
+        prop_assert_eq!(world.replicas(), [6; 5]);
+    }
+
     #[test]
     fn removals_and_balances_end_whatever_happens_meanwhile(
         events in prop::collection::vec((0..12_u8, 1..=6_i32), 0..40),
