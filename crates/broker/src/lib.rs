@@ -4,6 +4,7 @@
 
 mod api;
 mod health;
+mod inspector;
 mod lifecycle;
 mod log_filter;
 mod lost_majority;
@@ -11,10 +12,8 @@ mod nodes;
 mod server;
 
 pub use api::Loggers;
-pub use health::{
-    CONTROLLERS_TAG, GroupLags, HEALTH_ISSUES_TAG, LoadSnapshot, Monitor, NodeSnapshot, StartStep, TopSeries,
-    TopicLoad,
-};
+pub use health::{CONTROLLERS_TAG, HEALTH_ISSUES_TAG, Monitor, NodeSnapshot, StartStep};
+pub use inspector::{InspectError, Inspector};
 pub use lifecycle::{Broker, clear_refusal, start, start_with_loggers};
 pub use log_filter::expand_log_filter;
 pub use lost_majority::{CarriedOut, RecoveryError, Survivor};

@@ -56,6 +56,7 @@ mod find_coordinator;
 mod heartbeat;
 mod incremental_alter_configs;
 mod init_producer_id;
+mod inspect;
 mod join_group;
 mod leave_group;
 mod list_config_resources;
@@ -123,6 +124,7 @@ pub(crate) use common::{
         context::Context,
     },
 };
+pub(crate) use inspect::inspected_version;
 
 use crate::server::Reply;
 

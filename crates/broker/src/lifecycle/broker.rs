@@ -30,6 +30,7 @@ use tracing::{error, info};
 use super::{identity, membership::Membership, recovery::quorum_ended};
 use crate::{
     health::{Load, Monitor, Problems, Questions},
+    inspector::Inspector,
     nodes,
 };
 
@@ -60,7 +61,7 @@ pub(crate) struct Oversight {
     pub problems: Arc<Problems>,
     pub questions: Questions,
     pub load: Arc<Load>,
-    pub _services: [Service; 2],
+    pub _services: [Service; 3],
     pub _tasks: Vec<Handle<()>>,
 }
 
@@ -89,6 +90,11 @@ impl Broker {
             questions: self.oversight.questions.clone(),
             load: Arc::downgrade(&self.oversight.load),
         }
+    }
+
+    /// Returns read-only access to all nodes of the cluster, for the status page.
+    pub fn inspector(&self) -> Inspector {
+        Inspector::new(&self.membership.controller)
     }
 
     /// Runs until the shutdown signal arrives or the node is removed, and then shuts down. Returns early if a required component

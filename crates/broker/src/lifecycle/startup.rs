@@ -32,8 +32,8 @@ use norn_node::{
     peers::PeerContext,
     ports,
     rpc::{
-        AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, ReadRecordsRequest, Service,
-        TxnCall, UsageRequest,
+        AwaitLeadersRequest, CommittedEnds, DrainRequest, HighWatermarks, InspectRequest, ReadRecordsRequest,
+        Service, TrafficRequest, TxnCall, UsageRequest,
     },
     security::{
         audit::Audit,
@@ -185,11 +185,13 @@ async fn start_in_order(
     }
     let oversight = start_oversight(&ctx, &membership, &partitions, &dirs);
     let addresses = listeners.addresses.clone();
-    // Other brokers' calls about transactions are answered until the listeners for clients have ended.
+    // Calls about transactions, and those of status pages, are answered until the listeners for clients have ended.
+    let inspection = controller.calls().serve::<InspectRequest>(ctx.clone());
     let serving = listeners.run(ctx);
     let serving = async move {
         serving.await;
         drop(service);
+        drop(inspection);
     };
     let servers = Component::new("listeners", stop_serving, serving);
     let broker = Broker {
@@ -311,15 +313,17 @@ fn start_oversight(
     if config.is_broker() {
         tasks.push(task::spawn("tiered offsets of groups", ctx.tier_admin.groups.clone().run()));
     }
+    let load = Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs);
     Oversight {
         table: partitions.table.clone(),
         shared_status: ctx.shared_status.clone(),
         problems: ctx.problems.clone(),
         questions,
-        load: Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs),
+        load: load.clone(),
         _services: [
             controller.calls().serve::<UsageRequest>(ctx.meter.clone()),
             controller.calls().serve::<HighWatermarks>(partitions.service.clone()),
+            controller.calls().serve::<TrafficRequest>(load),
         ],
         _tasks: tasks,
     }

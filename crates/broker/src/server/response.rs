@@ -1,6 +1,6 @@
 //! An encoded response, with the shared memory that it holds until it is sent.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use norn_env::disk::File;
 use norn_node::budgets::{Holdings, LongResponses, Reservation};
 use norn_partition::remote::Shortage;
@@ -100,6 +100,20 @@ impl Response {
     /// The response's size on the wire.
     pub fn size(&self) -> u64 {
         self.parts.as_ref().map_or(0, |parts| parts.iter().map(Part::len).sum())
+    }
+
+    /// Returns the bytes of a response without records, after its size prefix. An error is the reason why there is no response.
+    pub fn into_frame(self) -> Result<Bytes, String> {
+        let mut joined = BytesMut::with_capacity(self.memory());
+        let parts = self.parts.map_err(|unsent| match unsent {
+            Unsent::Broken(reason) => reason,
+            Unsent::Withheld(reason) => reason.to_owned(),
+        })?;
+        for part in parts {
+            let Part::Bytes(bytes) = part else { return Err("the response has records".to_owned()) };
+            joined.extend_from_slice(&bytes);
+        }
+        Ok(joined.freeze().slice(size_of::<i32>()..))
     }
 
     /// Changes the first part of the response, which is the whole response unless it has records.

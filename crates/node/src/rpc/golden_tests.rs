@@ -60,6 +60,7 @@ fn partitions() -> Vec<PartitionValue> {
 fn each_method_keeps_its_encoding() {
     let mut samples = Samples { golden: Golden::open("rpc"), paths: BTreeSet::new() };
     add_cluster_calls(&mut samples);
+    add_inspection_calls(&mut samples);
     add_replica_calls(&mut samples);
     add_tier_calls(&mut samples);
     add_share_calls(&mut samples);
@@ -103,6 +104,18 @@ fn add_cluster_calls(samples: &mut Samples) {
     };
     assert_eq!(UsageResponse::new(usage.clone()).into_report(), usage);
     samples.add([UsageRequest {}], [UsageResponse::new(usage)]);
+}
+
+fn add_inspection_calls(samples: &mut Samples) {
+    samples.add(
+        [InspectRequest { frame: Bytes::from_static(b"request") }],
+        [
+            InspectResponse { frame: Bytes::from_static(b"response"), refusal: String::new() },
+            InspectResponse { frame: Bytes::new(), refusal: "no".to_owned() },
+        ],
+    );
+    let traffic = TopicTraffic { topic: "t".to_owned(), records_in: 1, bytes_in: 2, bytes_out: 3 };
+    samples.add([TrafficRequest {}], [TrafficResponse { topics: vec![traffic] }]);
 }
 
 fn add_replica_calls(samples: &mut Samples) {

@@ -8,6 +8,7 @@ mod drain_leaders;
 mod flush_tiers;
 mod forward;
 mod high_watermarks;
+mod inspect;
 mod log_end;
 mod mirrors;
 mod probe_store;
@@ -24,8 +25,8 @@ use uuid::Uuid;
 
 pub use self::{
     await_leaders::*, change_members::*, committed_ends::*, drain_leaders::*, flush_tiers::*, forward::*,
-    high_watermarks::*, log_end::*, mirrors::*, probe_store::*, read_producers::*, read_records::*,
-    restore_offsets::*, share_state::*, store_status::*, transactions::*, usage::*,
+    high_watermarks::*, inspect::*, log_end::*, mirrors::*, probe_store::*, read_producers::*,
+    read_records::*, restore_offsets::*, share_state::*, store_status::*, transactions::*, usage::*,
 };
 use super::services::Route;
 
@@ -40,6 +41,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::for_method::<FlushTiersRequest>(),
         Route::for_method::<ForwardRequest>(),
         Route::for_method::<HighWatermarks>(),
+        Route::for_method::<InspectRequest>(),
         Route::for_method::<LogEndRequest>(),
         Route::for_method::<MirrorCall>(),
         Route::for_method::<ProbeStoreRequest>(),
@@ -48,6 +50,7 @@ pub(super) fn all() -> Vec<Route> {
         Route::for_method::<ReadRecordsRequest>(),
         Route::for_method::<RestoreOffsetsRequest>(),
         Route::for_method::<ShareCall>(),
+        Route::for_method::<TrafficRequest>(),
         Route::for_method::<TxnCall>(),
         Route::for_method::<UsageRequest>(),
     ]
