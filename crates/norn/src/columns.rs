@@ -3,15 +3,39 @@
 
 use serde_json::Value;
 
-use crate::output::printable;
+use crate::client::ClientError;
+use crate::output::{note, printable};
 
 /// The maximum column width. A longer cell does not widen its column, because a single client-chosen id of up to 32,767 bytes
 /// would pad all rows.
 const WIDTH_MAX: usize = 256;
+/// The most warnings about one table. A missing permission may cause one for each row.
+const WARNINGS_MAX: usize = 3;
 
 /// Formats a number with its noun: "1 partition", "2 partitions".
 pub fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats an age as one word, rounded down to its two largest units: "0s", "4m10s", "3d7h".
+pub fn age(ms: i64) -> String {
+    let seconds = ms / 1000;
+    match seconds {
+        ..60 => format!("{seconds}s"),
+        60..3600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        3600..86_400 => format!("{}h{}m", seconds / 3600, seconds % 3600 / 60),
+        _ => format!("{}d{}h", seconds / 86_400, seconds % 86_400 / 3600),
+    }
+}
+
+/// Prints the first errors that have left cells of a table unknown as warnings, and counts the others.
+pub fn warn_of_gaps(errors: &[ClientError]) {
+    for error in errors.iter().take(WARNINGS_MAX) {
+        note(&format!("warning: {error}"));
+    }
+    if errors.len() > WARNINGS_MAX {
+        note(&format!("warning: {} not shown", count(errors.len() - WARNINGS_MAX, "further warning")));
+    }
 }
 
 #[derive(Clone, Copy, Debug, clap::Args)]
@@ -112,7 +136,13 @@ impl std::fmt::Display for Columns {
 mod tests {
     use serde_json::json;
 
-    use super::Columns;
+    use super::{Columns, age};
+
+    #[test]
+    fn an_age_is_one_word_with_its_two_largest_units() {
+        let ages = [999, 59_000, 250_000, 3_600_000, 284_400_000].map(age);
+        assert_eq!(ages, ["0s", "59s", "4m10s", "1h0m", "3d7h"]);
+    }
 
     #[test]
     fn cells_are_aligned_and_never_empty() {

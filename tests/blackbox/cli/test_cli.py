@@ -35,7 +35,7 @@ def test_topics_are_created_listed_described_and_deleted(broker_four_partitions)
     shown = done("topic", "describe", "orders", *at)
     assert "3 partitions" in shown and "retention.ms=3600000" in shown
     heading, *rows = [line.split() for line in shown.splitlines()[-4:]]
-    assert heading[-1] == "BYTES" and [row[-1] for row in rows] == ["0"] * 3
+    assert heading[6:] == ["BYTES", "START", "END"] and [row[6:] for row in rows] == [["0"] * 3] * 3
     assert "orders" in error_output("topic", "create", "orders", *at)
     done("topic", "create", "orders", "--if-not-exists", *at)
     assert "retention.mss" in error_output("topic", "create", "other", "--config", "retention.mss=1", *at)

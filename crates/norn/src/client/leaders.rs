@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kafka_protocol::messages::MetadataRequest;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use norn_core::acl::Operation;
 use norn_protocol::ErrorCode;
 use norn_protocol::client::topic_name;
@@ -52,23 +53,43 @@ impl Leaders {
         let creates = operation == Operation::Create;
         let request =
             MetadataRequest::default().with_topics(Some(topics)).with_allow_auto_topic_creation(creates);
-        let mut leaders = Leaders::default();
+        let topics = client.metadata(&request).await?.topics;
         let mut worst = None;
-        for topic in client.metadata(&request).await?.topics {
-            let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
+        for topic in &topics {
+            let name = name_of(topic);
             if let Err(error) =
-                Grant::topic(operation, &name).check(|| format!("topic {name}"), topic.error_code, None)
+                Grant::topic(operation, name).check(|| format!("topic {name}"), topic.error_code, None)
             {
                 error.keep_in(&mut worst);
             }
-            leaders.0.extend(
-                topic
-                    .partitions
-                    .iter()
-                    .map(|partition| ((name.clone(), partition.partition_index), partition.leader_id.0)),
-            );
         }
-        Ok((leaders, worst))
+        Ok((Leaders::in_metadata(&topics), worst))
+    }
+
+    /// Returns the leaders of the topics in a Metadata response.
+    pub fn in_metadata(topics: &[MetadataResponseTopic]) -> Leaders {
+        let mut leaders = Leaders::default();
+        for topic in topics {
+            for partition in &topic.partitions {
+                leaders.insert((name_of(topic).to_owned(), partition.partition_index), partition.leader_id.0);
+            }
+        }
+        leaders
+    }
+
+    /// Adds a partition with its leader, or with -1.
+    pub fn insert(&mut self, partition: Partition, leader: i32) {
+        self.0.insert(partition, leader);
+    }
+
+    /// Returns whether the partition exists, with or without a leader.
+    pub fn contains(&self, partition: &Partition) -> bool {
+        self.0.contains_key(partition)
+    }
+
+    /// Returns the number of partitions without a leader.
+    pub fn leaderless(&self) -> usize {
+        self.0.values().filter(|leader| **leader < 0).count()
     }
 
     /// Returns all partitions.
@@ -119,4 +140,9 @@ impl Leaders {
         }
         led.into_iter().map(|(leader, items)| (leader, by_topic(items))).collect()
     }
+}
+
+/// Returns the name of a topic in a Metadata response.
+pub fn name_of(topic: &MetadataResponseTopic) -> &str {
+    topic.name.as_ref().map_or("", |name| name.0.as_str())
 }

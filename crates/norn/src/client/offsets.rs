@@ -6,7 +6,7 @@ use kafka_protocol::messages::ListOffsetsRequest;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use norn_core::acl::Operation;
 
-use super::{ByTopic, Client, ClientError, Grant, Leaders, Partition};
+use super::{Brokers, ByTopic, Client, ClientError, Grant, Leaders, Partition};
 use crate::position::Position;
 
 /// The timestamps in ListOffsets that request the end and the start.
@@ -39,6 +39,45 @@ impl Located {
     pub fn nearest(&self, offset: i64) -> i64 {
         offset.min(self.end).max(self.start)
     }
+}
+
+/// The offsets that consumers can read in a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bounds {
+    /// The log start offset.
+    pub start: i64,
+    /// The last stable offset, at which `read_committed` consumers stop.
+    pub stable: i64,
+    /// The high watermark.
+    pub end: i64,
+}
+
+/// The bounds of existing partitions, or `None` where the leader has not reported them.
+pub type LogBounds = BTreeMap<Partition, Option<Bounds>>;
+
+/// Reads the bounds of the partitions that exist, with three requests to each leader.
+pub async fn bounds(
+    brokers: &mut impl Brokers,
+    leaders: &Leaders,
+    mut partitions: BTreeSet<Partition>,
+    errors: &mut Vec<ClientError>,
+) -> LogBounds {
+    partitions.retain(|partition| leaders.contains(partition));
+    // The end comes first, so that records that arrive between the requests do not look like an open transaction.
+    let (ends, end_error) = list(brokers, leaders, &partitions, LATEST, Isolation::ReadUncommitted).await;
+    // A leader that has not answered gets no second chance to delay the result.
+    let served: BTreeSet<Partition> = ends.keys().cloned().collect();
+    let (starts, start_error) = list(brokers, leaders, &served, EARLIEST, Isolation::ReadUncommitted).await;
+    let (stables, stable_error) = list(brokers, leaders, &served, LATEST, Isolation::ReadCommitted).await;
+    errors.extend(end_error.or(start_error).or(stable_error));
+
+    let bounds_of = |partition: &Partition| {
+        let start = *starts.get(partition)?;
+        let end = start.max(*ends.get(partition)?);
+        let stable = stables.get(partition).map_or(end, |stable| (*stable).clamp(start, end));
+        Some(Bounds { start, stable, end })
+    };
+    partitions.iter().map(|partition| (partition.clone(), bounds_of(partition))).collect()
 }
 
 /// Resolves a position in each partition.
@@ -83,7 +122,7 @@ pub async fn locate(
 
 /// Returns the offsets that ListOffsets reports for this timestamp. If a partition's lookup fails, also returns an error.
 pub async fn list(
-    client: &mut Client,
+    brokers: &mut impl Brokers,
     leaders: &Leaders,
     partitions: &BTreeSet<Partition>,
     timestamp: i64,
@@ -104,9 +143,10 @@ pub async fn list(
             .with_timeout_ms(TIMEOUT_MS)
             .with_topics(topics.collect())
     };
-    let requests =
-        leaders.split(items, &mut worst).into_iter().map(|(leader, topics)| (leader, request(topics)));
-    for (_, response) in client.call_each(requests.collect(), &mut worst).await {
+    let led = leaders.split(items, &mut worst);
+    let requests = led.into_iter().map(|(leader, topics)| (leader, request(topics))).collect();
+    let responses = brokers.call_each(requests, &mut worst).await;
+    for (_, response) in responses {
         for topic in response.topics {
             for found in topic.partitions {
                 let name = topic.name.0.as_str();

@@ -30,6 +30,23 @@ pub async fn until_ready<T>(
     }
 }
 
+/// Like [`until_ready`], for an attempt that reads several items, and adds an error for each that it cannot read. Returns the last
+/// attempt's items and errors.
+pub async fn until_complete<T>(
+    mut attempt: impl AsyncFnMut(&mut Vec<ClientError>) -> Result<T, ClientError>,
+) -> Result<(T, Vec<ClientError>), ClientError> {
+    let deadline = clock::now() + READY_TIMEOUT;
+    loop {
+        let mut errors = Vec::new();
+        let outcome = attempt(&mut errors).await;
+        let may_improve = errors.iter().chain(outcome.as_ref().err()).any(ClientError::is_temporary);
+        if !may_improve || clock::now() >= deadline {
+            return Ok((outcome?, errors));
+        }
+        clock::sleep(RETRY_PAUSE).await;
+    }
+}
+
 /// Retries `attempt` after transient errors, for `FAILOVER_TIMEOUT`. An attempt that makes progress may take longer.
 pub async fn through_failover<T>(
     mut attempt: impl AsyncFnMut() -> Result<T, ClientError>,

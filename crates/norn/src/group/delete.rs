@@ -1,57 +1,102 @@
 //! `norn group delete`.
 
-use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
-use norn_core::{acl::Operation, group::GroupType};
-use norn_protocol::ErrorCode;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::read::Group;
-use crate::client::{Client, ClientError, Grant, str_bytes, until_ready};
+use kafka_protocol::messages::{DeleteGroupsRequest, GroupId};
+use norn_core::acl::Operation;
+use serde_json::json;
+
+use super::read::{self, Group};
+use crate::client::{Client, ClientError, Coordinated, Grant, call_in_batches, str_bytes, until_complete};
 use crate::columns::count;
 use crate::output::printable;
+use crate::preview::Preview;
+
+const GROUPS_PER_REQUEST: usize = 250;
 
 /// Deletes groups. With `if_exists`, a missing one is not an error.
 pub async fn run(
     client: &mut Client,
     names: &[String],
-    dry_run: bool,
+    preview: Preview,
     if_exists: bool,
 ) -> Result<String, ClientError> {
-    let mut out = String::new();
-    let mut errors = vec![];
-    for name in names {
-        match delete(client, name, dry_run).await {
-            Ok(line) => out.push_str(&line),
-            Err(error) if if_exists && error.code() == Some(ErrorCode::GroupIdNotFound) => {
-                out.push_str(&format!("group {} does not exist\n", printable(name)));
-            }
-            Err(error) => errors.push(error),
+    let (groups, mut errors) = read::named(client, names, Operation::Delete).await?;
+    let mut deleted = BTreeMap::new();
+    let mut missing = Vec::new();
+    for (name, group) in &groups {
+        if if_exists && !group.exists() {
+            missing.push(name);
+        } else if let Err(error) = check(name, group) {
+            errors.push(error);
+        } else {
+            deleted.insert(name.clone(), group);
         }
     }
-    ClientError::partial(out, errors)
+    if !preview.dry_run && !deleted.is_empty() {
+        let done = delete(client, deleted.keys().cloned().collect(), &mut errors).await?;
+        deleted.retain(|name, _| done.contains(name));
+    }
+
+    let json = || {
+        let groups =
+            deleted.iter().map(|(name, group)| json!({ "group": name, "offsets": group.committed.len() }));
+        json!({ "deleted": groups.collect::<Vec<_>>(), "missing": missing })
+    };
+    let text = || {
+        let verb = preview.verb("delete", "deleted");
+        let mut text = String::new();
+        for (name, group) in &deleted {
+            let offsets = count(group.committed.len(), group.offset_noun());
+            text += &format!("{verb} group {} with {offsets}\n", printable(name));
+        }
+        for name in &missing {
+            text += &format!("group {} does not exist\n", printable(name));
+        }
+        text
+    };
+    ClientError::partial(preview.report(json, text), errors)
 }
 
-async fn delete(client: &mut Client, name: &str, dry_run: bool) -> Result<String, ClientError> {
-    let what = || format!("could not delete group {name}");
-    let group = Group::read(client, name, Operation::Delete).await?;
-    if !group.exists() || !group.described.members.is_empty() {
-        let code = if group.exists() { ErrorCode::NonEmptyGroup } else { ErrorCode::GroupIdNotFound };
-        return Err(ClientError::Rejected { what: what(), code, message: None });
-    }
+fn failure(name: &str) -> String {
+    format!("could not delete group {name}")
+}
 
-    let noun = if group.described.kind == GroupType::Share { "start offset" } else { "committed offset" };
-    let subject = format!("group {} with {}", printable(name), count(group.committed.len(), noun));
-    if dry_run {
-        return Ok(format!("would delete {subject}\n"));
-    }
+fn check(name: &str, group: &Group) -> Result<(), ClientError> {
+    let what = failure(name);
+    group.check_exists(&what)?;
+    group.check_empty(&what)?;
+    group.check_grant(name, Operation::Delete, &what)
+}
 
-    let request = DeleteGroupsRequest::default().with_groups_names(vec![GroupId(str_bytes(name))]);
-    until_ready(async || {
-        let coordinator = client.coordinator(name, Operation::Delete).await?;
-        for result in client.broker(coordinator).await?.call(&request).await?.results {
-            Grant::group(Operation::Delete, name).check(what, result.error_code, None)?;
+/// Returns the groups that were deleted. Each other one leaves an error.
+async fn delete(
+    client: &mut Client,
+    mut pending: Vec<String>,
+    errors: &mut Vec<ClientError>,
+) -> Result<BTreeSet<String>, ClientError> {
+    let mut done = BTreeSet::new();
+    let ((), failures) = until_complete(async |errors: &mut Vec<ClientError>| {
+        pending.retain(|name| !done.contains(name));
+        let names = Coordinated::Group.find(client, &pending, Operation::Delete, errors).await?;
+        let batches = call_in_batches(client, &names, GROUPS_PER_REQUEST, request, errors).await;
+        for result in batches.into_iter().flat_map(|batch| batch.response.results) {
+            let name = result.group_id.0.as_str();
+            match Grant::group(Operation::Delete, name).check(|| failure(name), result.error_code, None) {
+                Ok(()) => {
+                    done.insert(name.to_owned());
+                }
+                Err(error) => errors.push(error),
+            }
         }
         Ok(())
     })
     .await?;
-    Ok(format!("deleted {subject}\n"))
+    errors.extend(failures);
+    Ok(done)
+}
+
+fn request(names: &[String]) -> DeleteGroupsRequest {
+    let ids = names.iter().map(|name| GroupId(str_bytes(name)));
+    DeleteGroupsRequest::default().with_groups_names(ids.collect())
 }

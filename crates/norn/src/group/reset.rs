@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use norn_core::{acl::Operation, group::GroupType};
-use norn_protocol::ErrorCode;
+use norn_core::acl::Operation;
 use serde_json::json;
 
-use super::{read::Group, start_offsets};
+use super::{read, start_offsets, topic_with_partitions};
 use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{Client, ClientError, Committer, Leaders, Partition, through_failover};
 use crate::columns::{Columns, Format, count};
@@ -45,10 +44,11 @@ pub(crate) struct ResetArgs {
 pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
     let mut client = args.at.connect().await?;
     let name = args.group.as_str();
-    let group = Group::read(&mut client, name, Operation::Read).await?;
-    if !group.described.members.is_empty() {
-        let what = format!("could not reset the offsets of group {name}");
-        return Err(ClientError::Rejected { what, code: ErrorCode::NonEmptyGroup, message: None }.into());
+    let group = read::one(&mut client, name, Operation::Read).await?;
+    let what = format!("could not reset the offsets of group {name}");
+    group.check_empty(&what)?;
+    if args.dry_run {
+        group.check_grant(name, Operation::Read, &what)?;
     }
 
     let partitions = partitions(&mut client, args, &group.committed).await?;
@@ -89,7 +89,7 @@ pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
         offsets.insert(partition, new);
     }
     if !args.dry_run {
-        let is_share = args.share || group.described.kind == GroupType::Share;
+        let is_share = args.share || group.is_share();
         through_failover(async || store(&mut client, name, is_share, &offsets).await).await?;
     }
 
@@ -131,10 +131,4 @@ async fn partitions(
         partitions.extend(leaders.select(topic, indexes)?);
     }
     Ok(partitions)
-}
-
-fn topic_with_partitions(text: &str) -> Result<(String, Vec<i32>), String> {
-    let Some((topic, list)) = text.split_once(':') else { return Ok((text.to_owned(), Vec::new())) };
-    let indexes: Result<Vec<i32>, _> = list.split(',').map(str::parse).collect();
-    Ok((topic.to_owned(), indexes.map_err(|_| "use a name, or a name with partitions, such as orders:0,3")?))
 }

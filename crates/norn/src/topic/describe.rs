@@ -1,41 +1,87 @@
 //! `norn topic list` and `describe`.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 
-use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
-use kafka_protocol::messages::{BrokerId, DescribeLogDirsRequest, MetadataRequest, TopicName};
+use kafka_protocol::messages::{BrokerId, MetadataRequest, TopicName};
 use norn_core::acl::Operation;
 use norn_protocol::types::format_uuid;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError, Grant, str_bytes};
-use crate::columns::{Columns, Format, count};
-use crate::configs::{Resource, Setting};
-use crate::output::printable;
+use crate::client::offsets::{self, LogBounds};
+use crate::client::{Client, ClientError, Disks, Grant, Leaders, name_of, str_bytes};
+use crate::columns::{Columns, Format, count, warn_of_gaps};
+use crate::configs::{self, Setting};
+use crate::output::{self, printable};
 
-/// Bytes by topic and partition.
-type Sizes = BTreeMap<(String, i32), i64>;
-
-/// Lists the names of all topics, one per line.
-pub async fn list(client: &mut Client, internal: bool, format: Format) -> Result<String, ClientError> {
+/// Lists all topics. A pipe gets only their names unless `sizes` is set, because scripts read one name per line.
+pub async fn list(
+    client: &mut Client,
+    internal: bool,
+    sizes: bool,
+    format: Format,
+) -> Result<String, ClientError> {
     let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
-    let mut topics = client.metadata(&request).await?.topics;
+    let metadata = client.metadata(&request).await?;
+    let mut topics = metadata.topics;
     topics.retain(|topic| internal || !topic.is_internal);
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-    let summary = |topic: &MetadataResponseTopic| {
-        json!({
-            "name": name(topic),
-            "partitions": topic.partitions.len(),
-            "replicationFactor": replicas(topic),
-            "internal": topic.is_internal,
-        })
+    if !sizes && !format.json && !std::io::stdout().is_terminal() {
+        return Ok(topics.iter().map(|topic| name_of(topic).to_owned() + "\n").collect());
+    }
+
+    let ids: Vec<i32> = metadata.brokers.iter().map(|broker| broker.node_id.0).collect();
+    let mut gaps = Vec::new();
+    let disks = Disks::of_brokers(client, &ids, &mut gaps).await;
+    // An application's user lacks the permission for sizes, and has not asked for them.
+    gaps.retain(|gap| sizes || !matches!(gap, ClientError::Denied { .. }));
+    warn_of_gaps(&gaps);
+    let offline: usize = topics
+        .iter()
+        .flat_map(|topic| &topic.partitions)
+        .map(|partition| partition.offline_replicas.len())
+        .sum();
+    if offline > 0 {
+        output::warn(&format!("the sizes omit {}", count(offline, "offline replica")));
+    }
+    let mut rows: Vec<_> = topics.iter().map(|topic| (topic, disks.topic(name_of(topic)))).collect();
+    if sizes {
+        rows.sort_by_key(|(_, size)| Reverse(size.as_ref().map(|size| size.all_replicas)));
+    }
+
+    let json = || {
+        let summaries = rows.iter().map(|(topic, size)| {
+            json!({
+                "name": name_of(topic),
+                "partitions": topic.partitions.len(),
+                "replicationFactor": replicas(topic),
+                "internal": topic.is_internal,
+                "bytes": size.as_ref().map(|size| size.one_copy),
+                "diskBytes": size.as_ref().map(|size| size.all_replicas),
+                "bytesByBroker": size.as_ref().map(|size| &size.by_broker),
+            })
+        });
+        summaries.collect()
     };
-    Ok(format.either(
-        || topics.iter().map(summary).collect(),
-        || topics.iter().map(|topic| name(topic).to_owned() + "\n").collect(),
-    ))
+    let text = || {
+        let mut columns = Columns::new(&["TOPIC", "PARTITIONS", "REPLICAS", "SIZE", "ON-DISKS"]);
+        for (topic, size) in &rows {
+            let one_copy = size.as_ref().map(|size| output::size(size.one_copy));
+            let all_replicas = size.as_ref().map(|size| output::size(size.all_replicas));
+            columns.values(json!([
+                name_of(topic),
+                topic.partitions.len(),
+                replicas(topic),
+                one_copy,
+                all_replicas
+            ]));
+        }
+        columns.to_string()
+    };
+    Ok(format.either(json, text))
 }
 
 /// Describes the named topics. Without names, describes all except internal ones.
@@ -46,57 +92,34 @@ pub async fn describe(client: &mut Client, names: &[String], format: Format) -> 
     let mut topics = client.metadata(&request).await?.topics;
     topics.retain(|topic| !names.is_empty() || !topic.is_internal);
     topics.sort_by(|a, b| a.name.cmp(&b.name));
-
-    let sizes = sizes(client, &topics).await;
-    let mut described = vec![];
     let mut errors = vec![];
     for topic in &topics {
-        let name = name(topic);
-        if let Err(error) =
-            Grant::topic(Operation::Describe, name).check(|| format!("topic {name}"), topic.error_code, None)
-        {
-            errors.push(error);
-            continue;
-        }
+        let name = name_of(topic);
+        let grant = Grant::topic(Operation::Describe, name);
+        errors.extend(grant.check(|| format!("topic {name}"), topic.error_code, None).err());
+    }
+    topics.retain(|topic| topic.error_code == 0);
+
+    // A leader that does not answer leaves dashes in its rows. The command is most needed then, so that is no error.
+    let mut gaps = Vec::new();
+    let leaders = Leaders::in_metadata(&topics);
+    let logs = offsets::bounds(client, &leaders, leaders.partitions(), &mut gaps).await;
+    let served = logs.iter().filter(|(_, bounds)| bounds.is_some()).map(|(partition, _)| partition.clone());
+    let disks = Disks::of_leaders(client, &leaders, &served.collect(), &mut gaps).await;
+
+    let existing: Vec<&str> = topics.iter().map(name_of).collect();
+    let mut all_settings = configs::of_topics(client, &existing, None).await?;
+    let mut described = vec![];
+    for topic in &topics {
         let mut settings = Vec::new();
-        match Resource::Topic(name).settings(client).await {
-            Ok(all) => settings.extend(all.into_iter().filter(|setting| setting.is_own)),
-            Err(error @ ClientError::Denied { .. }) => errors.push(error),
-            Err(error) => return Err(error),
+        match all_settings.remove(name_of(topic)).transpose() {
+            Ok(all) => settings.extend(all.into_iter().flatten().filter(|setting| setting.is_own)),
+            Err(error) => errors.push(error),
         }
-        described.push(Description { topic, settings, partitions: partitions(topic, &sizes, format) });
+        described.push(Description { topic, settings, partitions: partitions(topic, &disks, &logs, format) });
     }
     let text = || described.iter().map(Description::text).collect::<Vec<_>>().join("\n");
     ClientError::partial(format.either(|| described.iter().map(Description::json).collect(), text), errors)
-}
-
-/// Returns the size of each partition's log on its leader, by topic and index. Partitions whose leader does not respond are
-/// omitted.
-async fn sizes(client: &mut Client, topics: &[MetadataResponseTopic]) -> Sizes {
-    let mut led: BTreeMap<i32, Vec<DescribableLogDirTopic>> = BTreeMap::new();
-    for topic in topics {
-        let mut by_leader: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
-        for partition in topic.partitions.iter().filter(|partition| partition.leader_id.0 >= 0) {
-            by_leader.entry(partition.leader_id.0).or_default().push(partition.partition_index);
-        }
-        for (leader, partitions) in by_leader {
-            let name = topic.name.clone().unwrap_or_default();
-            let topic = DescribableLogDirTopic::default().with_topic(name).with_partitions(partitions);
-            led.entry(leader).or_default().push(topic);
-        }
-    }
-    let mut sizes = Sizes::new();
-    for (leader, topics) in led {
-        let Ok(broker) = client.broker(leader).await else { continue };
-        let request = DescribeLogDirsRequest::default().with_topics(Some(topics));
-        let Ok(response) = broker.call(&request).await else { continue };
-        for topic in response.results.into_iter().flat_map(|directory| directory.topics) {
-            let name = topic.name.0.to_string();
-            let known = topic.partitions.iter().filter(|partition| partition.partition_size >= 0);
-            sizes.extend(known.map(|log| ((name.clone(), log.partition_index), log.partition_size)));
-        }
-    }
-    sizes
 }
 
 struct Description<'a> {
@@ -112,7 +135,7 @@ impl Description<'_> {
         let internal = if topic.is_internal { ", internal" } else { "" };
         let size = size(topic.partitions.len(), replicas(topic));
         let id = format_uuid(topic.topic_id);
-        let mut out = format!("topic {}: {size}, id {id}{internal}\n", name(topic));
+        let mut out = format!("topic {}: {size}, id {id}{internal}\n", name_of(topic));
         for Setting { name, value, .. } in &self.settings {
             out += &format!("  {name}={}\n", printable(value.as_deref().unwrap_or("(hidden)")));
         }
@@ -123,7 +146,7 @@ impl Description<'_> {
         let settings: BTreeMap<_, _> =
             self.settings.iter().map(|setting| (&setting.name, &setting.value)).collect();
         json!({
-            "name": name(self.topic),
+            "name": name_of(self.topic),
             "id": format_uuid(self.topic.topic_id),
             "internal": self.topic.is_internal,
             "settings": settings,
@@ -132,8 +155,18 @@ impl Description<'_> {
     }
 }
 
-fn partitions(topic: &MetadataResponseTopic, sizes: &Sizes, format: Format) -> Columns {
-    let mut columns = Columns::new(&["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "OFFLINE", "BYTES"]);
+fn partitions(topic: &MetadataResponseTopic, disks: &Disks, logs: &LogBounds, format: Format) -> Columns {
+    let mut columns = Columns::new(&[
+        "PARTITION",
+        "LEADER",
+        "EPOCH",
+        "REPLICAS",
+        "ISR",
+        "OFFLINE",
+        "BYTES",
+        "START",
+        "END",
+    ]);
     let mut sorted: Vec<_> = topic.partitions.iter().collect();
     sorted.sort_by_key(|partition| partition.partition_index);
     for partition in sorted {
@@ -142,6 +175,7 @@ fn partitions(topic: &MetadataResponseTopic, sizes: &Sizes, format: Format) -> C
             _ if format.json => Value::Null,
             _ => json!("none"),
         };
+        let bounds = logs.get(&(name_of(topic).to_owned(), partition.partition_index)).copied().flatten();
         columns.values(json!([
             partition.partition_index,
             leader,
@@ -149,14 +183,12 @@ fn partitions(topic: &MetadataResponseTopic, sizes: &Sizes, format: Format) -> C
             ids(&partition.replica_nodes),
             ids(&partition.isr_nodes),
             ids(&partition.offline_replicas),
-            sizes.get(&(name(topic).to_owned(), partition.partition_index)),
+            disks.replica(name_of(topic), partition.partition_index, partition.leader_id.0),
+            bounds.map(|bounds| bounds.start),
+            bounds.map(|bounds| bounds.end),
         ]));
     }
     columns
-}
-
-fn name(topic: &MetadataResponseTopic) -> &str {
-    topic.name.as_ref().map_or("", |name| name.0.as_str())
 }
 
 fn replicas(topic: &MetadataResponseTopic) -> usize {

@@ -1,20 +1,23 @@
-//! `norn transaction`: lists and describes transactional ids, like `kafka-transactions`.
+//! `norn transaction`: lists, describes and aborts transactions, like `kafka-transactions`.
 
-use std::collections::BTreeMap;
+mod abort;
+mod hanging;
+pub(crate) mod open;
+mod read;
 
+use kafka_protocol::messages::ListTransactionsRequest;
 use kafka_protocol::messages::describe_transactions_response::TransactionState;
-use kafka_protocol::messages::{DescribeTransactionsRequest, ListTransactionsRequest, TransactionalId};
 use norn_core::acl::Operation;
 use norn_env::clock;
 use serde_json::{Value, json};
 
-use crate::client::{Client, ClientError, Grant, str_bytes, until_ready};
+use crate::client::{Client, ClientError, until_complete};
 use crate::columns::{Columns, Format};
+use crate::failed::Failed;
 use crate::output::printable;
 use crate::target::Bootstrap;
-
-/// The states of a transaction that has begun and is not complete.
-const OPEN_STATES: [&str; 4] = ["Ongoing", "PrepareCommit", "PrepareAbort", "PrepareEpochFence"];
+use abort::AbortArgs;
+use read::{Described, OPEN_STATES};
 
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum TransactionCommand {
@@ -38,84 +41,63 @@ pub(crate) enum TransactionCommand {
         #[command(flatten)]
         at: Bootstrap,
     },
+    /// List the transactions that are open in a partition, but at no coordinator
+    FindHanging {
+        /// A topic to search; may be repeated [default: all]
+        #[arg(long, short)]
+        topic: Vec<String>,
+        #[command(flatten)]
+        format: Format,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Abort an open transaction
+    #[command(after_help = abort::HELP)]
+    Abort(AbortArgs),
 }
 
-pub(crate) async fn run(command: TransactionCommand) -> Result<String, ClientError> {
-    match command {
-        TransactionCommand::List { open, format, at } => list(&mut at.connect().await?, open, format).await,
+pub(crate) async fn run(command: TransactionCommand) -> Result<String, Failed> {
+    Ok(match command {
+        TransactionCommand::List { open, format, at } => list(&mut at.connect().await?, open, format).await?,
         TransactionCommand::Describe { transactional_ids, format, at } => {
-            describe(&mut at.connect().await?, &transactional_ids, format).await
+            describe(&mut at.connect().await?, &transactional_ids, format).await?
         }
-    }
+        TransactionCommand::FindHanging { topic, format, at } => {
+            hanging::run(&mut at.connect().await?, &topic, format).await?
+        }
+        TransactionCommand::Abort(requested) => abort::run(&requested).await?,
+    })
 }
 
 /// Lists the transactional ids of all brokers, or only those with an open transaction. A broker that does not answer is an
 /// error, but the ids of the others are shown.
 async fn list(client: &mut Client, only_open: bool, format: Format) -> Result<String, ClientError> {
-    let states = if only_open { OPEN_STATES.into_iter().map(str_bytes).collect() } else { Vec::new() };
-    let request = ListTransactionsRequest::default().with_state_filters(states);
-    let mut found = BTreeMap::new();
-    let mut errors = Vec::new();
-    for broker in client.brokers().await? {
-        let listed = until_ready(async || {
-            let response = client.broker(broker).await?.call(&request).await?;
-            let what = || format!("could not list the transactions of broker {broker}");
-            ClientError::check(what, response.error_code, None)?;
-            Ok(response.transaction_states)
-        });
-        match listed.await {
-            Ok(listed) => found.extend(
-                listed.into_iter().map(|state| (state.transactional_id.0.to_string(), (state, broker))),
-            ),
-            Err(error) => errors.push(error),
-        }
-    }
+    let request = if only_open { read::open_ids() } else { ListTransactionsRequest::default() };
+    let (found, errors) = until_complete(async |errors: &mut Vec<ClientError>| {
+        let ids = client.brokers().await?;
+        Ok(read::list(client, &ids, request.clone(), errors).await)
+    })
+    .await?;
 
     let mut columns = Columns::new(&["TRANSACTIONAL-ID", "STATE", "PRODUCER", "COORDINATOR"]);
-    for (id, (listed, broker)) in found {
-        columns.values(json!([id, listed.transaction_state.as_str(), listed.producer_id.0, broker]));
+    for (id, listed) in found {
+        columns.values(json!([id, listed.state, listed.producer, listed.coordinator]));
     }
     ClientError::partial(format.table(&columns), errors)
 }
 
 /// Describes the named ids: state, producer, timeout, and the age and the partitions of an open transaction.
 async fn describe(client: &mut Client, ids: &[String], format: Format) -> Result<String, ClientError> {
-    let mut described = Vec::new();
-    let mut errors = Vec::new();
-    for id in ids {
-        match until_ready(async || state_of(client, id).await).await {
-            Ok(found) => described.push(found),
-            Err(error) => errors.push(error),
-        }
-    }
+    let (found, errors) = read::named(client, ids, Operation::Describe).await?;
+    let described: Vec<&Described> = ids.iter().filter_map(|id| found.get(id)).collect();
 
     let now_ms = clock::wall_ms();
-    let json = || {
-        described.iter().map(|(coordinator, state)| as_json(state, *coordinator, now_ms)).collect::<Value>()
-    };
+    let json = || described.iter().map(|id| as_json(&id.state, id.coordinator, now_ms)).collect();
     let text = || {
-        described
-            .iter()
-            .map(|(coordinator, state)| description(state, *coordinator, now_ms))
-            .collect::<Vec<_>>()
-            .join("\n")
+        let texts = described.iter().map(|id| description(&id.state, id.coordinator, now_ms));
+        texts.collect::<Vec<_>>().join("\n")
     };
     ClientError::partial(format.either(json, text), errors)
-}
-
-/// Returns the coordinator of an id, and its response.
-async fn state_of(client: &mut Client, id: &str) -> Result<(i32, TransactionState), ClientError> {
-    let coordinator = client.transaction_coordinator(id, Operation::Describe).await?;
-    let ids = vec![TransactionalId(str_bytes(id))];
-    let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
-    let response = client.broker(coordinator).await?.call(&request).await?;
-    let state = response.transaction_states.into_iter().next().unwrap_or_default();
-    Grant::transactional_id(Operation::Describe, id).check(
-        || format!("transactional id {id}"),
-        state.error_code,
-        None,
-    )?;
-    Ok((coordinator, state))
 }
 
 fn description(state: &TransactionState, coordinator: i32, now_ms: i64) -> String {
@@ -162,10 +144,11 @@ fn open_part(state: &TransactionState, now_ms: i64) -> Option<(i64, Columns)> {
 
 #[cfg(test)]
 mod tests {
-    use kafka_protocol::messages::TopicName;
     use kafka_protocol::messages::describe_transactions_response::TopicData;
+    use kafka_protocol::messages::{TopicName, TransactionalId};
 
     use super::*;
+    use crate::client::str_bytes;
 
     #[test]
     fn only_an_open_transaction_has_an_age_and_partitions() {

@@ -1,0 +1,59 @@
+//! `norn transaction find-hanging`: the transactions that are open in a partition, but at no coordinator.
+
+use std::collections::BTreeSet;
+
+use kafka_protocol::messages::MetadataRequest;
+use norn_core::acl::Operation;
+use norn_env::clock;
+
+use super::open::{self, OpenTransaction, OpenTransactions};
+use crate::client::{Client, ClientError, Coordinated, Leaders, Partition, offsets, until_complete};
+use crate::columns::Format;
+
+/// Searches these topics, or all. A leader or a coordinator that does not answer is an error, since the result may then be wrong.
+pub async fn run(client: &mut Client, topics: &[String], format: Format) -> Result<String, ClientError> {
+    let leaders = if topics.is_empty() {
+        let request = MetadataRequest::default().with_topics(None).with_allow_auto_topic_creation(false);
+        Leaders::in_metadata(&client.metadata(&request).await?.topics)
+    } else {
+        Leaders::read(client, topics.iter().map(String::as_str), Operation::Read).await?
+    };
+    let mut errors = Vec::new();
+    let logs = offsets::bounds(client, &leaders, leaders.partitions(), &mut errors).await;
+    let mut transactions = open::in_partitions(client, &leaders, &open::unstable(&logs), &mut errors).await;
+    ask_coordinators(client, &mut transactions, &mut errors).await?;
+    let mut hanging: Vec<&OpenTransaction> =
+        transactions.values().flatten().filter(|open| open.owner.is_none()).collect();
+
+    // A transaction may have ended between the two questions. A coordinator forgets a partition only after writing its marker, so a
+    // transaction that is still open now does hang.
+    let suspects: BTreeSet<Partition> = hanging.iter().map(|open| open.partition.clone()).collect();
+    let still_open = open::in_partitions(client, &leaders, &suspects, &mut errors).await;
+    hanging.retain(|open| {
+        let mut later = still_open.get(&open.partition).into_iter().flatten();
+        later.any(|later| later.start_offset == open.start_offset)
+    });
+
+    let now_ms = clock::wall_ms();
+    let json = || hanging.iter().map(|open| open.json(now_ms)).collect();
+    ClientError::partial(format.either(json, || open::table(&hanging, now_ms).to_string()), errors)
+}
+
+/// Adds the owners of the transactions, and an error if any coordinator has not answered.
+pub async fn ask_coordinators(
+    client: &mut Client,
+    transactions: &mut OpenTransactions,
+    errors: &mut Vec<ClientError>,
+) -> Result<(), ClientError> {
+    if !transactions.is_empty() {
+        let ((), failures) = until_complete(async |failures: &mut Vec<ClientError>| {
+            let ids = client.brokers().await?;
+            open::add_owners(client, &ids, transactions, failures).await;
+            Ok(())
+        })
+        .await?;
+        errors.extend(failures);
+        errors.extend(Coordinated::Transaction.check_all_available(client).await.err());
+    }
+    Ok(())
+}
