@@ -22,6 +22,11 @@ pub fn request() -> DescribeClusterRequest {
         .with_unknown_tagged_field(HEALTH_ISSUES_TAG, Bytes::new())
 }
 
+/// Builds a request for only the issues that are local to the responding node.
+pub fn local_request() -> DescribeClusterRequest {
+    request().with_unknown_tagged_field(HEALTH_ISSUES_TAG, Bytes::from_static(b"node"))
+}
+
 /// The health issues that the nodes report.
 #[derive(Default)]
 pub struct HealthIssues {
@@ -58,12 +63,13 @@ pub async fn query_all(first: &DescribeClusterResponse, settings: &Arc<ClientSet
 
 async fn ask(address: String, settings: &Arc<ClientSettings>) -> Option<DescribeClusterResponse> {
     // Request only node-local issues, because the first node has already reported the cluster-wide ones.
-    let request = request().with_unknown_tagged_field(HEALTH_ISSUES_TAG, Bytes::from_static(b"node"));
+    let request = local_request();
     let requested = async { Connection::open(&address, settings).await?.call(&request).await };
     clock::timeout_at(clock::now() + RESPONSE_TIMEOUT, requested).await.ok()?.ok()
 }
 
-fn lines(response: &DescribeClusterResponse) -> Vec<String> {
+/// Returns a line for each issue in the response, which names the node.
+pub fn lines(response: &DescribeClusterResponse) -> Vec<String> {
     let text =
         response.unknown_tagged_fields.get(&HEALTH_ISSUES_TAG).map(|bytes| String::from_utf8_lossy(bytes));
     let of_node = |line: &str| {

@@ -1,5 +1,7 @@
 """A secured node opens no other port by default, and the settings of one broker do not open its cluster."""
 
+import html
+
 import pytest
 from acl_rows import OF_BROKER, topic
 from acl_server import OPEN_PEER_PORT, PASSWORD, READ, SETTINGS, TOPIC_DENIED, Connection, Server, codes
@@ -88,6 +90,23 @@ def test_the_http_port_of_a_dedicated_controller_follows_its_brokers(tmp_path, l
         controller.settings["http.ssl.client.auth"] = "none"
         restart(controller)
         assert get(remote, "/metrics")[0] == 200
+
+
+def test_the_status_page_shows_a_secured_broker_on_a_controller_but_not_on_an_open_broker(tmp_path):
+    peer = f"127.0.0.1:{free_port()}"
+    controller = node(tmp_path, 1, {VOTERS: f"1@{peer}", "process.roles": "controller", "listeners": f"CONTROLLER://{peer}"})
+    open_broker, secured = (node(tmp_path, number, {VOTERS: f"1@{peer}", "process.roles": "broker"}) for number in (2, 3))
+
+    def shows_disk(viewed, broker):
+        return f"{broker.id}/data" in html.unescape(viewed.get("/")[1])
+
+    with running(controller, open_broker), secure(secured):
+        wait_for(lambda: shows_disk(controller, open_broker) and shows_disk(controller, secured))
+        wait_for(lambda: "node 3 is hidden" in open_broker.get("/")[1])
+        assert shows_disk(open_broker, open_broker) and not shows_disk(open_broker, secured)
+        open_broker.settings["http.ssl.client.auth"] = "none"
+        restart(open_broker)
+        wait_for(lambda: shows_disk(open_broker, secured))
 
 
 def test_the_http_port_gives_names_only_to_localhost_until_it_is_opened(tmp_path):

@@ -24,7 +24,7 @@ use norn_node::security::tls::ReloadingTls;
 use tokio::sync::watch;
 
 use super::http_listener::{self, Client};
-use super::status_page::{self, Selection, StatusPage};
+use super::status_page::{self, Scanner, Selection, StatusPage};
 
 /// Reads the state of a running broker.
 pub trait Monitor: Send + Sync + 'static {
@@ -41,6 +41,11 @@ pub trait Monitor: Send + Sync + 'static {
 
     /// Returns the node's current state.
     fn snapshot(&self) -> NodeSnapshot;
+
+    /// Returns the source of the whole cluster's state.
+    fn scanner(&self) -> Option<&Scanner> {
+        None
+    }
 
     /// Returns `Ok` if the node is ready, and otherwise the reason why clients should use another node.
     fn readiness(&self) -> Result<(), String> {

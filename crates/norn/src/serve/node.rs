@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::host::{self, ResolveError};
 use super::http::{HttpError, HttpServer, Measurement, Monitor, Obstacles, Protection, Stage, requirement};
 use super::signals::Signals;
+use super::status_page::{Scan, Scanner};
 use super::topics::Creation;
 use crate::client::host_port;
 
@@ -65,6 +66,8 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
         "starting"
     );
     let creation = Creation::from_config(&config);
+    let is_open_by_default =
+        protection.access == HttpAccess::Everyone && config.values().stated("http.ssl.client.auth").is_none();
     let broker =
         match norn_broker::start_with_loggers(config, shutdown.clone(), progress, Some(loggers)).await {
             Err(stopped @ BrokerError::StartCancelled) => {
@@ -80,10 +83,14 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
         }
     }
 
-    let monitor = Arc::new(broker.monitor());
+    let monitor = broker.monitor();
     if let Some(keys) = &protection.keys {
         monitor.report_http_keys(keys.clone());
     }
+    let inspector = broker.inspector();
+    let scanner =
+        Scanner::start(move |previous| Box::pin(Scan::take(inspector.clone(), is_open_by_default, previous)));
+    let monitor = Arc::new(Running { monitor, scanner });
     // Switch the stage before printing the addresses, because a script that waits for them may request metrics immediately.
     stages.send_replace(Stage::Serving(monitor.clone()));
     print_addresses(&broker, http_address, &protection);
@@ -91,33 +98,43 @@ pub async fn run(mut config: Config, loggers: Loggers) -> Result<(), NodeError> 
     Ok(broker.run().await?)
 }
 
-impl Monitor for norn_broker::Monitor {
+/// The running broker, as the HTTP server sees it.
+struct Running {
+    monitor: norn_broker::Monitor,
+    scanner: Scanner,
+}
+
+impl Monitor for Running {
     fn metrics(&self) -> String {
-        norn_broker::Monitor::metrics(self)
+        self.monitor.metrics()
     }
 
     fn measure(&self) -> Measurement<'_> {
-        Box::pin(norn_broker::Monitor::measure(self))
+        Box::pin(self.monitor.measure())
     }
 
     fn health(&self) -> Result<(), String> {
-        norn_broker::Monitor::health(self)
+        self.monitor.health()
     }
 
     fn snapshot(&self) -> norn_broker::NodeSnapshot {
-        norn_broker::Monitor::snapshot(self)
+        self.monitor.snapshot()
+    }
+
+    fn scanner(&self) -> Option<&Scanner> {
+        Some(&self.scanner)
     }
 
     fn readiness(&self) -> Result<(), String> {
-        norn_broker::Monitor::readiness(self)
+        self.monitor.readiness()
     }
 
     fn has_secured_broker(&self) -> bool {
-        norn_broker::Monitor::has_secured_broker(self)
+        self.monitor.has_secured_broker()
     }
 
     fn obstacles_to_stopping(&self) -> Obstacles<'_> {
-        Box::pin(norn_broker::Monitor::obstacles_to_stopping(self))
+        Box::pin(self.monitor.obstacles_to_stopping())
     }
 }
 

@@ -1,9 +1,14 @@
-//! The status page. It renders the same snapshot as `/metrics`, with the issues of `/healthz`, so it cannot reveal more than those
-//! routes, and `metrics.series.max` bounds its work. The page costs nothing unless it is requested.
+//! The status page. It renders this node's snapshot, with the issues of `/healthz`, and a scan of the whole cluster. A scan has names,
+//! offsets and sizes, but no records, settings or credentials. The page costs nothing unless it is requested.
 
-mod reading;
+mod peers;
+mod scan;
+mod scanner;
+mod selection;
+mod tables;
 #[cfg(test)]
 mod tests;
+mod traffic;
 mod view;
 
 use std::sync::Arc;
@@ -11,24 +16,22 @@ use std::sync::Arc;
 use axum::http::{StatusCode, header};
 use axum::response::{Html, IntoResponse, Response};
 use axum::{Router, routing::get};
+use norn_broker::NodeSnapshot;
 use norn_env::budget::Budget;
 use norn_env::clock::{self, Duration, Instant};
 use norn_env::sync::Mutex;
 use norn_env::task;
-use reading::Reading;
-pub use view::Selection;
+pub use scan::Scan;
+pub use scanner::Scanner;
+pub use selection::Selection;
 use view::Templates;
 
 use super::http::{Monitor, Stage};
 
-/// How long all viewers share one snapshot, so that additional viewers cause no additional measurements.
+/// How long all viewers share one snapshot of this node.
 const SHARED_FOR: Duration = Duration::from_secs(1);
-/// The maximum interval over which a rate is computed. An average since an older snapshot would be stale.
-const INTERVAL_MAX: Duration = Duration::from_secs(60);
-/// The interval between the two snapshots that a request takes if there is no recent snapshot.
-const FIRST_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a request waits for earlier ones. A measurement takes 2 s at most.
-const QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a request waits for the rendering of earlier ones.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The content security policy, as a second defence after HTML escaping. The browser runs no inline scripts, and loads nothing
 /// from other origins.
@@ -39,7 +42,7 @@ pub struct StatusPage {
     templates: Templates,
     /// Permits one request at a time, so that viewers take at most one core.
     rendering: Budget,
-    latest: Mutex<Option<(Instant, Arc<Reading>)>>,
+    latest: Mutex<Option<(Instant, Arc<NodeSnapshot>)>>,
 }
 
 impl StatusPage {
@@ -49,6 +52,15 @@ impl StatusPage {
     }
 
     pub async fn respond(&self, stage: Stage, selection: &Selection) -> Response {
+        let scanner = match &stage {
+            Stage::Starting(_) => None,
+            Stage::Serving(monitor) | Stage::Stopping(monitor) => monitor.scanner(),
+        };
+        let scan = match scanner {
+            Some(scanner) => scanner.latest().await,
+            None => None,
+        };
+
         let Ok(_permit) = clock::timeout_at(clock::now() + QUEUE_TIMEOUT, self.rendering.acquire(1)).await
         else {
             return (StatusCode::SERVICE_UNAVAILABLE, "too many requests for this page: try again\n")
@@ -60,9 +72,12 @@ impl StatusPage {
                 self.templates.starting(&step.to_string())
             }
             Stage::Serving(monitor) | Stage::Stopping(monitor) => {
-                let reading = self.read(&**monitor).await;
+                let snapshot = self.snapshot(&**monitor);
                 let is_stopping = matches!(stage, Stage::Stopping(_));
-                task::compute(true, || self.templates.running(&reading, is_stopping, selection))
+                let now_ms = clock::wall_ms();
+                task::compute(true, || {
+                    self.templates.running(&snapshot, scan.as_deref(), is_stopping, selection, now_ms)
+                })
             }
         };
         let headers = [(header::CONTENT_SECURITY_POLICY, POLICY), (header::CACHE_CONTROL, "no-store")];
@@ -75,26 +90,14 @@ impl StatusPage {
         }
     }
 
-    async fn read(&self, monitor: &dyn Monitor) -> Arc<Reading> {
+    fn snapshot(&self, monitor: &dyn Monitor) -> Arc<NodeSnapshot> {
         let latest = self.latest.lock().clone();
-        let first;
-        let (earlier_at, earlier) = match &latest {
-            Some((at, reading)) if clock::now() < *at + SHARED_FOR => return reading.clone(),
-            Some((at, reading)) if clock::now() < *at + INTERVAL_MAX => (*at, &reading.snapshot),
-            _ => {
-                let at = clock::now();
-                first = monitor.snapshot();
-                clock::sleep_until(at + FIRST_INTERVAL).await;
-                (at, &first)
-            }
-        };
-        monitor.measure().await;
-
-        let at = clock::now();
-        let reading = task::compute(true, || Reading::new(monitor.snapshot(), earlier, at - earlier_at));
-        let reading = Arc::new(reading);
-        *self.latest.lock() = Some((at, reading.clone()));
-        reading
+        if let Some((_, snapshot)) = latest.filter(|(at, _)| clock::now() < *at + SHARED_FOR) {
+            return snapshot;
+        }
+        let snapshot = Arc::new(monitor.snapshot());
+        *self.latest.lock() = Some((clock::now(), snapshot.clone()));
+        snapshot
     }
 }
 

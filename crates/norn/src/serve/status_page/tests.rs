@@ -1,20 +1,19 @@
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use norn_broker::{LoadSnapshot, NodeSnapshot, TopSeries, TopicLoad};
+use futures::FutureExt;
 use norn_core::health::{HealthIssue, Subject};
 use norn_node::metrics::{ClusterSnapshot, RegisteredNode};
 use regex_lite::Regex;
 
+use super::scan::{TopicRow, group_rows};
+use super::traffic::{Rates, Sample};
 use super::*;
+use crate::client::offsets::{Bounds, LogBounds, Offsets};
+use crate::group::read::{Group, Groups};
 
-/// The page for these snapshots, which were taken 2 s apart.
-fn page(earlier: &NodeSnapshot, snapshot: NodeSnapshot, query: &str, host: &str) -> String {
-    let reading = Reading::new(snapshot, earlier, Duration::from_secs(2));
-    Templates::new().running(&reading, false, &Selection::parse(query, host).unwrap()).unwrap()
-}
-
-fn with_topics(topics: TopicLoad) -> NodeSnapshot {
-    NodeSnapshot { load: Some(LoadSnapshot { topics, ..LoadSnapshot::default() }), ..NodeSnapshot::default() }
+fn page(snapshot: &NodeSnapshot, scan: &Scan, query: &str, host: &str) -> String {
+    Templates::new().running(snapshot, Some(scan), false, &Selection::parse(query, host).unwrap(), 0).unwrap()
 }
 
 /// The words of a page, without its tags.
@@ -23,33 +22,56 @@ fn text(page: &str) -> String {
 }
 
 #[test]
-fn a_rate_is_the_rise_of_a_counter_also_if_that_is_new_or_has_restarted() {
-    let records = |counts: &[(&str, u64)]| {
-        let named = counts.iter().map(|&(topic, count)| (Arc::from(topic), count)).collect();
-        with_topics(TopicLoad { records_in: TopSeries { named, rest: 0 }, ..TopicLoad::default() })
+fn a_rate_sums_the_rises_of_the_brokers_counters_also_if_one_is_new_or_has_restarted() {
+    let at = clock::now();
+    let sample = |seconds: u64, counts: &[(i32, &str, u64)]| {
+        let mut counters: BTreeMap<i32, BTreeMap<String, [u64; 3]>> = BTreeMap::new();
+        for &(broker, topic, records) in counts {
+            counters.entry(broker).or_default().insert(topic.to_owned(), [records, 0, 0]);
+        }
+        Sample { at: at + Duration::from_secs(seconds), counters }
     };
-    let earlier = records(&[("busy", 10), ("idle", 7), ("again", 900)]);
-    let later = records(&[("busy", 2_469_144), ("idle", 7), ("again", 1), ("new", 400)]);
-    let shown = text(&page(&earlier, later, "sort=records", ""));
-    assert!(shown.contains("busy 1,234,567 – – – new 200 – – – again 0.5 – – – idle 0 –"), "{shown}");
+    let earlier = sample(0, &[(1, "busy", 10), (2, "busy", 0), (1, "again", 900)]);
+    let later =
+        sample(2, &[(1, "busy", 30), (2, "busy", 4), (1, "again", 2), (1, "new", 400), (3, "busy", 99)]);
+    let rates = Rates::between(&earlier, &later);
+    let records: Vec<_> = rates.topics.iter().map(|(topic, rates)| (topic.as_str(), rates[0])).collect();
+    assert_eq!(records, [("again", 1.0), ("busy", 12.0), ("new", 200.0)]);
+    assert_eq!(rates.total, [213.0, 0.0, 0.0]);
 }
 
 #[test]
-fn ten_thousand_topics_give_a_small_page_whose_total_and_filter_cover_all() {
-    let filtered = |query: &str| {
-        let named = (0..10_000).map(|n| (Arc::from(format!("t{n}x")), n)).collect();
-        let topics = TopicLoad { sizes: TopSeries { named, rest: 10_000_000 }, ..TopicLoad::default() };
-        page(&NodeSnapshot::default(), with_topics(topics), query, "")
+fn ten_thousand_topics_and_groups_give_a_small_page_and_each_can_be_reached() {
+    let topic =
+        |number: u64| TopicRow { name: format!("t{number}x"), bytes: Some(number), ..TopicRow::default() };
+    let group = |number: i64| {
+        let committed = Offsets::from([(("orders".to_owned(), 0), number)]);
+        let group = Group { committed, is_described: true, has_offsets: true, ..Group::default() };
+        (format!("g{number}x"), group)
     };
-    let all = filtered("");
-    assert!(all.len() < 40_000, "{}", all.len());
-    let shown = text(&all);
-    for part in
-        ["Stored 60.0 MB", "Size t9999x", "metrics.series.max 0 0 B 0 B 10.0 MB", "first 100 of the 10,000"]
-    {
-        assert!(shown.contains(part), "{part}: {shown}");
+    let mut groups: Groups = (1..10_000).map(group).collect();
+    groups.insert("g".repeat(30_000), group(0).1);
+    let logs =
+        LogBounds::from([(("orders".to_owned(), 0), Some(Bounds { start: 5, stable: 10_000, end: 10_000 }))]);
+    let topic_rows = (0..10_000).map(topic).collect();
+    let scan = Scan { topic_rows, group_rows: group_rows(&groups, &logs), groups, logs, ..Scan::default() };
+    let shown = |query: &str| text(&page(&NodeSnapshot::default(), &scan, query, ""));
+
+    let first = page(&NodeSnapshot::default(), &scan, "", "");
+    assert!(first.len() < 60_000, "{}", first.len());
+    for (query, part) in [
+        ("", "Partitions t9999x"),
+        ("", "g… 0 10,000 5 g1x 0 9,999 4"),
+        ("", "1 to 50 of 10,000 Next"),
+        ("table=topics&page=2", "Partitions t9949x"),
+        ("table=groups&page=999", "g9999x 0 1 0 9,951 to 10,000 of 10,000 Previous"),
+        ("filter=+T17X", "Partitions t17x – – – 17 B 0 Norn"),
+        ("group=g2x", "orders 0 – 5 2 10,000 9,998 3"),
+        ("group=other", "knows no group"),
+    ] {
+        assert!(shown(query).contains(part), "{query}: {}", shown(query));
     }
-    assert!(text(&filtered("filter=+T17X")).contains("Size t17x – – – 17 B Beyond"));
+    assert!(Selection::parse("page=0", "").is_err());
 }
 
 #[test]
@@ -62,15 +84,17 @@ fn other_nodes_are_links_only_for_a_browser_that_reaches_this_one_by_its_own_hos
         };
         let nodes = (0..).zip(["a", "b", "a"]).map(node).collect();
         let cluster = ClusterSnapshot { nodes, ..ClusterSnapshot::default() };
-        page(&NodeSnapshot::default(), NodeSnapshot { cluster, ..NodeSnapshot::default() }, "", address)
+        page(&NodeSnapshot { cluster, ..NodeSnapshot::default() }, &Scan::default(), "", address)
     };
     let links = |address: &str| reached_at(address).matches("<a id=\"node-").count();
     assert_eq!(["a:9644", "localhost:9644", "a", "<"].map(links), [1, 0, 0, 0]);
     assert!(reached_at("a:9644").contains("b:9644"));
 }
 
-#[derive(Default)]
-struct Counting(AtomicUsize);
+struct Counting {
+    snapshots: AtomicUsize,
+    scanner: Scanner,
+}
 
 impl Monitor for Counting {
     fn metrics(&self) -> String {
@@ -82,22 +106,36 @@ impl Monitor for Counting {
     }
 
     fn snapshot(&self) -> NodeSnapshot {
-        self.0.fetch_add(1, Relaxed);
+        self.snapshots.fetch_add(1, Relaxed);
         let issue = HealthIssue { subject: Subject::OfflineDirectory, count: 1, text: "<b>disk".to_owned() };
         NodeSnapshot { issues: vec![issue], ..NodeSnapshot::default() }
+    }
+
+    fn scanner(&self) -> Option<&Scanner> {
+        Some(&self.scanner)
     }
 }
 
 #[tokio::test]
-async fn viewers_share_measurements_and_get_problems_as_text() {
+async fn viewers_share_snapshots_and_scans_and_get_problems_as_text() {
+    let scans = Arc::new(AtomicUsize::new(0));
+    let counted = scans.clone();
+    let scanner = Scanner::start(move |_| {
+        counted.fetch_add(1, Relaxed);
+        std::future::ready(Scan { issues: vec!["<i>other".to_owned()], ..Scan::default() }).boxed()
+    });
+    let monitor = Arc::new(Counting { snapshots: AtomicUsize::new(0), scanner });
     let page = StatusPage::new();
-    let monitor = Arc::new(Counting::default());
     let selection = Selection::parse("", "").unwrap();
     let began = clock::now();
     let requests = (0..30).map(|_| page.respond(Stage::Serving(monitor.clone()), &selection));
     for response in futures::future::join_all(requests).await {
         let body = axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap();
-        assert!(String::from_utf8_lossy(&body).contains("<li>&lt;b&gt;disk</li>"), "{body:?}");
+        assert!(
+            String::from_utf8_lossy(&body).contains("<li>&lt;b&gt;disk</li><li>&lt;i&gt;other</li>"),
+            "{body:?}"
+        );
     }
-    assert!(monitor.0.load(Relaxed) as u64 <= 2 + (clock::now() - began).as_secs());
+    let most = 1 + (clock::now() - began).as_secs() as usize;
+    assert!(monitor.snapshots.load(Relaxed) <= most && scans.load(Relaxed) <= most);
 }
