@@ -168,7 +168,9 @@ fn broken_ties(
 ) -> BTreeMap<&'static str, String> {
     let mut sums: BTreeMap<&str, f64> =
         tally.audited.iter().map(|(message, lines)| (message.as_str(), *lines as f64)).collect();
-    for series in metrics::parse(text).filter(|series| series.is_counter) {
+    // Kafka's series of the topics repeat what the broker's totals count.
+    let is_repeated = |name: &str| name.starts_with("kafka_") && name.contains("{topic=");
+    for series in metrics::parse(text).filter(|series| series.is_counter && !is_repeated(series.name)) {
         *sums.entry(series.name.split('{').next().unwrap_or_default()).or_default() += series.value;
     }
     let sum_of = |name: &str| sums.get(name).copied().unwrap_or_default() as u64;

@@ -207,6 +207,6 @@ fn mirror_round(host: &BrokerHost, step: Duration) -> Duration {
 
 fn imbalance_interval(hosts: &[BrokerHost]) -> Duration {
     let seconds =
-        hosts.iter().map(|host| host.largest_setting("leader.imbalance.check.interval.seconds", 300));
+        hosts.iter().map(|host| host.largest_setting("leader.imbalance.check.interval.seconds", 10));
     Duration::from_secs(seconds.max().unwrap_or_default())
 }

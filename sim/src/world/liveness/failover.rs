@@ -84,15 +84,13 @@ pub async fn check(tape: &Tape, hosts: &[BrokerHost], injector: &FaultInjector) 
     let rng = Stream::detached(tape.seed, "failover");
     let spec = draw(&nodes, &fault_log, &rng);
     let Some(phase) = Phase::new(CHECK, tape, spec, hosts, injector) else { return Ok(()) };
-    let had_outage = rng.chance(OUTAGE);
-    if had_outage {
+    if rng.chance(OUTAGE) {
         isolate_briefly(&phase, &nodes, &rng).await?;
     }
 
     let load = plan(&phase);
     let _running = phase.start("failover", host_numbers::FAILOVER, &load).await?;
-    // After an outage the only broker of a rack may still be fenced.
-    if !had_outage && metadata_logs::is_in_one_rack(&nodes, FAILOVER_TOPIC).await {
+    if metadata_logs::is_in_one_rack(&nodes, FAILOVER_TOPIC).await {
         let detail = "all replicas of a new partition are in the same rack, although there are two racks";
         return phase.fail(detail.to_owned()).await;
     }
