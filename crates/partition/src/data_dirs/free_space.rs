@@ -43,8 +43,10 @@ pub struct FreeSpace(Arc<Shared>);
 struct Shared {
     /// The last measured value, minus the appended bytes since.
     bytes: AtomicU64,
-    /// The last measured value.
-    measured: AtomicU64,
+    /// The last measured value, or the first one below `min` that appends have left since.
+    reported: AtomicU64,
+    /// Notified when appends take `bytes` below `min`.
+    ran_low: Notify,
     /// `log.dir.min.free.bytes`.
     min: u64,
 }
@@ -54,7 +56,8 @@ impl FreeSpace {
     pub fn new(min: u64) -> Self {
         FreeSpace(Arc::new(Shared {
             bytes: AtomicU64::new(u64::MAX),
-            measured: AtomicU64::new(u64::MAX),
+            reported: AtomicU64::new(u64::MAX),
+            ran_low: Notify::new(),
             min,
         }))
     }
@@ -75,13 +78,13 @@ impl FreeSpace {
         self.0.bytes.load(Relaxed) >= self.0.min / 2
     }
 
-    /// Returns which writes the last measurement allows. Appends since then do not count, so that leadership moves at most once
-    /// per measurement.
+    /// Returns which writes the reported value allows. It falls at most once between two measurements, so that leadership
+    /// seldom moves.
     pub fn headroom(&self) -> Headroom {
-        let measured = self.0.measured.load(Relaxed);
-        if measured >= self.0.min {
+        let reported = self.0.reported.load(Relaxed);
+        if reported >= self.0.min {
             Headroom::Enough
-        } else if measured >= self.0.min / 2 {
+        } else if reported >= self.0.min / 2 {
             Headroom::Low
         } else {
             Headroom::Exhausted
@@ -91,7 +94,10 @@ impl FreeSpace {
     /// Subtracts the size of appended records.
     pub fn appended(&self, bytes: u64) {
         // Relaxed, because readers need only an approximate value.
-        let _ = self.0.bytes.try_update(Relaxed, Relaxed, |free| Some(free.saturating_sub(bytes)));
+        let former = self.0.bytes.update(Relaxed, Relaxed, |free| free.saturating_sub(bytes));
+        if former >= self.0.min && former.saturating_sub(bytes) < self.0.min {
+            self.0.ran_low.notify_one();
+        }
     }
 
     /// Measures the free space until the task is dropped. Also keeps a reserve file of `reserve_bytes`, and frees it when the
@@ -101,35 +107,39 @@ impl FreeSpace {
         let min = self.0.min;
         let root = disk.root().display();
         let mut is_low = false;
+        let mut report = |free: u64| {
+            let former = self.headroom();
+            self.0.reported.store(free, Relaxed);
+            if self.headroom() != former {
+                changed.notify_one();
+            }
+
+            let was_low = std::mem::replace(&mut is_low, free < min);
+            if is_low && !was_low {
+                norn_env::sometimes!("producers rejected for want of disk space");
+                metrics.low_on_space(1);
+                warn!(
+                    "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: \
+                     producers are rejected until there is more, unless a replica with space can take \
+                     over leadership. Remove other files, lower the retention of its topics, or lower \
+                     that setting"
+                );
+            } else if was_low && !is_low {
+                metrics.low_on_space(-1);
+                norn_env::sometimes!("disk has free space again");
+                info!("{root} has {free} bytes of free space again: producers are no longer rejected");
+            }
+        };
+
         let watched_task = WatchedTask::new("free space checks");
         loop {
             watched_task.due_in(MEASURE_PAUSE);
             dir.take_offline_if_deleted().await;
             // After an error the last value remains valid. The directory's logs will report the broken disk.
             if let Ok(free) = disk.free_space().await {
-                let former = self.headroom();
                 self.0.bytes.store(free, Relaxed);
-                self.0.measured.store(free, Relaxed);
-                if self.headroom() != former {
-                    changed.notify_one();
-                }
-
-                let was_low = std::mem::replace(&mut is_low, free < min);
-                if is_low && !was_low {
-                    norn_env::sometimes!("producers rejected for want of disk space");
-                    metrics.low_on_space(1);
-                    warn!(
-                        "{root} has {free} bytes of free space, less than log.dir.min.free.bytes={min}: \
-                         producers are rejected until there is more, unless a replica with space can take \
-                         over leadership. Remove other files, lower the retention of its topics, or lower \
-                         that setting"
-                    );
-                } else if was_low && !is_low {
-                    metrics.low_on_space(-1);
-                    norn_env::sometimes!("disk has free space again");
-                    info!("{root} has {free} bytes of free space again: producers are no longer rejected");
-                }
-                if is_low && free < reserve_bytes / 4 {
+                report(free);
+                if free < min && free < reserve_bytes / 4 {
                     let _ = reserve::free(disk).await;
                 }
                 // The reserve is checked after each measurement, since the metadata log may have used it.
@@ -137,14 +147,42 @@ impl FreeSpace {
                     let _ = reserve::keep(disk, reserve_bytes).await;
                 }
             }
-            clock::idle_for(MEASURE_PAUSE).await;
+
+            // Rejections that end before the next measurement must show too.
+            let due = clock::now() + MEASURE_PAUSE;
+            while clock::wait_until(due, self.0.ran_low.notified()).await.is_ok() {
+                report(self.0.bytes.load(Relaxed));
+            }
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use norn_log::dir::{DirConfig, JournalConfig};
+
     use super::*;
+
+    #[test]
+    fn rejections_that_no_measurement_sees_are_reported() {
+        norn_env::testing::run(|| async {
+            let root = tempfile::tempdir().unwrap();
+            let journal = JournalConfig { files: 3, file_bytes: 64 << 10 };
+            let config = DirConfig { node_id: 1, cluster_id: None, journal };
+            let (dir, _task) = LogDir::open(Disk::open(root.path()).unwrap(), config).await.unwrap();
+            let metrics = Metrics::new(&[]);
+            let space = FreeSpace::new(1);
+            let watch = space.clone().watch(dir, 0, metrics.clone(), Arc::default());
+            let _watcher = norn_env::task::spawn("free space", watch);
+
+            let deadline = clock::now() + Duration::from_secs(60);
+            while metrics.low_on_space_dirs() == 0 {
+                assert!(clock::now() < deadline, "the rejections are not reported");
+                space.appended(u64::MAX);
+                clock::idle_for(Duration::from_millis(1)).await;
+            }
+        });
+    }
 
     #[test]
     fn producers_are_rejected_before_coordinators_and_both_before_the_disk_is_full() {
