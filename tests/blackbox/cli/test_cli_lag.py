@@ -107,13 +107,18 @@ def test_only_the_named_offsets_of_unread_topics_are_deleted(cli):
     assert not [row for row in cli.json("group", "list") if row["group"].startswith("d-")]
 
 
-def test_the_transaction_that_holds_a_group_up_is_named_and_aborted(cli):
+def test_the_transaction_that_holds_a_group_up_is_named_and_aborted(node, cli):
     producer = open_transaction(cli, "held")
     place(cli, "waiting", "held", 2)
     (blocking,) = cli.json("group", "describe", "waiting")[0]["transactions"]
     assert (blocking["transactionalId"], blocking["startOffset"]) == ("held", 2)
     assert cli.json("transaction", "find-hanging", "-t", "held") == []
     assert "does not hang" in cli.failed("transaction", "abort", "-t", "held", "-p", 0, "--start-offset", 2)
+    cli.done("user", "set", "operator", "--password-stdin", input="secret\n")
+    cli.done("acl", "add", "--allow", "operator", "--operation", "all", "--cluster", "--topic", "held", "--transactional-id", "*")
+    cli.done("acl", "add", "--deny", "operator", "--operation", "describe", "--transactional-id", "held")
+    operator = Commands(node.bootstrap, "--command-config", node.security.login("operator", "secret").write(node.directory / "operator"))
+    assert "could not list all transactions" in operator.failed("transaction", "abort", "-t", "held", "-p", 0, "--start-offset", 2)
     assert "does not exist" in cli.failed("transaction", "abort", "typo")
     cli.done("transaction", "abort", "held", "--dry-run")
     assert cli.consumed("held", "--read-committed") == numbers(2)

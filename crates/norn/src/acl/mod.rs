@@ -13,6 +13,7 @@ use crate::failed::Failed;
 use crate::preview::{Preview, check_cluster_grant};
 use crate::target::Bootstrap;
 use check::CheckArgs;
+pub(crate) use requests::ANY;
 use selection::{Resources, Selection, principal};
 
 const ADD_HELP: &str = "\

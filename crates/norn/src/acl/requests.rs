@@ -11,7 +11,7 @@ use super::selection::Filter;
 use crate::client::{Client, ClientError, Grant, str_bytes};
 
 /// The code that matches any type in a filter.
-const ANY: i8 = 1;
+pub const ANY: i8 = 1;
 /// The pattern type in a filter for all ACLs that apply to a name.
 const MATCH: i8 = 2;
 

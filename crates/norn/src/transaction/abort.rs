@@ -139,7 +139,7 @@ async fn abort_in_partition(
     }
     if let Some(doubt) = doubts.first() {
         return Err(Failed::because(format!(
-            "{what}: {doubt}. That coordinator could still commit the rest of the transaction: restore it, or pass --force"
+            "{what}: {doubt}. A coordinator could still commit the rest of the transaction: fix that, or pass --force"
         )));
     }
 

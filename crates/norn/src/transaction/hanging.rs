@@ -2,12 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use kafka_protocol::messages::MetadataRequest;
-use norn_core::acl::Operation;
+use kafka_protocol::messages::{
+    DescribeAclsRequest, DescribeTransactionsRequest, MetadataRequest, TransactionalId,
+};
+use norn_core::acl::{Operation, ResourceType};
 use norn_env::clock;
+use norn_protocol::ErrorCode;
 
 use super::open::{self, OpenTransaction, OpenTransactions};
-use crate::client::{Client, ClientError, Coordinated, Leaders, Partition, offsets, until_complete};
+use crate::acl::ANY;
+use crate::client::{
+    Client, ClientError, Coordinated, Grant, Leaders, Partition, offsets, str_bytes, until_complete,
+};
 use crate::columns::Format;
 
 /// Searches these topics, or all. A leader or a coordinator that does not answer is an error, since the result may then be wrong.
@@ -39,7 +45,7 @@ pub async fn run(client: &mut Client, topics: &[String], format: Format) -> Resu
     ClientError::partial(format.either(json, || open::table(&hanging, now_ms).to_string()), errors)
 }
 
-/// Adds the owners of the transactions, and an error if any coordinator has not answered.
+/// Adds the owners of the transactions, and an error if any coordinator has not answered or may have hidden an owner.
 pub async fn ask_coordinators(
     client: &mut Client,
     transactions: &mut OpenTransactions,
@@ -54,6 +60,39 @@ pub async fn ask_coordinators(
         .await?;
         errors.extend(failures);
         errors.extend(Coordinated::Transaction.check_all_available(client).await.err());
+    }
+    if transactions.values().flatten().any(|open| open.owner.is_none()) {
+        errors.extend(check_all_ids_visible(client).await.err());
+    }
+    Ok(())
+}
+
+/// A coordinator silently omits the ids that the client may not describe. Each id has the permissions of a name or prefix in
+/// the ACLs, or else those of the wildcard, so it suffices to try these.
+async fn check_all_ids_visible(client: &mut Client) -> Result<(), ClientError> {
+    let what = || "could not list all transactions".to_owned();
+    let request = DescribeAclsRequest::default()
+        .with_resource_type_filter(ResourceType::TransactionalId.code())
+        .with_resource_name_filter(None)
+        .with_pattern_type_filter(ANY)
+        .with_principal_filter(None)
+        .with_host_filter(None)
+        .with_operation(ANY)
+        .with_permission_type(ANY);
+    let acls = client.call(&request).await?;
+    if acls.error_code == ErrorCode::SecurityDisabled.code() {
+        return Ok(());
+    }
+    Grant::cluster(Operation::Describe).check(what, acls.error_code, acls.error_message.as_deref())?;
+
+    let names = acls.resources.into_iter().map(|resource| resource.resource_name);
+    let ids = names.chain([str_bytes("*")]).map(TransactionalId).collect();
+    let request = DescribeTransactionsRequest::default().with_transactional_ids(ids);
+    for state in client.call(&request).await?.transaction_states {
+        if state.error_code == ErrorCode::TransactionalIdAuthorizationFailed.code() {
+            let id = state.transactional_id.0.as_str();
+            return Err(Grant::transactional_id(Operation::Describe, id).denied(what()));
+        }
     }
     Ok(())
 }
