@@ -108,11 +108,24 @@ pub async fn preview(
         }
         Resource::Group(_) | Resource::Loggers(_) => None,
     };
+    if matches!(resource, Resource::Topic(_))
+        && let Some(edit) = edits.get(TIERED_SETTING)
+        && !edit.is_some_and(|flag| flag.eq_ignore_ascii_case("true"))
+        && Retention::of(&resource.settings(client).await?).is_tiered
+    {
+        warn("this would delete all records that exist only in the object store");
+    }
     if [POLICY, TIME, BYTES].into_iter().all(|key| edit_of(key).is_none()) {
         return Ok(None);
     }
 
     let named = if let Resource::Topic(name) = resource { vec![name.to_owned()] } else { vec![] };
+    // A broker silently omits the topics that the client may not describe.
+    if named.is_empty()
+        && let Err(ClientError::Denied { .. }) = Resource::Topic("*").settings(client).await
+    {
+        warn("the change may delete more, in topics that you may not describe");
+    }
     let mut assignments = replicas::describe(client, &named).await?;
     if let Resource::Broker(id) = resource {
         assignments.retain(|_, replicas| replicas.nodes.contains(&id));

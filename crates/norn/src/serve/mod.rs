@@ -14,7 +14,7 @@ mod node;
 mod owner;
 mod panics;
 mod runtime;
-mod signals;
+pub(crate) mod signals;
 mod status_page;
 mod topics;
 

@@ -140,6 +140,8 @@ async fn execute(
     let (_watch, mut interrupted) = interrupt::catch()?;
     let Some(throttle) = throttle else { return start_and_wait(client, args, plan, &mut interrupted).await };
 
+    // The rate must be restored even if the terminal closes.
+    crate::serve::signals::ignore_hangup();
     let mut outcome = throttle.set(client).await.map_err(Failed::from);
     if outcome.is_ok() {
         outcome = start_and_wait(client, args, plan, &mut interrupted).await;

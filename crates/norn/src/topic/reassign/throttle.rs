@@ -9,6 +9,7 @@ use super::plan::Plan;
 use crate::client::{Client, ClientError, through_failover};
 use crate::configs::{Edits, Resource};
 use crate::failed::Failed;
+use crate::output::warn;
 use crate::replicas::{self, named};
 
 pub struct Throttle {
@@ -30,7 +31,13 @@ impl Throttle {
 
         let validate_only = true;
         alter(client, Some(rate), validate_only).await?;
-        Ok(Throttle { rate, former: cluster_rate(client).await? })
+        let former = cluster_rate(client).await?;
+        if former == Some(rate) {
+            warn(&format!(
+                "this rate is already set, and stays until `norn cluster config --unset {MOVE_RATE}`"
+            ));
+        }
+        Ok(Throttle { rate, former })
     }
 
     pub async fn set(&self, client: &mut Client) -> Result<(), ClientError> {
