@@ -67,7 +67,12 @@ part_build() (
   [[ -z ${NORN_TEST_GATE:-} ]] || renice -n 5 -p $BASHPID > /dev/null
   broker_build make unit ARGS=--no-run && broker_build make build-quick
 )
-part_unit() { broker_build make unit ARGS=--no-fail-fast; }
+# Light optimisation inlines without sharing stack slots, so the parser of the command line outgrows a test's 2 MiB.
+# The gate has compiled everything by now, and its tests get the stack of a main thread, on which that parser runs.
+part_unit() (
+  [[ -z ${NORN_TEST_GATE:-} ]] || export RUST_MIN_STACK=$((8 << 20))
+  broker_build make unit ARGS=--no-fail-fast
+)
 part_build-sim() { simulated_tests --no-run; }
 # The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
 part_unit-sim() { simulated_tests --no-fail-fast -- --skip bootstrap::histories --skip histories::raft_is_safe; }
