@@ -180,7 +180,7 @@ def test_a_certificate_is_refused_once_it_is_revoked(tmp_path):
     ("issue", "cause"),
     [
         ({"days": -1}, "expired on"),
-        ({"hosts": ()}, "(SAN) are none"),
+        ({"hosts": ()}, "The CN does not count"),
         ({"usage": "serverAuth"}, "wrong extended key usage"),
         ({"subject": "/CN=client"}, '"CN=client" is not in peer.principals'),
     ],
