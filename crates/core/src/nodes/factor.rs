@@ -27,7 +27,8 @@ pub struct ReplicaSet {
 
 /// Returns `factor` replicas for each of a topic's partitions, or `None` if the factor is 0 or the brokers are too few.
 ///
-/// A partition only gains or only loses replicas. It loses those first that are not in sync, and its preferred leader last.
+/// A partition only gains or only loses replicas. It loses those first that are not in sync, of these first the unavailable
+/// ones, and its preferred leader last.
 pub fn with_factor(
     brokers: &[BrokerLoad],
     partitions: &[ReplicaSet],
@@ -48,7 +49,9 @@ pub fn with_factor(
             let dropped = loads.holders(partition).iter().copied().min_by_key(|broker| {
                 let node = loads.brokers[*broker].node;
                 let is_preferred = present.replicas.first() == Some(&node);
-                (present.in_sync.contains(&node), is_preferred, loads.departure(partition, *broker))
+                let is_in_sync = present.in_sync.contains(&node);
+                let is_available = brokers.iter().any(|broker| broker.node == node);
+                (is_in_sync, is_available, is_preferred, loads.departure(partition, *broker))
             })?;
             loads.remove_replica(partition, dropped);
         }
@@ -126,6 +129,12 @@ mod tests {
         let lagging = ReplicaSet { replicas: nodes(&[9, 1, 2]), in_sync: nodes(&[1, 2]) };
         let targets = with_factor(&brokers("aab"), &[lagging, in_sync(&[1, 2, 3])], 2);
         assert_eq!(targets, Some(vec![nodes(&[1, 2]), nodes(&[1, 3])]));
+    }
+
+    #[test]
+    fn a_replica_that_catches_up_outranks_a_preferred_leader_that_is_down() {
+        let present = ReplicaSet { replicas: nodes(&[9, 1, 2]), in_sync: nodes(&[2]) };
+        assert_eq!(with_factor(&brokers("ab"), &[present], 2), Some(vec![nodes(&[1, 2])]));
     }
 
     #[test]
