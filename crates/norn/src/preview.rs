@@ -4,12 +4,13 @@
 //! has that field. Otherwise it skips the request, and asks the broker whether the client has the permission for it.
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{DescribeClusterRequest, MetadataRequest};
 use norn_core::acl::Operation;
 use norn_protocol::client::topic_name;
 use serde_json::Value;
 
-use crate::client::{Client, ClientError, Grant};
+use crate::client::{Client, ClientError, Grant, name_of};
 use crate::columns::Format;
 
 /// The result of a change, for each topic.
@@ -50,6 +51,19 @@ pub fn is_authorized(operations: i32, operation: Operation) -> bool {
     operations & (1 << operation.code()) != 0
 }
 
+/// Returns the metadata of these topics, with the operations that the client may perform on each.
+pub async fn with_operations(
+    client: &mut Client,
+    names: impl IntoIterator<Item = &str>,
+) -> Result<Vec<MetadataResponseTopic>, ClientError> {
+    let topic = |name| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
+    let request = MetadataRequest::default()
+        .with_topics(Some(names.into_iter().map(topic).collect()))
+        .with_allow_auto_topic_creation(false)
+        .with_include_topic_authorized_operations(true);
+    Ok(client.metadata(&request).await?.topics)
+}
+
 /// Returns for each topic the error that a change would get, if the topic does not exist or the client may not perform the operation.
 /// `verb` names the change in the error.
 pub async fn permitted_topics(
@@ -58,15 +72,9 @@ pub async fn permitted_topics(
     operation: Operation,
     verb: &str,
 ) -> Result<Outcomes, ClientError> {
-    let topics = names.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-    let request = MetadataRequest::default()
-        .with_topics(Some(topics.collect()))
-        .with_allow_auto_topic_creation(false)
-        .with_include_topic_authorized_operations(true);
-
     let mut outcomes = Vec::new();
-    for topic in client.metadata(&request).await?.topics {
-        let name = topic.name.map(|name| name.0.to_string()).unwrap_or_default();
+    for topic in with_operations(client, names.iter().copied()).await? {
+        let name = name_of(&topic).to_owned();
         let what = || format!("could not {verb} topic {name}");
         let grant = Grant::topic(operation, &name);
         let mut outcome = grant.check(what, topic.error_code, None);

@@ -4,13 +4,10 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use kafka_protocol::messages::delete_share_group_offsets_request::DeleteShareGroupOffsetsRequestTopic;
-use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::offset_delete_request::{
     OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
-use kafka_protocol::messages::{
-    DeleteShareGroupOffsetsRequest, GroupId, MetadataRequest, OffsetDeleteRequest,
-};
+use kafka_protocol::messages::{DeleteShareGroupOffsetsRequest, GroupId, OffsetDeleteRequest};
 use norn_core::acl::Operation;
 use norn_protocol::ErrorCode;
 use norn_protocol::client::topic_name;
@@ -23,7 +20,7 @@ use crate::client::{Client, ClientError, Grant, by_topic, name_of, str_bytes, un
 use crate::columns::{Columns, count};
 use crate::failed::Failed;
 use crate::output::printable;
-use crate::preview::{Preview, is_authorized};
+use crate::preview::{Preview, is_authorized, with_operations};
 use crate::target::Bootstrap;
 
 const SUBSCRIBED: &str = "a member subscribes to the topic: stop it, or change its subscription";
@@ -84,12 +81,7 @@ async fn check_topic_grants(
     topics: &BTreeSet<&str>,
     what: &str,
 ) -> Result<(), ClientError> {
-    let named = topics.iter().map(|name| MetadataRequestTopic::default().with_name(Some(topic_name(name))));
-    let request = MetadataRequest::default()
-        .with_topics(Some(named.collect()))
-        .with_allow_auto_topic_creation(false)
-        .with_include_topic_authorized_operations(true);
-    for topic in &client.metadata(&request).await?.topics {
+    for topic in &with_operations(client, topics.iter().copied()).await? {
         let grant = Grant::topic(Operation::Read, name_of(topic));
         grant.check(|| format!("topic {}", name_of(topic)), topic.error_code, None)?;
         if !is_authorized(topic.topic_authorized_operations, Operation::Read) {
