@@ -116,7 +116,7 @@ async fn abort_in_partition(
 
     let mut doubts = Vec::new();
     if !args.force {
-        hanging::ask_coordinators(client, &mut transactions, &mut doubts).await?;
+        hanging::ask_coordinators(client, &leaders, &mut transactions, &mut doubts).await?;
     }
     let all: Vec<&OpenTransaction> = transactions.values().flatten().collect();
     let Some(open) = all.iter().find(|open| open.start_offset == offset) else {

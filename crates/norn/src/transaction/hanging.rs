@@ -27,27 +27,20 @@ pub async fn run(client: &mut Client, topics: &[String], format: Format) -> Resu
     let mut errors = Vec::new();
     let logs = offsets::bounds(client, &leaders, leaders.partitions(), &mut errors).await;
     let mut transactions = open::in_partitions(client, &leaders, &open::unstable(&logs), &mut errors).await;
-    ask_coordinators(client, &mut transactions, &mut errors).await?;
-    let mut hanging: Vec<&OpenTransaction> =
+    ask_coordinators(client, &leaders, &mut transactions, &mut errors).await?;
+    let hanging: Vec<&OpenTransaction> =
         transactions.values().flatten().filter(|open| open.owner.is_none()).collect();
-
-    // A transaction may have ended between the two questions. A coordinator forgets a partition only after writing its marker, so a
-    // transaction that is still open now does hang.
-    let suspects: BTreeSet<Partition> = hanging.iter().map(|open| open.partition.clone()).collect();
-    let still_open = open::in_partitions(client, &leaders, &suspects, &mut errors).await;
-    hanging.retain(|open| {
-        let mut later = still_open.get(&open.partition).into_iter().flatten();
-        later.any(|later| later.start_offset == open.start_offset)
-    });
 
     let now_ms = clock::wall_ms();
     let json = || hanging.iter().map(|open| open.json(now_ms)).collect();
     ClientError::partial(format.either(json, || open::table(&hanging, now_ms).to_string()), errors)
 }
 
-/// Adds the owners of the transactions, and an error if any coordinator has not answered or may have hidden an owner.
+/// Adds the owners of the transactions, and an error if any coordinator has not answered or may have hidden an owner. Removes
+/// the transactions that have ended meanwhile.
 pub async fn ask_coordinators(
     client: &mut Client,
+    leaders: &Leaders,
     transactions: &mut OpenTransactions,
     errors: &mut Vec<ClientError>,
 ) -> Result<(), ClientError> {
@@ -61,8 +54,21 @@ pub async fn ask_coordinators(
         errors.extend(failures);
         errors.extend(Coordinated::Transaction.check_all_available(client).await.err());
     }
-    if transactions.values().flatten().any(|open| open.owner.is_none()) {
-        errors.extend(check_all_ids_visible(client).await.err());
+
+    let without_owner = transactions.values().flatten().filter(|open| open.owner.is_none());
+    let suspects: BTreeSet<Partition> = without_owner.map(|open| open.partition.clone()).collect();
+    if suspects.is_empty() {
+        return Ok(());
+    }
+    errors.extend(check_all_ids_visible(client).await.err());
+
+    // A transaction may have ended between the two questions. A coordinator forgets a partition only after writing its marker, so a
+    // transaction that is still open now does hang.
+    let still_open = open::in_partitions(client, leaders, &suspects, errors).await;
+    for (partition, of_partition) in transactions {
+        let later = still_open.get(partition).map_or(&[][..], Vec::as_slice);
+        let is_still_open = |offset: i64| later.iter().any(|later| later.start_offset == offset);
+        of_partition.retain(|open| open.owner.is_some() || is_still_open(open.start_offset));
     }
     Ok(())
 }
