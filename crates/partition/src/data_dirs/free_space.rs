@@ -106,15 +106,15 @@ impl FreeSpace {
         let disk = dir.disk();
         let min = self.0.min;
         let root = disk.root().display();
-        let mut is_low = false;
-        let mut report = |free: u64| {
+        let report = |free: u64| {
             let former = self.headroom();
             self.0.reported.store(free, Relaxed);
             if self.headroom() != former {
                 changed.notify_one();
             }
 
-            let was_low = std::mem::replace(&mut is_low, free < min);
+            let was_low = former != Headroom::Enough;
+            let is_low = free < min;
             if is_low && !was_low {
                 norn_env::sometimes!("producers rejected for want of disk space");
                 metrics.low_on_space(1);
