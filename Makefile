@@ -109,10 +109,10 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
 	@tests/all.sh test
 
-test-sim: ## run the simulator's tests, 52 seeds and most regression tapes; needs only Rust and a C compiler
+test-sim: ## run the simulator's tests, 52 seeds and the quick regression tapes; needs only Rust and a C compiler
 	@tests/all.sh test-sim
 
-test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients, the two deadlocks
+test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients
 	@tests/all.sh test-ci
 
 test-all: ## run these three, then fresh seeds, all known bugs, coverage and long runs with real brokers (hours)

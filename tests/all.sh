@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.." || exit 1
 
 TEST=(prerequisites build unit)
 TEST_SIM=(prerequisites build-sim unit-sim seeds corpus)
-TEST_CI=(prerequisites-ci format patches tools python book lints docs races build-drive blackbox lints-sim blackbox-sim blackbox-timed deadlocks)
+TEST_CI=(prerequisites-ci format patches tools python book lints docs races build-drive await-sim lints-sim blackbox blackbox-sim blackbox-timed)
 PARTS=("${TEST[@]}" "${TEST_SIM[@]:1}" "${TEST_CI[@]}")
 
 if [[ ${NORN_TEST_GATE:-} ]]; then
@@ -107,6 +107,8 @@ part_lints() {
 part_docs() { broker_build make lint-docs; }
 part_races() { make race-test; }
 part_build-drive() { broker_build make build-quick build-drive; }
+# The gate runs `make test-sim` beside all earlier parts, and it holds this lock. The later parts need its build, and both cores.
+part_await-sim() { [[ -z ${NORN_TEST_GATE:-} ]] || flock target/test-sim.lock cat target/test-sim.log; }
 part_blackbox() { run_pytest -m 'not timed' -n "$WORKERS" --dist worksteal $(tests_with_simulator | sed 's/^/--ignore=/') tests; }
 # Clippy compiles the simulator's tests, and with them the code under cfg(madsim): see sim/rustc-for-tests.sh.
 # Cargo repeats the warnings of what it has compiled before.
@@ -115,24 +117,8 @@ part_lints-sim() {
   ! grep -E '^warning: `norn.* generated [0-9]+ warning' target/build-sim.log
 }
 part_blackbox-sim() { run_pytest -m 'not timed' -n 3 --dist loadfile $(tests_with_simulator); }
-# Tests about time or memory run one by one. Only the background build may run beside them, at the lowest priority.
+# Tests about time or memory run one by one.
 part_blackbox-timed() { run_pytest -m timed tests; }
-part_deadlocks() { make deadlocks; }
-
-# Lints, downloads and black-box tests leave the cores idle at times, so the simulator with the deadlocks compiles in the background.
-# The part `deadlocks` repeats that build, and reports its errors.
-start_background_build() {
-  # In a process group of its own, so that its children end with this script.
-  set -m
-  nice -n 19 make deadlocks ARGS=--check > target/deadlocks-build.log 2>&1 < /dev/null &
-  background_build=$!
-  set +m
-  trap 'kill -- -$background_build 2> /dev/null' EXIT
-}
-await_background_build() {
-  wait "$background_build"
-  trap - EXIT
-}
 
 # The largest crates take a compiler 3 to 5.5 GB each, and cargo would start one on each core. The gate runs two builds at once.
 limit_compilers_by_memory() {
@@ -165,12 +151,10 @@ done
 
 mkdir -p target
 [[ ${CARGO_BUILD_JOBS:-} ]] || limit_compilers_by_memory
-durations='' background_build=''
+durations=''
 for name in "${pending[@]}"; do
   began=$SECONDS
   printf '\n== %s\n' "$name"
-  if [[ $name == format && " ${pending[*]} " == *' deadlocks '* ]]; then start_background_build; fi
-  if [[ $name == deadlocks && $background_build ]]; then await_background_build; fi
   "part_$name"; status=$?
   durations+=$(printf '\n%5d s  %s' $((SECONDS - began)) "$name")
   ((status == 0)) || break

@@ -3,7 +3,7 @@
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 
-mdbook=$(tests/scripts/install-tool.sh mdbook 0.5.4 --debug --no-default-features --features search)
+mdbook=$(tests/scripts/install-tool.sh mdbook 0.5 --debug --no-default-features --features search)
 
 # mdBook publishes every file below its source folder. The copy has only the manual, at the same paths, so relative links stay valid.
 source=target/book-source

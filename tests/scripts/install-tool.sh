@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prints the path of a Rust tool in the given version. Installs the tool in target/NAME if PATH does not have that version.
+# Prints the path of a Rust tool in the given version, such as 0.5 or 0.5.2. Installs the tool in target/NAME if PATH does not have that version.
 #
 # usage: tests/scripts/install-tool.sh NAME VERSION [OPTIONS OF CARGO INSTALL...]
 set -euo pipefail
@@ -16,8 +16,8 @@ install_prebuilt() {
   command -v micromamba > /dev/null && micromamba create --quiet --yes --prefix "$prefix" --override-channels -c conda-forge "$name=$version"
 }
 
-if [[ $("$name" --version 2> /dev/null) != *[\ v]"$version" ]]; then
+if [[ $("$name" --version 2> /dev/null) != *[\ v]"$version"?(.*) ]]; then
   rm -rf "$prefix"
-  install_prebuilt >&2 || "${CARGO:-cargo}" install --locked --root "$prefix" --version "$version" "${@:3}" "$name" >&2
+  install_prebuilt >&2 || "${CARGO:-cargo}" install --locked --root "$prefix" --version "=$version" "${@:3}" "$name" >&2
 fi
 command -v "$name"
