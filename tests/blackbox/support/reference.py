@@ -18,6 +18,7 @@ from waiting import wait_for
 
 PAGES = ROOT / "docs/reference"
 GENERATED = "`make reference` generates this page from the broker, and a test compares the two. Do not edit it."
+NO_EFFECT = "Has no effect: "
 TOPIC = "reference"
 SECONDS_MAX = 60
 
@@ -138,6 +139,10 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
     return line(head) + line(["---"] * len(head)) + "".join(map(line, rows))
 
 
+def reasons(settings: dict[str, list[str]]) -> str:
+    return table(["reason", "settings"], ((reason, code(*names)) for reason, names in sorted(settings.items())))
+
+
 def settings_page(broker: Broker) -> str:
     listed, listed_for_topics = listed_settings(), listed_settings("--topic")
     # Throttles that are not set are described only by name.
@@ -145,12 +150,18 @@ def settings_page(broker: Broker) -> str:
     supported = [
         (code(name), of_broker[name].kind, code(default), "yes" if of_broker[name].is_dynamic else "", meaning)
         for name, (default, meaning) in listed.items()
+        if NO_EFFECT not in meaning
     ]
     of_topic = {setting.name: setting for setting in topic_settings(broker)}
     of_topics = [
         (code(name), of_topic[name].kind, code(default), code(*(other for other in of_topic[name].synonyms if other in listed)), meaning)
         for name, (default, meaning) in listed_for_topics.items()
+        if NO_EFFECT not in meaning
     ]
+    needless: dict[str, list[str]] = {}
+    for name, (_, meaning) in [*listed.items(), *listed_for_topics.items()]:
+        if NO_EFFECT in meaning:
+            needless.setdefault(meaning.partition(NO_EFFECT)[2].removesuffix("."), []).append(name)
     unsupported: dict[str, list[str]] = {}
     for name in sorted(of_broker.keys() - listed.keys()):
         unsupported.setdefault(of_broker[name].meaning, []).append(name)
@@ -176,12 +187,17 @@ Clients can change a *dynamic* setting while the broker runs, for one broker or 
 Clients can change each of these at any time. A topic without a value of its own inherits the broker's setting, if there is one.
 
 {table(["setting", "type", "default", "broker's setting", "meaning"], of_topics)}
+## Settings without an effect
+
+Brokers and topics accept any valid value for these.
+
+{reasons(needless)}
 ## Kafka's settings that Norn does not support
 
 A configuration may state Kafka's default. Another value is ignored with a warning. It prevents the start if ignoring it would make the
 broker less safe than requested.
 
-{table(["reason", "settings"], ((reason, code(*names)) for reason, names in sorted(unsupported.items())))}"""
+{reasons(unsupported)}"""
 
 
 def apis_page(broker: Broker) -> str:
