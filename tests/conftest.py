@@ -13,6 +13,7 @@ from cpu_times import CpuTimes
 OPTIONAL = {"full": os.environ.get("NORN_TEST_FULL") == "1", "kafka_tools": "KAFKA_LIBS" in os.environ, "prometheus": "PROMETHEUS" in os.environ}
 OPTIONAL["old_kafka"] = "OLD_KAFKA_LIBS" in os.environ
 OPTIONAL["s3"] = "MINIO" in os.environ
+OPTIONAL["recipes"] = "RECIPE_LIBS" in os.environ
 OPTIONAL["engine"] = "NORN_TEST_BASE_IMAGE" in os.environ
 # Only root can give files to another user.
 OPTIONAL["root"] = os.geteuid() == 0

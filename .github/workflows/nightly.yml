@@ -228,6 +228,14 @@ jobs:
           sudo apt-get install -y -qq --no-install-recommends xfsprogs e2fsprogs libfuse3-dev
           sudo env PATH="$PATH" CI=1 NORN_TEST_FULL=1 NORN_TEST_BINARY="$PWD/target/debug/norn" \
             .venv/bin/python -m pytest -q -p no:cacheprovider -m root tests/blackbox tests/powerloss
+  recipes:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/toolchain
+      - run: sudo apt-get update -qq && sudo apt-get install -y -qq --no-install-recommends postgresql
+      - run: make recipes-test
   fuzz:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

@@ -1,0 +1,11 @@
+<!-- The jars of a Kafka Streams application. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>norn</groupId>
+  <artifactId>norn-recipe-streams</artifactId>
+  <version>1</version>
+  <dependencies>
+    <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>2.0.20</version></dependency>
+    <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-streams</artifactId><version>4.4.0</version></dependency>
+  </dependencies>
+</project>
