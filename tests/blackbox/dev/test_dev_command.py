@@ -112,6 +112,7 @@ def test_the_status_is_that_of_the_command(script, status, scratch):
 
 def test_variables_reach_the_command_and_only_set_reaches_the_nodes():
     around = {"KAFKA_NUM_NETWORK_THREADS": "many", "NORN_MAX_CONNECTIONS": "few", "NORN_CONFIG": "missing", "CLUSTER_ID": "?"}
+    around["NORN_COMMAND_CONFIG"] = "missing"
     output = output_of("--set", "num.partitions=4", *shell("echo $KAFKA_NUM_NETWORK_THREADS; norn topic create t"), env=around)
     assert output.startswith("many\ncreated topic t (4 partitions")
 
@@ -288,6 +289,8 @@ def test_seeds_that_can_test_little_get_warnings(script, warnings):
     errors = run_dev("--seeds", "1..3", *shell(script)).stderr
     assert errors.count("no client has connected") == warnings
     assert errors.count("fewer than three nodes") == 1
+    assert errors.count("this seed has tested no failure") == 2
+    assert errors.endswith("2 seeds passed (2 without a fault)\n")
 
 
 def test_data_are_used_again_on_other_ports(tmp_path):

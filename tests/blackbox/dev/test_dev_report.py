@@ -112,7 +112,7 @@ def findings(report):
 
 @pytest.mark.parametrize(("is_idempotent", "expected"), [(False, [("duplicated", 1, [2])]), (True, [])])
 def test_a_lost_response_duplicates_a_record_only_without_idempotence(dev, is_idempotent, expected):
-    create(dev, "stamped", {"message.timestamp.type": "LogAppendTime"})
+    create(dev, "stamped", {"message.timestamp.type": "LogAppendTime", "compression.type": "lz4"})
     producer = producer_of(dev, {"enable.idempotence": is_idempotent, "compression.type": "zstd"})
     write(producer, ["first"], "stamped")
     arm(dev, "lose-response")

@@ -66,7 +66,7 @@ impl Application {
     async fn run_once(&self) -> Result<(u8, AppExit), DevError> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(&self.script).stdin(Stdio::null()).process_group(0);
-        command.envs(self.environment.iter().cloned());
+        self.environment.apply_to(&mut command);
         let failed = |source| DevError::Command { program: "sh".to_owned(), source };
         let child = self.children.spawn(command).map_err(failed)?;
 

@@ -13,6 +13,26 @@ use crate::output::{note, print, printable};
 /// The exit status if the report, the application or the cluster fails a run.
 pub(super) const FAILED: u8 = 1;
 
+/// A reason why a run that has passed proves less than it seems to.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Caveat {
+    NoFault,
+    Findings,
+    Doubts,
+    Incomplete,
+}
+
+impl fmt::Display for Caveat {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Caveat::NoFault => "without a fault",
+            Caveat::Findings => "with findings",
+            Caveat::Doubts => "with doubts",
+            Caveat::Incomplete => "with an incomplete report",
+        })
+    }
+}
+
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Outcome {
@@ -36,6 +56,16 @@ impl Outcome {
     pub fn fail(&mut self, status: u8, reason: String) {
         self.status = status;
         self.failure = Some(reason);
+    }
+
+    pub fn caveats(&self) -> Vec<Caveat> {
+        let candidates = [
+            (Caveat::NoFault, self.faults.is_empty()),
+            (Caveat::Findings, self.report.has_findings()),
+            (Caveat::Doubts, self.report.has_doubts()),
+            (Caveat::Incomplete, !self.report.is_complete()),
+        ];
+        candidates.into_iter().filter(|(_, applies)| *applies).map(|(caveat, _)| caveat).collect()
     }
 
     /// Text goes to standard error, since standard output belongs to the command.
@@ -68,8 +98,10 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.seed.is_some() || !self.faults.is_empty() {
+        if !self.faults.is_empty() {
             writeln!(f, "norn dev: {} struck", count(self.faults.len(), "fault"))?;
+        } else if self.seed.is_some() {
+            writeln!(f, "norn dev: 0 faults struck, so this seed has tested no failure")?;
         }
         for fault in &self.faults {
             writeln!(f, "  {fault}")?;

@@ -113,7 +113,7 @@ impl Runner<'_> {
 
         let mut environment = cluster.environment();
         if args.app.is_some() {
-            environment.push(("NORN_DEV_DIR", data.create_app_directory()?.into()));
+            environment.0.push(("NORN_DEV_DIR", data.create_app_directory()?.into()));
         }
         if args.command.is_empty() {
             let servers = cluster.nodes.bootstrap_servers();
@@ -208,11 +208,11 @@ impl Cluster {
 
     fn environment(&self) -> Environment {
         let servers = self.nodes.bootstrap_servers();
-        vec![
+        Environment(vec![
             ("KAFKA_BOOTSTRAP_SERVERS", servers.clone().into()),
             ("NORN_BOOTSTRAP_SERVER", servers.into()),
             ("NORN_DEV_URL", self.control_url.clone().into()),
-        ]
+        ])
     }
 
     async fn finish(&mut self, workload: &Workload<'_>) -> Result<Report, DevError> {

@@ -1,5 +1,6 @@
 //! The runs of one `norn dev`, one per seed, with their summary and their JUnit file.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::Range;
 
@@ -7,7 +8,7 @@ use norn_env::clock::{self, Duration};
 
 use super::error::DevError;
 use super::junit::{Case, CaseResult, JunitFile};
-use super::outcome::Outcome;
+use super::outcome::{Caveat, Outcome};
 use super::run::Runner;
 use crate::columns::count;
 use crate::output::{note, print_error};
@@ -43,8 +44,12 @@ impl Series<'_> {
     async fn run_seeds(&mut self, seeds: Range<u64>) -> Result<u8, DevError> {
         let keeps_going = self.runner.args.keep_going;
         for seed in seeds {
+            let mut caveats = Vec::new();
             let (status, failure) = match self.run_seed(Some(seed)).await {
-                Ok(outcome) => (outcome.status, outcome.failure),
+                Ok(outcome) => {
+                    caveats = outcome.caveats();
+                    (outcome.status, outcome.failure)
+                }
                 Err(error) if keeps_going && error.is_of_cluster() => {
                     print_error(&error.to_string());
                     (error.status(), Some("the cluster failed".to_owned()))
@@ -57,7 +62,7 @@ impl Series<'_> {
                 return if status == 0 { Err(DevError::Interrupted(signal)) } else { Ok(status) };
             }
             match failure {
-                None => self.summary.passed += 1,
+                None => self.summary.add_pass(&caveats),
                 Some(reason) => self.summary.add_failure(FailedSeed { seed, status, reason }),
             }
             if status != 0 && !keeps_going {
@@ -106,12 +111,21 @@ struct FailedSeed {
 #[derive(Default)]
 struct Summary {
     passed: usize,
+    /// The number of passed seeds with each caveat.
+    caveats: BTreeMap<Caveat, usize>,
     failed: usize,
     /// The first seeds that have failed.
     listed: Vec<FailedSeed>,
 }
 
 impl Summary {
+    fn add_pass(&mut self, caveats: &[Caveat]) {
+        self.passed += 1;
+        for caveat in caveats {
+            *self.caveats.entry(*caveat).or_default() += 1;
+        }
+    }
+
     fn add_failure(&mut self, failed: FailedSeed) {
         self.failed += 1;
         if self.listed.len() < LISTED_MAX {
@@ -125,6 +139,10 @@ impl fmt::Display for Summary {
         write!(f, "norn dev: {} passed", count(self.passed, "seed"))?;
         if self.failed > 0 {
             write!(f, ", {} failed:", self.failed)?;
+        } else if !self.caveats.is_empty() {
+            let counts: Vec<String> =
+                self.caveats.iter().map(|(caveat, seeds)| format!("{seeds} {caveat}")).collect();
+            write!(f, " ({})", counts.join(", "))?;
         }
         for FailedSeed { seed, reason, .. } in &self.listed {
             write!(f, "\n  seed {seed}: {reason}")?;
@@ -139,6 +157,15 @@ impl fmt::Display for Summary {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_summary_of_a_pass_counts_the_seeds_with_each_caveat() {
+        let mut summary = Summary::default();
+        summary.add_pass(&[Caveat::Doubts]);
+        summary.add_pass(&[]);
+        summary.add_pass(&[Caveat::NoFault, Caveat::Doubts]);
+        assert_eq!(summary.to_string(), "norn dev: 3 seeds passed (1 without a fault, 2 with doubts)");
+    }
 
     #[test]
     fn the_summary_counts_all_failures_and_lists_the_first() {

@@ -23,7 +23,17 @@ pub(super) const GRACE: Duration = Duration::from_secs(5);
 const TIMED_OUT: u8 = 124;
 
 /// The variables that the user's processes get in addition to the inherited ones.
-pub(super) type Environment = Vec<(&'static str, OsString)>;
+#[derive(Clone)]
+pub(super) struct Environment(pub Vec<(&'static str, OsString)>);
+
+impl Environment {
+    pub fn apply_to(&self, command: &mut Command) {
+        command.envs(self.0.iter().cloned());
+
+        // That file has the TLS and SASL settings of another cluster. This one has neither.
+        command.env_remove("NORN_COMMAND_CONFIG");
+    }
+}
 
 pub(super) struct Workload<'a> {
     args: &'a RunArgs,
@@ -110,7 +120,8 @@ impl<'a> Workload<'a> {
     fn spawn_command(&self, group: i32) -> Result<Child, DevError> {
         let (program, arguments) = self.args.command.split_first().expect("the run has a command");
         let mut command = Command::new(program);
-        command.args(arguments).process_group(group).envs(self.environment.iter().cloned());
+        command.args(arguments).process_group(group);
+        self.environment.apply_to(&mut command);
         let failed = |source| DevError::Command { program: program.to_string_lossy().into_owned(), source };
         self.children.spawn(command).map_err(failed)
     }

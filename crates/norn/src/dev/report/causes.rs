@@ -43,6 +43,10 @@ pub enum Cause {
     RepeatedTransaction,
     /// Acknowledged records were sent again, with a failure in between.
     RepeatedAfterFailure,
+    /// Equal records were written after a consumer had fetched records a second time.
+    Reprocessed,
+    /// Another batch had the same producer id, epoch and sequence number.
+    ReusedSequence,
     LeaderOnly,
     TooFewReplicas,
     UnexplainedLoss,
@@ -66,8 +70,11 @@ impl Cause {
             Cause::RetryWithoutIdempotence(_)
             | Cause::RetryWithNewSequence(_)
             | Cause::RepeatedTransaction
-            | Cause::RepeatedAfterFailure => FindingKind::Duplicated,
-            Cause::LeaderOnly | Cause::TooFewReplicas | Cause::UnexplainedLoss => FindingKind::Lost,
+            | Cause::RepeatedAfterFailure
+            | Cause::Reprocessed => FindingKind::Duplicated,
+            Cause::ReusedSequence | Cause::LeaderOnly | Cause::TooFewReplicas | Cause::UnexplainedLoss => {
+                FindingKind::Lost
+            }
             Cause::Overtaken(_) | Cause::ConcurrentSends => FindingKind::Reordered,
             Cause::CommittedWithout(_) => FindingKind::PartialTransaction,
             Cause::NoAcks | Cause::GaveUp(_) => FindingKind::Unwritten,
@@ -142,6 +149,12 @@ impl Cause {
             Cause::RepeatedAfterFailure => {
                 "Equal records were written again after a failure, and never otherwise."
             }
+            Cause::Reprocessed => {
+                "Equal records were written again after a consumer had fetched records a second time."
+            }
+            Cause::ReusedSequence => {
+                "The producer used a sequence number twice, so the broker took new records for a retry and dropped them."
+            }
             Cause::ConcurrentSends => {
                 "KafkaJS connects and retries for each send separately, so after a fault concurrent sends can change places unseen."
             }
@@ -181,13 +194,17 @@ impl Cause {
             Cause::RepeatedTransaction => {
                 "Retry the commit until its result is known, or resume from offsets that the transaction commits."
             }
+            Cause::Reprocessed => {
+                "Write the results and commit the offsets in one transaction, or let consumers drop duplicates by an id."
+            }
+            Cause::ReusedSequence => {
+                "This is a bug of the client library. With KafkaJS, await each send before the next."
+            }
             Cause::LeaderOnly | Cause::NoAcks => "Set acks=all and enable.idempotence=true.",
             Cause::TooFewReplicas => {
                 "Use three replicas, min.insync.replicas=2 and unclean.leader.election.enable=false."
             }
-            Cause::UnexplainedLoss => {
-                "Check acks and the topic's replicas. An idempotent producer that reuses sequence numbers also loses records."
-            }
+            Cause::UnexplainedLoss => "Check acks and the topic's replicas.",
             Cause::Overtaken(_) => {
                 "Set enable.idempotence=true and leave retries to the client, or await each send before the next of its key."
             }

@@ -199,6 +199,10 @@ impl Report {
         self.findings.iter().any(|finding| !allowed.contains(&finding.kind))
     }
 
+    pub fn has_doubts(&self) -> bool {
+        !self.doubts.is_empty()
+    }
+
     pub fn is_complete(&self) -> bool {
         self.incomplete.is_empty()
     }

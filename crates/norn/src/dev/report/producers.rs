@@ -1,19 +1,25 @@
 //! Checks that no record of a topic is lost, duplicated or unwritten, and that transactions are atomic. Pure.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::causes::Cause;
 use super::check::Check;
 use super::findings::{Party, Violation, Violations};
-use super::log;
+use super::log::{self, Log};
 use super::moment::{Moment, Window};
 use super::ranges::Ranges;
 use super::records::{Sent, contents, records, visible_copies};
-use super::traffic::Attempt;
+use super::traffic::{Attempt, BatchId};
 use super::transactions::Decision;
+
+/// With fewer partitions, a repeated record without a key often reaches all of them by chance.
+const BROADCAST_PARTITIONS_MIN: usize = 3;
 
 /// The ends of the failed attempts, by client id.
 type Failures<'a> = BTreeSet<(&'a str, Moment)>;
+/// The attempts of idempotent producers, by partition and sequence number.
+type Sequences<'a> = BTreeMap<(i32, BatchId), Vec<&'a Attempt>>;
 
 pub fn check(check: &Check<'_>, attempts: &[&Attempt], sends: &[Sent<'_>], violations: &mut Violations) {
     assert!(attempts.is_sorted_by_key(|attempt| attempt.sent_at), "attempts are in the order of sending");
@@ -39,6 +45,8 @@ pub fn check(check: &Check<'_>, attempts: &[&Attempt], sends: &[Sent<'_>], viola
 }
 
 fn find_lost(check: &Check<'_>, attempts: &[&Attempt], violations: &mut Violations) {
+    // Only a run with a loss needs this index.
+    let sequences = LazyCell::new(|| by_sequence(attempts));
     let mut acknowledged_later: BTreeMap<i32, Ranges> = BTreeMap::new();
     for attempt in attempts.iter().rev().take_while(|attempt| attempt.sent_at >= check.window.since) {
         let Some(base_offset) = attempt.base_offset else { continue };
@@ -60,13 +68,46 @@ fn find_lost(check: &Check<'_>, attempts: &[&Attempt], violations: &mut Violatio
                 is_lost = !later.insert(offset..offset + 1).is_empty();
             }
             if is_lost {
-                violations.add(loss(check, attempt), Some(offset));
+                let original = original_at(offset, attempt, &sequences, log);
+                violations.add(loss(check, attempt, original), Some(offset));
             }
         }
     }
 }
 
-fn loss(check: &Check<'_>, attempt: &Attempt) -> Violation {
+fn by_sequence<'a>(attempts: &[&'a Attempt]) -> Sequences<'a> {
+    let mut sequences = Sequences::new();
+    for &attempt in attempts {
+        if let Some(batch_id) = attempt.batch_id {
+            sequences.entry((attempt.partition, batch_id)).or_default().push(attempt);
+        }
+    }
+    sequences
+}
+
+/// The attempt with the same sequence number whose record is at the offset of a lost one.
+fn original_at<'a>(offset: i64, lost: &Attempt, sequences: &Sequences<'a>, log: &Log) -> Option<&'a Attempt> {
+    let stored = log.at(offset)?.fingerprint;
+    let index = usize::try_from(offset - lost.base_offset?).ok()?;
+    let has_written = |other: &&Attempt| {
+        let record = other.records.get(index);
+        other.sent_at < lost.ended_at && record.is_some_and(|record| record.content == stored.content)
+    };
+    sequences.get(&(lost.partition, lost.batch_id?))?.iter().copied().find(has_written)
+}
+
+/// `original` is the batch for whose retry the broker took this attempt.
+fn loss(check: &Check<'_>, attempt: &Attempt, original: Option<&Attempt>) -> Violation {
+    if let Some(original) = original {
+        return Violation {
+            cause: Cause::ReusedSequence,
+            is_proven: true,
+            evidence: check.incidents.behind_failure(original),
+            partition: attempt.partition,
+            party: Party::client(&attempt.client),
+        };
+    }
+
     // A topic without a second replica keeps its leader, so no failover explains its losses.
     let evidence = if check.topic.is_unreplicated { None } else { check.incidents.behind_loss(attempt) };
     let cause = match evidence {
@@ -115,7 +156,7 @@ fn find_duplicates(check: &Check<'_>, content: &[Sent<'_>], violations: &mut Vio
     }
 }
 
-/// Finds a content that was written again after a success, with a failure before each repetition.
+/// Finds a content that was written again after a success, if a failure or a second fetch explains each repetition.
 ///
 /// A client may repeat a whole request of which one partition has failed, and a consumer may process its input again.
 /// The history cannot tell either from a repetition on purpose.
@@ -131,18 +172,30 @@ fn find_repetitions(
     firsts.sort_by_key(|sent| sent.attempt.sent_at);
     firsts.dedup_by_key(|sent| sent.visible_at());
 
-    let follows_failure = |[one, next]: &[&Sent<'_>; 2]| {
+    let is_broadcast = is_broadcast(check, &firsts);
+    let mut causes = Vec::new();
+    let mut reprocessed = 0;
+    for [one, next] in firsts.array_windows() {
         let client = next.attempt.client.as_str();
         let between = Window { since: one.attempt.sent_at, until: next.attempt.sent_at };
+        let is_later = between.since < between.until;
         let has_failure = failures.range((client, between.since)..=(client, between.until)).next().is_some();
-        between.since < between.until && (has_failure || check.incidents.any_in(between))
-    };
-    if !firsts.array_windows().all(follows_failure) {
-        return;
+
+        // The first result may have waited in the producer's buffer, so the second fetch can precede both sends.
+        let refetches = check.recording.refetch_count(Window { since: check.window.since, ..between });
+        if !has_failure && !is_broadcast && reprocessed < refetches {
+            reprocessed += 1;
+            causes.push(Cause::Reprocessed);
+        } else if is_later && (has_failure || check.incidents.any_in(between)) {
+            causes.push(Cause::RepeatedAfterFailure);
+        } else {
+            return;
+        }
     }
-    for repeated in firsts.iter().skip(1) {
+
+    for (repeated, cause) in firsts.iter().skip(1).zip(causes) {
         let violation = Violation {
-            cause: Cause::RepeatedAfterFailure,
+            cause,
             is_proven: false,
             evidence: None,
             partition: repeated.attempt.partition,
@@ -150,6 +203,13 @@ fn find_repetitions(
         };
         violations.add(violation, repeated.copy.map(|copy| copy.offset));
     }
+}
+
+/// Whether each partition has exactly one copy, as of a test's end marker.
+fn is_broadcast(check: &Check<'_>, copies: &[&Sent<'_>]) -> bool {
+    let partitions: BTreeSet<i32> = copies.iter().map(|sent| sent.attempt.partition).collect();
+    let count = check.reading.logs.len();
+    count >= BROADCAST_PARTITIONS_MIN && copies.len() == count && partitions.len() == count
 }
 
 /// Finds the records outside transactions that were neither acknowledged nor written.

@@ -42,6 +42,10 @@ impl Ranges {
         self.last_from(offset).is_some_and(|range| offset < range.end)
     }
 
+    pub fn overlaps(&self, offsets: &Range<i64>) -> bool {
+        !offsets.is_empty() && self.last_from(offsets.end - 1).is_some_and(|range| offsets.start < range.end)
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = Range<i64>> {
         self.0.iter().map(|(start, end)| *start..*end)
     }

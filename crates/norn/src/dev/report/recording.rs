@@ -4,6 +4,7 @@
 //! deletion, together with its logs, and the name starts afresh.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use norn_env::clock::Duration;
 use norn_protocol::ApiKey;
@@ -11,7 +12,7 @@ use uuid::Uuid;
 
 use super::coverage::Omission;
 use super::log::{Fingerprint, Log, Logs, Reading, Stored, Topic, record_count};
-use super::moment::Moment;
+use super::moment::{Moment, Window};
 use super::traffic::{
     Attempt, Commit, CommitKind, Deliveries, History, Partitions, Start, TopicKey, Traffic, last_change,
 };
@@ -61,6 +62,8 @@ pub struct Recording {
     pub groups: BTreeMap<String, Group>,
     /// The groups that each client id has named, each with the first request that did.
     pub groups_of: BTreeMap<String, BTreeMap<String, Moment>>,
+    /// The fetches that returned records to a client id or a group a second time, in any topic. Sorted.
+    refetches: Vec<Moment>,
     /// The client ids that KafkaJS has used.
     pub kafkajs_clients: BTreeSet<String>,
     pub transactions: Transactions,
@@ -183,6 +186,12 @@ impl Recording {
         if offsets.is_empty() && self.is_ambiguous(topic, start.sent_at) {
             return;
         }
+        if self.was_delivered(topic, partition, client, &offsets) && self.admits(0) {
+            let index = self.refetches.partition_point(|at| *at < start.sent_at);
+            self.refetches.insert(index, start.sent_at);
+            self.bytes += 2 * size_of::<Moment>();
+        }
+
         let Some(traffic) = self.traffic_mut(topic, partition) else { return };
         let Deliveries { all, repeated, repeated_at, starts } =
             traffic.deliveries.entry(client.to_owned()).or_default();
@@ -200,6 +209,28 @@ impl Recording {
 
         let after = all.range_count() + repeated.range_count() + starts.len();
         self.bytes += after.saturating_sub(before) * (ENTRY_BYTES + client.len());
+    }
+
+    /// Whether one of the offsets has already gone to this client id, or to another client id of one of its groups.
+    fn was_delivered(&self, topic: &TopicKey, partition: i32, client: &str, offsets: &Range<i64>) -> bool {
+        let Some(traffic) = self.topics.get(topic).and_then(|partitions| partitions.get(&partition)) else {
+            return false;
+        };
+        let mut recipients = traffic.deliveries.iter().filter(|(_, fetched)| fetched.all.overlaps(offsets));
+        recipients.any(|(other, _)| other == client || self.have_common_group(client, other))
+    }
+
+    fn have_common_group(&self, client: &str, other: &str) -> bool {
+        let (Some(groups), Some(others)) = (self.groups_of.get(client), self.groups_of.get(other)) else {
+            return false;
+        };
+        groups.keys().any(|group| others.contains_key(group))
+    }
+
+    /// The number of fetches in the period after which a consumer may have processed records again.
+    pub fn refetch_count(&self, period: Window) -> usize {
+        let first = self.refetches.partition_point(|at| *at < period.since);
+        self.refetches[first..].partition_point(|at| *at <= period.until)
     }
 
     pub fn listed(&mut self, topic: &TopicKey, partition: i32, offset: i64, sent_at: Moment) {

@@ -44,7 +44,7 @@ impl Outcome {
 }
 
 /// The fields by which a broker recognises the retry of an idempotent producer's batch.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct BatchId {
     pub producer_id: i64,
     pub epoch: i16,

@@ -72,6 +72,65 @@ fn partly_fetched() -> (Run, Bytes) {
 }
 
 #[test]
+fn each_second_fetch_of_a_group_makes_one_repetition_of_a_result_a_doubt() {
+    let cases = [
+        ("c", vec!["rr"], vec!["duplicated? 1"]),
+        ("c", vec!["r", "r"], vec!["duplicated? 1"]),
+        ("same-group", vec!["rr"], vec!["duplicated? 1"]),
+        ("other-group", vec!["rr"], vec![]),
+        ("c", vec!["rrr"], vec![]),
+    ];
+    for (second_reader, results, expected) in cases {
+        let mut run = Run::default();
+        for (client, group) in [("c", "g"), ("same-group", "g"), ("other-group", "h")] {
+            run.recording.group_joined(client, group, Moment(0));
+        }
+        let input = run.write(&batch(b"a", 1));
+        fetch(&mut run, "c", &input);
+        fetch(&mut run, second_reader, &input);
+        for values in results {
+            run.write(&batch(values.as_bytes(), 1));
+        }
+        assert_eq!(run.findings(), expected);
+    }
+}
+
+#[test]
+fn one_copy_in_each_of_many_partitions_is_no_repeated_result() {
+    for (partitions, expected) in [(2, vec!["duplicated? 1"]), (3, vec![])] {
+        let mut run = Run::default();
+        let input = batch(b"a", 1);
+        for _ in 0..3 {
+            fetch(&mut run, "c", &input);
+        }
+
+        let marker = batch(b"e", 1);
+        let mut logs = Logs::new();
+        for index in 0..partitions {
+            let mut request = produce_request(&marker, 0);
+            request.topic_data[0].partition_data[0].index = index;
+            run.call(13, "p", &request, None);
+            run.store(&marker);
+            logs.insert(index, run.read().logs.remove(&0).unwrap());
+        }
+        let reading = Reading { logs, ..run.read() };
+        assert_eq!(summary(&run.report_on(&reading)), expected);
+    }
+}
+
+#[test]
+fn a_second_fetch_after_a_repetition_or_before_a_checkpoint_does_not_explain_it() {
+    let mut run = Run::default();
+    let input = run.write(&batch(b"a", 1));
+    fetch(&mut run, "c", &input);
+    fetch(&mut run, "c", &input);
+    run.set_checkpoint();
+    run.write(&batch(b"rr", 1));
+    fetch(&mut run, "c", &input);
+    assert_eq!(run.findings(), NOTHING);
+}
+
+#[test]
 fn a_partial_batch_is_not_received() {
     let (mut run, rest) = partly_fetched();
     fetch(&mut run, "c", &rest.slice(..rest.len() - 1));

@@ -293,8 +293,10 @@ proptest! {
         let mut ranges = Ranges::default();
         let mut model = BTreeSet::new();
         for (start, len) in steps {
+            let overlaps = ranges.overlaps(&(start..start + len));
             let overlap: BTreeSet<i64> = ranges.insert(start..start + len).into_iter().flatten().collect();
             let known: BTreeSet<i64> = (start..start + len).filter(|offset| !model.insert(*offset)).collect();
+            prop_assert_eq!(overlaps, !known.is_empty());
             prop_assert_eq!(overlap, known);
             prop_assert!(ranges.iter().flatten().eq(model.iter().copied()));
             prop_assert!((0..50).all(|offset| ranges.contains(offset) == model.contains(&offset)));

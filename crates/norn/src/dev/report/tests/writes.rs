@@ -160,6 +160,26 @@ fn a_loss_is_blamed_on_acks_only_if_a_fault_replaced_the_leader() {
 }
 
 #[test]
+fn a_loss_is_blamed_on_a_reused_sequence_only_if_the_log_has_the_other_batch() {
+    for is_stored in [true, false] {
+        let mut run = Run::default();
+        run.inject(Kind::KillLeader);
+        let first = batch_with(b"ab", 1, idempotent(false));
+        run.send(&first, -1, Told::Nothing);
+        run.store(&if is_stored { first } else { batch(b"xy", 1) });
+        run.inject(Kind::KillLeader);
+        run.send(&batch_with(b"cd", 1, idempotent(false)), -1, Told::Offset(0));
+
+        let finding = first_finding(run);
+        assert_eq!(finding["kind"], "lost");
+        assert_eq!(finding["records"], 2);
+        assert_eq!(finding["evidence"]["fault"], "kill-leader");
+        assert_eq!(finding["cause"].as_str().unwrap().contains("sequence number"), is_stored);
+        assert_eq!(finding["cure"].as_str().unwrap().contains("replicas"), !is_stored);
+    }
+}
+
+#[test]
 fn a_fault_long_before_a_failure_is_no_evidence() {
     for (pause, expected) in [(0, json!("lose-response")), (5_000_000, Value::Null)] {
         let mut run = Run::default();
