@@ -13,7 +13,7 @@ from dev_cluster import DevCluster
 from waiting import TIMEOUT_S, wait_for
 
 HELPERS = """
-import os, pytest
+import os, pytest, subprocess
 from confluent_kafka import Producer
 from norn_broker import NornError
 
@@ -74,6 +74,14 @@ def test_after_them(norn_cluster):
 def test_allowed(norn_cluster):
     duplicate(norn_cluster, "b")
 
+def test_settings(norn_cluster):
+    norn_cluster.create_topic("s", replication_factor=1, config={"cleanup.policy": "compact,delete", "unclean.leader.election.enable": True})
+    described = subprocess.check_output([os.environ["PROGRAM"], "topic", "config", "s"], text=True)
+    assert "compact,delete" in described
+    with pytest.raises(NornError, match="retention.mss"):
+        norn_cluster.create_topic("u", config={"retention.mss": 1})
+    write(norn_cluster, "a")
+
 def test_own_failure(norn_cluster):
     duplicate(norn_cluster, "c")
     assert False, "its own message"
@@ -101,7 +109,7 @@ def test_wrong_marker(norn_cluster):
 @pytest.mark.norn(flags=["--topic=t:0"])
 def test_wrong_flag(norn_cluster):
     pass
-""")
+""", PROGRAM=str(NORN), NORN_COMMAND_CONFIG="missing")
     expected = {
         "test_duplicate": "failure: the report of norn dev has findings: duplicated\nfault lose-response.*1 record of a-0",
         "test_own_failure": "failure: .*its own message",
@@ -110,10 +118,12 @@ def test_wrong_flag(norn_cluster):
         "test_wrong_flag": "error: norn dev exited with status 2.*PARTITIONS must be",
     }
     results = results_in(tmp_path)
-    assert len(results) == 9
+    assert len(results) == 10
     for name, result in results.items():
         assert re.match(expected.get(name, "passed"), result, re.DOTALL), done.stdout
     assert re.search("(?s)Captured norn report call.*1 record of c-0", done.stdout)
+    caveats = re.findall(r"(?m)^test_it.py::(.*)", done.stdout.partition("passed with caveats")[2])
+    assert caveats == ["test_allowed: duplicated (allowed)", "test_refusals: none of its faults struck"]
 
 
 def test_the_nodes_of_a_marker_override_those_of_the_option(tmp_path):
@@ -164,6 +174,46 @@ def test_write(norn_cluster):
     assert list(results) == ["test_other", "test_write[seed0]", "test_write[seed1]"]
     # Seed 1 loses the first response of a producer without idempotence.
     assert [result.split("\n")[0][-10:] for result in results.values()] == ["passed", "passed", "duplicated"], done.stdout
+
+
+UNPARAMETRIZED = """
+import unittest
+
+@pytest.mark.norn(require_coverage=False)
+class TestOrders(unittest.TestCase):
+    @pytest.fixture(autouse=True)
+    def cluster(self, norn_cluster):
+        self.norn = norn_cluster
+
+    def test_method(self):
+        assert self.norn.faults()
+
+def test_dynamic(request):
+    request.getfixturevalue("norn_cluster")
+
+def test_other():
+    pass
+"""
+
+
+def test_seeds_that_reach_no_test_or_inject_no_fault_are_no_plain_pass(tmp_path):
+    done = run_pytest(tmp_path, UNPARAMETRIZED, "--norn-seeds=1..4")
+    assert ["cannot repeat this test" in result for result in results_in(tmp_path).values()] == [True, True, False], done.stdout
+
+    done = run_pytest(tmp_path, UNPARAMETRIZED, "--norn-seeds=1", "-k", "test_method")
+    assert (done.returncode, "test_method: none of its faults struck" in done.stdout) == (0, True), done.stdout
+
+    done = run_pytest(tmp_path, UNPARAMETRIZED, "--norn-seeds=1..4", "-k", "test_other")
+    assert (done.returncode, "--norn-seeds injected no fault" in done.stdout) == (0, True), done.stdout
+
+
+def test_an_older_pytest_fails_only_the_tests_of_the_fixture(tmp_path):
+    (tmp_path / "older.py").write_text('import pytest\npytest.__version__ = "6.2.5"\ndel pytest.StashKey, pytest.Config, pytest.Parser\n')
+    (tmp_path / "test_it.py").write_text("def test_other(): pass\ndef test_cluster(norn_cluster): pass\n")
+    arguments = ["-p", "older", "-p", "norn_broker.plugin", "--junit-xml=out.xml"]
+    done = run_python(tmp_path, "-m", "pytest", *arguments, PYTEST_DISABLE_PLUGIN_AUTOLOAD="1")
+    other, cluster = results_in(tmp_path).values()
+    assert (other, "needs pytest 8 or later, not 6.2.5" in cluster) == ("passed", True), done.stdout
 
 
 def test_a_test_uses_the_enclosing_cluster_and_only_the_fixture_needs_the_binary(tmp_path):

@@ -2,8 +2,9 @@
 
 import http.client
 import json
+import os
 import subprocess
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +16,8 @@ from .errors import NornError
 # The control port closes each connection after 610 s.
 REQUEST_TIMEOUT_S = 615
 COMMAND_TIMEOUT_S = 120
+# Names the TLS and SASL settings of another cluster. `norn dev` has neither.
+CLIENT_FILE_VARIABLE = "NORN_COMMAND_CONFIG"
 
 FaultKind = Literal[
     "lose-response",
@@ -123,10 +126,20 @@ class Cluster:
             raise NornError(answer["error"])
         return answer
 
-    def create_topic(self, name: str, partitions: int = 1) -> str:
-        """Creates a topic with up to three replicas, and returns its name."""
-        command = [str(self._binary()), "topic", "create", "-b", self.bootstrap_servers, f"--partitions={partitions}", "--", name]
-        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)
+    def create_topic(
+        self, name: str, partitions: int = 1, *, replication_factor: int | None = None, config: Mapping[str, str | float | bool] | None = None
+    ) -> str:
+        """Creates a topic, by default with up to three replicas, and returns its name. `config` has topic settings, such as `cleanup.policy`."""
+        flags = [f"--partitions={partitions}"]
+        if replication_factor is not None:
+            flags.append(f"--replication-factor={replication_factor}")
+        for key, value in (config or {}).items():
+            text = str(value).lower() if isinstance(value, bool) else value
+            flags.append(f"--config={key}={text}")
+
+        command = [str(self._binary()), "topic", "create", "-b", self.bootstrap_servers, *flags, "--", name]
+        environment = {variable: value for variable, value in os.environ.items() if variable != CLIENT_FILE_VARIABLE}
+        done = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)
         if done.returncode != 0:
             raise NornError(done.stderr.strip())
         return name

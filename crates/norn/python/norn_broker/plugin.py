@@ -1,77 +1,30 @@
-"""The pytest plugin: the fixture `norn_cluster`, the marker `norn`, and the options `--norn-*`.
+"""The entry point of the pytest plugin: the options `--norn-*`, and the marker `norn`.
 
-Each hook returns at once for a test that does not use the fixture.
+pytest loads this module in every run of an environment, so it must work with any version of pytest.
 """
 
+# pytest inspects the signatures of hooks, and its older versions lack the types in them.
+from __future__ import annotations
+
 import argparse
-import os
 import re
 import shlex
-from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass, fields
-from typing import Any, get_args
 
 import pytest
 
-from .cluster import Cluster, FindingKind
-from .errors import NornError
-from .process import find_binary, run_cluster
-
+# The extra `pytest` in pyproject.toml names the same version.
+PYTEST_MAJOR_MIN = 8
 # Each seed adds a test case for each test, which pytest keeps in memory.
 SEEDS_MAX = 10_000
-CHECK = pytest.StashKey["Check"]()
 
+if int(pytest.__version__.split(".")[0]) >= PYTEST_MAJOR_MIN:
+    # pytest warns if a plugin was imported before its turn, and `fixtures` imports `summary`.
+    pytest_plugins = ["norn_broker.summary", "norn_broker.fixtures"]
+else:
 
-@dataclass(frozen=True)
-class Options:
-    """The arguments of `@pytest.mark.norn`."""
-
-    # Flags of `norn dev`. They give the test its own cluster.
-    flags: Sequence[str] = ()
-    # Flags that apply only with `--norn-seeds`, such as `--crash`.
-    seed_flags: Sequence[str] = ()
-    # The kinds of finding that do not fail the test.
-    allow: Sequence[FindingKind] = ()
-    # Whether a report that is incomplete or has checked nothing fails the test.
-    require_coverage: bool = True
-
-
-@dataclass(frozen=True)
-class Check:
-    """The part of a cluster's history that belongs to one test."""
-
-    cluster: Cluster
-    options: Options
-    checkpoint: int = 0
-    # The number of faults that were armed before the test.
-    earlier_faults: int = 0
-
-    def end_faults(self) -> None:
-        """Disarms the test's faults and heals all active ones, so that none reaches the next test."""
-        # A fault that heals would let an armed one begin, so the armed ones come first.
-        for fault in self.cluster.faults()[self.earlier_faults :]:
-            if fault.state == "armed":
-                fault.cancel()
-        for fault in self.cluster.faults():
-            if fault.state in ("striking", "struck"):
-                fault.cancel()
-
-    def run(self) -> tuple[str | None, str]:
-        """Returns the reason why the report fails the test, if it does, and the text of the faults and the report."""
-        self.end_faults()
-        report = self.cluster.report(self.checkpoint)
-        faults = self.cluster.faults()[self.earlier_faults :]
-        lines = [f"fault {fault.kind}: {fault.effect or fault.error}\n" for fault in faults if fault.effect or fault.error]
-        text = "".join(lines) + report.text
-
-        kinds = sorted({finding["kind"] for finding in report.findings} - set(self.options.allow))
-        if kinds:
-            return f"the report of norn dev has findings: {', '.join(kinds)}", text
-        if self.options.require_coverage and not report.covered:
-            advice = "@pytest.mark.norn(require_coverage=False) accepts that"
-            return f"the report of norn dev is incomplete, or has checked nothing; {advice}", text
-        return None, text
+    @pytest.fixture
+    def norn_cluster() -> None:
+        pytest.fail(f"norn_cluster needs pytest {PYTEST_MAJOR_MIN} or later, not {pytest.__version__}: pip install --upgrade pytest", pytrace=False)
 
 
 def seed_range(text: str) -> list[int]:
@@ -90,130 +43,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("norn", "tests against norn dev")
     group.addoption("--norn-seeds", type=seed_range, metavar="FROM..TO", help="run each test of norn_cluster with these seeds, without TO")
     group.addoption("--norn-flags", type=shlex.split, default=[], metavar="FLAGS", help="flags of norn dev, as in --norn-flags='--nodes 1'")
-    group.addoption("--norn-binary", metavar="PATH", help="the norn program (default: beside the interpreter, or on PATH)")
+    group.addoption("--norn-binary", metavar="PATH", help="the norn program, as in --norn-binary=./norn (default: beside the interpreter, or on PATH)")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "norn(flags=[], seed_flags=[], allow=[], require_coverage=True): options of norn_cluster")
-
-
-def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
-    seeds = metafunc.config.getoption("norn_seeds")
-    if seeds and "norn_seed" in metafunc.fixturenames:
-        metafunc.parametrize("norn_seed", seeds, ids=lambda seed: f"seed{seed}", indirect=True)
-
-
-@pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
-    """Checks the report within the call phase. In the fixture's teardown, a finding would be an error of a test that has passed."""
-    outcome = yield
-    check = item.stash.get(CHECK, None)
-    if check is None or isinstance(outcome.exception, KeyboardInterrupt):
-        return
-
-    try:
-        failure, text = check.run()
-    except NornError as error:
-        failure, text = "norn dev could not check the test", str(error)
-
-    item.add_report_section("call", "norn output", check.cluster.output())
-    if failure and outcome.exception is None:
-        outcome.force_exception(pytest.fail.Exception(f"{failure}\n{text}", pytrace=False))
-    else:
-        item.add_report_section("call", "norn report", text)
-
-
-@pytest.fixture
-def norn_seed(request: pytest.FixtureRequest) -> int | None:
-    """The seed of this test, or None without --norn-seeds."""
-    return getattr(request, "param", None)
-
-
-@pytest.fixture
-def norn_cluster(request: pytest.FixtureRequest, norn_seed: int | None) -> Iterator[Cluster]:
-    """A running Kafka cluster with fault injection. Findings in the traffic of the test fail the test."""
-    options = _options(request.node)
-    with ExitStack() as stack:
-        if norn_seed is not None:
-            # On its own cluster, a test gets the same faults whichever other tests are selected.
-            flags = [*options.flags, *options.seed_flags, f"--seed={norn_seed}"]
-            check = Check(stack.enter_context(_started(request.config, flags)), options)
-        elif options.flags:
-            check = Check(stack.enter_context(_started(request.config, options.flags)), options)
-        else:
-            shared: Cluster = request.getfixturevalue("_norn_shared_cluster")()
-            check = Check(shared, options, shared.checkpoint(), len(shared.faults()))
-            # A later fixture may fail, or arm a fault in its teardown.
-            stack.callback(check.end_faults)
-
-        request.node.stash[CHECK] = check
-        yield check.cluster
-
-
-@pytest.fixture(scope="session")
-def _norn_shared_cluster(pytestconfig: pytest.Config) -> Iterator[Callable[[], Cluster]]:
-    """A function that returns the cluster of an enclosing `norn dev`, or else one for the session."""
-    url = os.environ.get("NORN_DEV_URL")
-    # A checkpoint cannot tell the traffic of parallel pytest-xdist workers apart.
-    if url and not hasattr(pytestconfig, "workerinput"):
-        yield lambda: Cluster(url, lambda: find_binary(pytestconfig.getoption("norn_binary")))
-        return
-
-    with ExitStack() as stack:
-        cluster = stack.enter_context(_started(pytestconfig, []))
-
-        def usable_cluster() -> Cluster:
-            nonlocal cluster
-            # If even the report on no requests is incomplete, as with a full recording, all later ones are too.
-            if cluster.report(cluster.checkpoint()).incomplete:
-                stack.close()
-                cluster = stack.enter_context(_started(pytestconfig, []))
-            return cluster
-
-        yield usable_cluster
-
-
-@contextmanager
-def _started(config: pytest.Config, own_flags: Sequence[str]) -> Iterator[Cluster]:
-    flags = _with_last_nodes(["--nodes=3", *config.getoption("norn_flags"), *own_flags])
-    with ExitStack() as stack:
-        try:
-            cluster = stack.enter_context(run_cluster(find_binary(config.getoption("norn_binary")), flags))
-        except NornError as error:
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
-        yield cluster
-
-
-def _with_last_nodes(flags: Sequence[str]) -> list[str]:
-    """Keeps only the last `--nodes`, since `norn dev` rejects a second one."""
-    nodes: list[str] = []
-    others: list[str] = []
-    words = iter(flags)
-    for word in words:
-        if word == "--nodes":
-            nodes = [f"--nodes={next(words, '')}"]
-        elif word.startswith("--nodes="):
-            nodes = [word]
-        else:
-            others.append(word)
-    return [*nodes, *others]
-
-
-def _options(item: pytest.Item) -> Options:
-    """Merges the markers of a test, its class and its module. The closest one wins."""
-    names = [field.name for field in fields(Options)]
-    arguments: dict[str, Any] = {}
-    for marker in item.iter_markers("norn"):
-        if marker.args or marker.kwargs.keys() - names:
-            pytest.fail(f"@pytest.mark.norn takes only these keyword arguments: {', '.join(names)}", pytrace=False)
-        arguments = {**marker.kwargs, **arguments}
-
-    for name in ("flags", "seed_flags", "allow"):
-        value = arguments.get(name, ())
-        if not isinstance(value, list | tuple) or not all(isinstance(word, str) for word in value):
-            pytest.fail(f"@pytest.mark.norn: {name} must be a list of strings", pytrace=False)
-
-    options = Options(**arguments)
-    if not set(options.allow) <= set(get_args(FindingKind)):
-        pytest.fail(f"@pytest.mark.norn: allow takes these kinds: {', '.join(get_args(FindingKind))}", pytrace=False)
-    return options

@@ -30,13 +30,13 @@ def find_binary(named: str | None = None) -> Path:
     if named is not None:
         found = shutil.which(named)
         if found is None:
-            raise NornError(f"{named} is not an executable file: give --norn-binary the path of the norn program")
+            raise NornError(f"{named} is not an executable file: name the norn program with --norn-binary=PATH")
         return Path(found).absolute()
 
     directories = [os.path.dirname(sys.executable), sysconfig.get_path("scripts"), *os.get_exec_path()]
     found = shutil.which("norn", path=os.pathsep.join(directories))
     if found is None:
-        raise NornError(f"found no norn program beside {sys.executable} or on PATH: install it, or pass --norn-binary PATH")
+        raise NornError(f"found no norn program beside {sys.executable} or on PATH: install it, or pass --norn-binary=PATH")
     return Path(found).absolute()
 
 
