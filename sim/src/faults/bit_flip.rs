@@ -12,7 +12,7 @@
 //! - No record contains bytes that look like a batch, so a scan easily finds the end of corrupt bytes.
 //! - Searches by timestamp hardly ever meet corrupt bytes at a segment's end, or a segment without records.
 //!   No index has valid blocks out of order.
-//! - Corruption never coincides with a reassignment or another repair, and another replica nearly always has
+//! - Corruption never coincides with an operator's reassignment or another repair, and another replica nearly always has
 //!   a valid copy.
 //! - Transactions that follow corrupt records are not checked.
 //! - Few repairs restore one of a producer's last five batches, and a missing one can go unnoticed.

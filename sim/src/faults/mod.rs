@@ -288,6 +288,8 @@ pub enum Fault {
         linger_ms: u64,
         for_ms: u64,
     },
+    /// The broker gives up its leaderships for maintenance. It is released `for_ms` after the last one.
+    Drain { broker: usize, for_ms: u64 },
 }
 
 /// How a replica that lacks committed records may be elected.

@@ -4,6 +4,7 @@
 //! failure is rare in a seed, but certain in a fleet. Brokers therefore report their steps with `observe!`, and these checks fail
 //! at the first wrong step. Each check keeps its own model of the cluster, and trusts no broker's decision.
 
+mod compression;
 mod derived;
 mod durable;
 mod groups;
@@ -34,11 +35,13 @@ use norn_node::observation::{Observation, ReplicaObservation};
 use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, PartitionIndex, TopicId};
 use tokio::sync::Notify;
 
+use self::compression::CompressionCheck;
 use self::derived::DerivedCheck;
 use self::durable::DurableCheck;
 use self::groups::GroupCheck;
 use self::leader_acks::{LeaderAckCheck, Moment};
 use self::level::LevelCheck;
+use self::moves::MoveBackCheck;
 use self::partition::PartitionCheck;
 use self::quorum::QuorumCheck;
 use self::reload::ReloadCheck;
@@ -91,6 +94,7 @@ struct Cluster {
     groups: BTreeMap<(NodeId, TopicId, i32), GroupCheck>,
     reloads: ReloadCheck,
     derived: BTreeMap<PartitionId, DerivedCheck>,
+    compression: CompressionCheck,
     durable: DurableCheck,
     shares: ShareCheck,
     stored: StoredCheck,
@@ -98,6 +102,7 @@ struct Cluster {
     restarts: RestartCheck,
     level: LevelCheck,
     removals: RemovalCheck,
+    moves: MoveBackCheck,
     /// `None` in a world without a store.
     tiers: Option<TierCheck>,
     /// The incarnations that have begun to listen for clients.
@@ -167,6 +172,10 @@ impl Cluster {
             self.quorum = QuorumCheck::new([*node].into());
             self.removals = RemovalCheck::default();
             self.stored.note_rebootstrap();
+        }
+        if let Some(observation) = value.downcast_ref() {
+            let checked = self.compression.observe(observation);
+            self.note(checked);
         }
         self.reloads.observe(host, value, is_corrupt)?;
         self.durable.observe(host, value)?;
@@ -389,6 +398,7 @@ impl Cluster {
             | Observation::Derived(..) => Ok(()),
             Observation::Snapshot(state) => LevelCheck::snapshot(state),
             Observation::ControllerElected { term, applied } => {
+                self.moves.forget(&self.image);
                 self.quorum.controller_elected(process.node, *term, *applied)
             }
             Observation::Listening(epoch) => {
@@ -418,6 +428,7 @@ impl Cluster {
     fn follow(&mut self, image: Arc<Image>) -> Checked {
         let delta = ImageDelta::between(&self.image, &image);
         let mut checked = self.removals.follow(&self.image, &image);
+        checked = checked.and(self.moves.follow(&self.image, &image, &delta));
         for broker in delta.brokers.iter().filter_map(|node| image.broker(*node)) {
             let is_ready = broker.fenced || self.listening.contains(&broker.epoch);
             let detail =

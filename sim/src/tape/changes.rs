@@ -19,6 +19,9 @@ pub(super) const ROLES: &str = "process.roles";
 const REPLACED: f64 = 0.3;
 /// The share of these small clusters that has dedicated controllers.
 const DEDICATED: f64 = 0.3;
+/// The share of the changing clusters of three brokers that begin with two instead, so that their topics must grow.
+const GROWING: f64 = 0.3;
+const OFFSETS_FACTOR: &str = "offsets.topic.replication.factor";
 /// The probability that a cluster with an old build raises its feature level.
 const RAISED: f64 = 0.8;
 /// The probability that a removed node is dead.
@@ -43,6 +46,8 @@ pub(super) struct Shape {
     spares: usize,
     replaces_initial_voters: bool,
     is_old: bool,
+    /// Whether the cluster begins with one broker fewer than its seed has, and states no factor for its internal topics.
+    pub is_growing: bool,
 }
 
 impl Shape {
@@ -59,7 +64,19 @@ impl Shape {
             spares: if replaces_initial_voters { brokers } else { rng.range(1..3) as usize },
             replaces_initial_voters,
             is_old,
+            is_growing: false,
         }
+    }
+
+    /// Lets some changing clusters that `may_grow` begin with two brokers. Dedicated controllers cap the default factor there.
+    pub fn with_growth(mut self, rng: &Stream, may_grow: bool) -> Self {
+        self.is_growing = may_grow && self.spares > 0 && rng.chance(GROWING);
+        if self.is_growing && self.replaces_initial_voters {
+            self.spares -= 1;
+        } else if self.is_growing && !self.is_old && (self.controllers > 0 || rng.chance(DEDICATED)) {
+            self.controllers = 3;
+        }
+        self
     }
 
     /// Assigns roles and builds to the initial nodes, and adds the spare hosts. `host` generates the clock and disk for a host
@@ -83,6 +100,11 @@ impl Shape {
                 set_role(&mut config, index, "controller");
             }
             hosts.push(BrokerNode { config, ..host(index) });
+        }
+        if self.is_growing {
+            for host in hosts.iter_mut() {
+                host.config.remove(OFFSETS_FACTOR);
+            }
         }
         if self.is_old {
             levels::install_old_build(&mut hosts[..initial_voters]);
@@ -132,6 +154,10 @@ impl Shape {
             }
             if rng.chance(0.4) {
                 changes.push(balance(rng));
+            }
+            // A topic that gets the uncapped default factor needs three brokers from then on.
+            if self.is_growing && self.controllers > 0 && hosts[former].is_broker() {
+                continue;
             }
             if rng.chance(CANCELLED) {
                 changes.push(Fault::Remove {
@@ -205,6 +231,11 @@ pub(super) fn balance(rng: &Stream) -> Fault {
     Fault::Balance { cancel_after_ms: cancel_after_ms(rng) }
 }
 
+/// Drains a node for long enough that faults and preferred elections meet it.
+pub(super) fn drain(rng: &Stream, broker: usize) -> Fault {
+    Fault::Drain { broker, for_ms: rng.range(500..6_000) }
+}
+
 pub(super) fn throttle(rng: &Stream, for_ms: u64) -> Fault {
     Fault::Throttle { is_kafkas: rng.chance(0.35), bytes_per_s: 1 << rng.range(10..19), for_ms }
 }
@@ -245,8 +276,8 @@ fn newcomer_config(
 
 fn set_role(config: &mut BTreeMap<String, String>, index: usize, role: &str) {
     config.insert(ROLES.to_owned(), role.to_owned());
-    // By default the internal topics begin on the brokers that have started, but the checkers expect all replicas from the beginning.
-    config.entry("offsets.topic.replication.factor".to_owned()).or_insert_with(|| "3".to_owned());
+    // By default the internal topics begin on the brokers that have started, as they do in a growing cluster.
+    config.entry(OFFSETS_FACTOR.to_owned()).or_insert_with(|| "3".to_owned());
     set_listeners(config, index, if role == "broker" { Serves::PeersAndClients } else { Serves::Peers });
 }
 

@@ -6,7 +6,7 @@ use std::ops::Range;
 use norn_clients::workload::Plan;
 use norn_env::sim::Stream;
 
-use super::Experiment::{Failover, IdleEmpty, SlowDisks, SlowNetwork, Throttle, Tls};
+use super::Experiment::{Balance, Failover, IdleEmpty, SlowDisks, SlowNetwork, Throttle, Tls};
 use super::Tape;
 
 /// The parameters of the worlds of one size.
@@ -129,6 +129,8 @@ impl Class {
     pub(super) fn draw_experiments(&self, rng: &Stream, tape: &mut Tape) {
         let Tape { world, clients, experiments, .. } = tape;
         let replicas = clients.replication_factor;
+        let has_racks = world.brokers.iter().any(|host| host.config.contains_key("broker.rack"));
+        let can_move = world.brokers.len() > replicas as usize && clients.idle_partitions == 0;
         let weights = [
             (None, 4, !clients.scenarios.is_empty()),
             (Some(Throttle), 3, world.is_changing()),
@@ -137,6 +139,7 @@ impl Class {
             (Some(SlowNetwork), 2, replicas > 1),
             (Some(Failover), 4, replicas > 2),
             (Some(SlowDisks), 1, replicas > 2),
+            (Some(Balance), 6, can_move && !has_racks),
         ];
         let permitted = weights.into_iter().filter(|(.., is_permitted)| *is_permitted);
         let mut lots: Vec<_> =

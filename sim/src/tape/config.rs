@@ -107,8 +107,7 @@ pub fn draw_member(rng: &Stream, index: usize, voters: usize) -> BTreeMap<String
     let mut set = |name: &str, value: String| config.insert(name.to_owned(), value);
     set("controller.quorum.voters", addresses.join(","));
     if voters <= 2 {
-        // The defaults count only voters, and the checkers expect two replicas on two brokers. A third replica of the internal topics
-        // would also keep a grown cluster from shrinking to two again.
+        // The defaults count only voters, and the checkers expect two replicas on two brokers.
         set("default.replication.factor", "2".to_owned());
         set("offsets.topic.replication.factor", "2".to_owned());
     }

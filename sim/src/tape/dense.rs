@@ -16,7 +16,8 @@ use super::schedule::QUIET_MS;
 use super::subject::Subject;
 use super::{Tape, throughput, tiering, transactions};
 use super::{
-    class, compaction, groups, holds, limits, mirror, misbehaviour, racks, sequence, shares, single_faults,
+    class, compaction, compression, groups, holds, limits, mirror, misbehaviour, racks, sequence, shares,
+    single_faults,
 };
 use crate::faults::FaultKind::{self, *};
 
@@ -83,7 +84,7 @@ impl DenseFeature {
         match self {
             Self::Deletions => (&[Trim], 500),
             Self::Administration => (&[Requests], 3_000),
-            Self::Changes => (&[Reassign, Reassign, Reassign, Reassign, Balance, Throttle], 700),
+            Self::Changes => (&[Reassign, Reassign, Reassign, Reassign, Balance, Throttle, Drain], 600),
             Self::Cleaner => (&[Configure, Trim, AtProbe, AtProbe], 1_500),
             Self::Transactions => {
                 (&[ClientCrash, ClientCrash, ClientPause, ClientPause, Configure, Trim], 1_500)
@@ -160,8 +161,9 @@ impl Tape {
         tape.faults.sort_by_key(|timed| timed.at_ms);
 
         let only_delays = false;
+        compression::draw(&stream("compression"), &mut tape, !only_delays);
         tape.fit_timeouts(only_delays);
-        racks::complete(&mut tape.world.brokers);
+        racks::complete(&stream("new-rack"), &mut tape.world.brokers);
         limits::draw(&stream("small-limits"), &mut tape);
         limits::draw_open_files(&stream("open-files"), &mut tape);
         mirror::draw_scenarios(&stream("mirror-acts"), &mut tape);

@@ -33,7 +33,10 @@ impl Tape {
         if features::is_tiered(seed) {
             features.push(Feature::Tiering);
         }
-        let changes = Shape::draw(&stream("tape/changing"), count, &features);
+        // A mirror's copies may need all three brokers.
+        let may_grow = count == 3 && !has_mirror(seed);
+        let changes = Shape::draw(&stream("tape/changing"), count, &features)
+            .with_growth(&stream("tape/growing"), may_grow);
         // Without faults, the checks tolerate no effect of a membership change on the clients.
         let has_faults = !stream("tape/quiet").chance(if features.contains(&Feature::Changes) {
             QUIET_CHANGING
@@ -78,7 +81,7 @@ impl Tape {
         tape.fit_unclean_elections(&stream("tape/unclean"));
         tape.fit_timeouts(only_delays);
         tape.fit_journals();
-        super::racks::complete(&mut tape.world.brokers);
+        super::racks::complete(&stream("tape/new-rack"), &mut tape.world.brokers);
         limits::draw(&stream("tape/small-limits"), &mut tape);
         limits::draw_open_files(&stream("tape/open-files"), &mut tape);
         class.draw_experiments(&stream("tape/experiments"), &mut tape);
@@ -86,6 +89,7 @@ impl Tape {
             super::tiering::draw_mishaps(&stream("tape/mishaps"), &mut tape, only_delays);
         }
         super::mirror::draw_scenarios(&stream("tape/mirror-acts"), &mut tape);
+        super::compression::draw(&stream("tape/compression"), &mut tape, has_faults && !only_delays);
         tape.add_quiet(weather);
         tape.draw_bursts(&stream("tape/bursts"));
         super::changes::add_requests(&stream("tape/requests"), &mut tape);
@@ -97,7 +101,7 @@ impl Tape {
     /// The hosts and the basic clients of a seed, without faults.
     pub(super) fn without_features(seed: u64, class: &Class, changes: Shape, is_fast: bool) -> Self {
         let stream = |name: &str| Stream::detached(seed, name);
-        let count = class.broker_count(seed);
+        let count = class.broker_count(seed) - usize::from(changes.is_growing);
         let world = World {
             brokers: brokers(seed, count, changes, is_fast),
             net: net(&stream("tape/net"), is_fast),
@@ -198,7 +202,7 @@ const OTHER_DISK: f64 = 0.15;
 /// The probability that the brokers of a larger cluster are in two racks.
 const RACKS: f64 = 0.5;
 
-/// The number of brokers with which the world of a seed begins.
+/// The number of brokers with which the world of a seed begins. A growing cluster begins with two instead of three.
 pub fn broker_count(seed: u64) -> usize {
     Class::for_seed(seed).broker_count(seed)
 }

@@ -9,6 +9,7 @@ mod changes;
 mod class;
 mod cluster_restart;
 mod compaction;
+mod compression;
 mod config;
 mod dense;
 mod draw;
@@ -97,6 +98,8 @@ pub enum Experiment {
     SlowNetwork,
     Failover,
     SlowDisks,
+    /// Runs only if the tape lists it.
+    Balance,
 }
 
 /// A fault and its time.

@@ -28,9 +28,11 @@ impl World {
             | FaultKind::LogCorruption
             | FaultKind::FailPoint
             | FaultKind::AddressChange => is_cluster,
-            FaultKind::Reassign | FaultKind::Balance | FaultKind::Throttle | FaultKind::UncleanElection => {
-                is_cluster
-            }
+            FaultKind::Reassign
+            | FaultKind::Balance
+            | FaultKind::Drain
+            | FaultKind::Throttle
+            | FaultKind::UncleanElection => is_cluster,
             FaultKind::Configure | FaultKind::Trim | FaultKind::Recreate | FaultKind::Requests => true,
             // In a changing cluster, these requests may have become legal by the time they arrive.
             FaultKind::Blunder | FaultKind::LostMajority => {
@@ -224,6 +226,7 @@ pub(super) fn fault(
         }
         FaultKind::AtUnsynced => crate::faults::unsynced::draw(rng, &world.brokers[broker], for_ms),
         FaultKind::Balance => changes::balance(rng),
+        FaultKind::Drain => changes::drain(rng, broker),
         FaultKind::Requests => changes::requests(rng),
         FaultKind::Throttle => changes::throttle(rng, for_ms),
         kind if kind.is_of_store() => store::draw(kind, rng, broker, for_ms),

@@ -30,7 +30,7 @@ const FIRST: [FaultKind; 3] = [DiskRestore, DiskReplace, MetadataCorruption];
 /// These kinds need a node that serves, and the files that it has written in some time.
 const LAST: [FaultKind; 3] = [FileCorruption, BadStart, PartialCopy];
 /// No sequence has these kinds, which are variants of its steps.
-const VARIANTS: [FaultKind; 1] = [Remount];
+const VARIANTS: [FaultKind; 2] = [Remount, Drain];
 /// These kinds change the same key files, so each waits for the one before it.
 const OF_KEYS: [FaultKind; 3] = [TlsFileCorruption, TlsExpiry, TlsRotation];
 /// These kinds disturb no client, so they also suit a world whose faults only delay.
@@ -61,7 +61,7 @@ fn odds(kind: FaultKind, tape: &Tape) -> f64 {
         FaultKind::Remount if tape.clients.topics.iter().any(|topic| !topic.sync) => 0.3,
         FaultKind::Remount => 0.08,
         FaultKind::BadStart if tape.world.brokers[0].dir_count() > 1 => 0.08,
-        FaultKind::PeerReset => 0.12,
+        FaultKind::PeerReset | FaultKind::Drain => 0.12,
         FaultKind::DiskReplace
         | FaultKind::MetadataCorruption
         | FaultKind::LostMajority

@@ -89,7 +89,7 @@ impl Moved {
     }
 
     async fn until_moved(&self) {
-        while self.newest.image().reassignments().next().is_some() {
+        while self.partition().is_some_and(|partition| partition.reassignment.is_some()) {
             clock::sleep(POLL_INTERVAL).await;
         }
     }
@@ -156,7 +156,7 @@ impl Moved {
 }
 
 /// Runs a script on a host of its own, whose address has this number.
-async fn run(
+pub(super) async fn run(
     checker: &'static str,
     number: u8,
     script: impl Future<Output = Result<(), String>> + Send + 'static,

@@ -18,6 +18,7 @@ pub const CHANGES_END: u8 = 32;
 pub const RESTORE: u8 = 33;
 pub const STORE_SCENARIO: u8 = 34;
 pub const RECLAIMS: u8 = 35;
+pub const BALANCE: u8 = 36;
 pub const VISITOR: u8 = 40;
 pub const TOKEN_PROVIDER: u8 = 50;
 pub const AUTH_SETUP: u8 = 51;

@@ -9,7 +9,7 @@
 //!
 //! # Not covered
 //!
-//! - No world varies `auto.create.topics.enable`, `delete.topic.enable` or the default replication factors.
+//! - No world varies `auto.create.topics.enable` or `delete.topic.enable`.
 //! - The queue of a partition is never full.
 //! - No node starts on data of format 1.
 
@@ -31,6 +31,7 @@ pub mod metadata_logs;
 mod mirror;
 mod newest;
 mod orphans;
+mod placement;
 mod recovery;
 mod replicas;
 mod retention;
@@ -354,6 +355,10 @@ async fn inspect(run: &Run, workload: Workload, fault_log: &FaultLog, findings: 
     let Run { tape, cluster: Cluster { hosts, .. }, began, .. } = run;
     let nodes = &members(hosts);
     let brokers = &brokers(hosts);
+    findings.extend(placement::check(tape, brokers, fault_log).await);
+    if findings.is_empty() && tape.lists(Experiment::Balance) == Some(true) {
+        findings.extend(placement::check_balance(tape.seed, hosts, fault_log).await);
+    }
     findings.extend(tier::check(tape, brokers, fault_log).await);
     findings.extend(replicas::differences(brokers, fault_log).await);
     findings.extend(compaction::check(tape, brokers, &workload.history, fault_log).await);

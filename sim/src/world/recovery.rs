@@ -82,6 +82,8 @@ fn is_own_failure(subject: Subject) -> bool {
             | Subject::AwaitingUpgrade
             | Subject::Leaderless
             | Subject::ShortInternalTopic
+            | Subject::ShortTopic
+            | Subject::SharedRacks
             | Subject::HaltedMirror
             | Subject::OverruledRetention
     );

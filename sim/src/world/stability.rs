@@ -6,7 +6,7 @@
 //!
 //! Outside the grace periods of faults, an absent node, a missing replica or a health failure may last for
 //! 3 s plus twice the latency limit. Planned changes always pass: new topics, reassignments, preferred
-//! elections, a mirror's epochs, and the handover of a leader that has lost the object store.
+//! elections, a mirror's epochs, and the handover of a leader that is drained or has lost the object store.
 //!
 //! Such a problem keeps a grace period open until its deadline. Before and after its last experiments, a run
 //! therefore waits until the problem has ended or can be reported. It does not wait while a node is down, or

@@ -22,8 +22,11 @@ const CODEC: u8 = 0b111;
 const APPEND_TIME: u8 = 1 << 3;
 pub const CONTROL: u8 = 1 << 5;
 
+/// The topic setting that selects the codec of stored batches.
+pub const COMPRESSION_TYPE: &str = "compression.type";
+
 /// The codecs, in the order of their numbers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Compression {
     None,
     Gzip,
@@ -34,6 +37,17 @@ pub enum Compression {
 
 impl Compression {
     pub const ALL: [Self; 5] = [Self::None, Self::Gzip, Self::Snappy, Self::Lz4, Self::Zstd];
+
+    /// The codec of the first batch in `bytes`. `None` if there is no batch, or its codec is unknown.
+    pub fn of_batch(bytes: &[u8]) -> Option<Self> {
+        let attributes = bytes.get(ATTRIBUTES_AT + 1)?;
+        Self::ALL.get(usize::from(attributes & CODEC)).copied()
+    }
+
+    /// The value of `compression.type` that selects the codec.
+    pub fn setting(self) -> &'static str {
+        ["uncompressed", "gzip", "snappy", "lz4", "zstd"][self as usize]
+    }
 }
 
 /// An idempotent producer's id, epoch and next sequence.
@@ -208,7 +222,7 @@ fn decode_whole(base: i64, batch: Bytes) -> Result<Batch, String> {
     let attributes = at(ATTRIBUTES_AT).get_u16() as u8;
     let mut body = batch.slice(HEADER_LEN..);
     let take = |plain: &mut Bytes| Ok(std::mem::take(plain));
-    let plain = match Compression::ALL.get(usize::from(attributes & CODEC)).ok_or("an unknown codec")? {
+    let plain = match Compression::of_batch(&batch).ok_or("an unknown codec")? {
         Compression::None => take(&mut body),
         Compression::Gzip => Gzip::decompress(&mut body, take),
         Compression::Snappy => Snappy::decompress(&mut body, take),

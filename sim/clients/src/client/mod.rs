@@ -28,7 +28,7 @@ mod wire;
 
 pub use access::{Access, AccessSource};
 pub use bare::BareConnection;
-pub use batch::{Compression, Defect, Sequenced};
+pub use batch::{COMPRESSION_TYPE, Compression, Defect, Sequenced};
 pub(crate) use cluster::{ANY_VERSION, AUTO_CREATE, NO_AUTO_CREATE};
 pub use cluster::{ClientOptions, Cluster, VersionChoice};
 pub use connection::{Connection, Pending, REQUESTS};

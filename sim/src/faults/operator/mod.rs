@@ -46,7 +46,7 @@ use crate::tape::{Tape, Timed};
 use crate::world::{BrokerHost, FaultLog, FaultPeriod, Newest, Scope, addresses};
 
 /// The kinds of operator actions. Actions in the same row run one after another.
-pub const KINDS: [&[FaultKind]; 7] = [
+pub const KINDS: [&[FaultKind]; 8] = [
     &[Join, Promote, Demote, Remove, Upgrade, Blunder, LostMajority],
     &[Reassign, Balance],
     &[Throttle],
@@ -54,6 +54,7 @@ pub const KINDS: [&[FaultKind]; 7] = [
     &[Trim],
     &[UncleanElection],
     &[Requests],
+    &[Drain],
 ];
 /// The setting that caps a node's feature level, so that it behaves like an older build.
 pub const LEVEL_MAX: &str = "internal.feature.level.max";
@@ -114,7 +115,7 @@ pub async fn run(injector: FaultInjector, tape: Tape, history: History) -> Vec<F
 
     // These faults would start work that the final checks do not expect.
     let may_be_late = tape.faults.iter().any(|fault| {
-        [Reassign, Balance, Throttle, Configure, Remove, SwitchTier].contains(&fault.fault.kind())
+        [Reassign, Balance, Throttle, Configure, Remove, SwitchTier, Drain].contains(&fault.fault.kind())
     });
     clock::sleep_until(injector.end).await;
     if may_be_late && !has_been_quiet(&injector, &tape) {
@@ -188,6 +189,7 @@ impl Operator {
             Fault::UncleanElection { .. } => self.unclean_election(change).await,
             Fault::LostMajority { .. } => self.lost_majority(change).await,
             Fault::Balance { cancel_after_ms } => self.balance(change, cancel_after_ms).await,
+            Fault::Drain { broker, for_ms } => self.drain(change, &hosts[broker], for_ms).await,
             Fault::Throttle { is_kafkas, bytes_per_s, for_ms } => {
                 self.throttle(change, is_kafkas, bytes_per_s, for_ms).await;
             }

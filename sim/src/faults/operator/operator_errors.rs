@@ -38,8 +38,12 @@ impl Operator {
         let image = self.newest.image();
         let node = host.node();
         let voters = self.newest.voters();
+        // A removal lowers the replication factor of an internal topic.
         let needs_all = |topic: &Topic| {
-            topic.partitions().all(|(_, partition)| partition.target().len() >= image.brokers().count())
+            !topic.is_internal()
+                && topic
+                    .partitions()
+                    .all(|(_, partition)| partition.target().len() >= image.brokers().count())
         };
         let is_unsafe = match blunder {
             OperatorError::Unregister => voters.contains(&node) && !self.log(|log| log.needs_all_voters),

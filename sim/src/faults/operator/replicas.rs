@@ -1,9 +1,10 @@
-//! Operator actions on replicas: reassignments, throttles and balancing.
+//! Operator actions on replicas: reassignments, throttles, balancing, and the draining of a broker.
 
 use norn_clients::workload::requests::Move;
 use norn_clients::workload::tools::{KAFKA_RATES, MOVE_RATE};
-use norn_core::metadata::{Image, Partition};
+use norn_core::metadata::{FeatureLevel, Image, Partition};
 use norn_env::sim::Stream;
+use norn_protocol::types::NodeId;
 
 use super::{Operator, pause};
 use crate::faults::Fault;
@@ -17,6 +18,8 @@ const MOVED: f64 = 0.6;
 /// The probability that a target keeps each present replica.
 const KEPT: f64 = 0.6;
 const RATES: [&str; 3] = [KAFKA_RATES[0], KAFKA_RATES[1], MOVE_RATE];
+/// The first feature level at which a broker can be drained.
+const DRAIN_LEVEL: FeatureLevel = FeatureLevel(9);
 
 impl Operator {
     /// Whether corrupt records forbid moves. A new replica needs all records, and the leaving replica may have the only valid copy of
@@ -69,18 +72,23 @@ impl Operator {
         moves
     }
 
+    /// Sends a command until its outcome is known, or the attempts are used up.
+    async fn insist(&mut self, command: &str, node: Option<i32>) {
+        for _ in 0..ATTEMPTS {
+            if self.tools().command(command, node).await.is_some() {
+                return;
+            }
+            pause().await;
+        }
+    }
+
     pub(super) async fn balance(&mut self, change: &Fault, cancel_after_ms: u64) {
         if self.has_corruption() {
             return;
         }
         self.begin(change);
         self.tools().command("plan_balance", None).await;
-        for _ in 0..ATTEMPTS {
-            if self.tools().command("balance", None).await.is_some() {
-                break;
-            }
-            pause().await;
-        }
+        self.insist("balance", None).await;
         if cancel_after_ms > 0 {
             self.injector.wait_ms(cancel_after_ms).await;
             self.tools().command("cancel_balance", None).await;
@@ -103,18 +111,73 @@ impl Operator {
         }
     }
 
-    /// Reverts the effects of late requests, and waits until no reassignment is in progress.
+    /// Drains the broker, and releases it. A leadership that the broker keeps needlessly fails `changes-end`.
+    pub(super) async fn drain(&mut self, change: &Fault, host: &BrokerHost, for_ms: u64) {
+        let node = host.node();
+        if !host.is_broker() || !self.newest.image().has_level(DRAIN_LEVEL) {
+            return;
+        }
+        self.begin(change);
+        self.insist("drain", Some(node.0)).await;
+        // A late release or a lost majority may end the drain early.
+        while self.newest.image().is_drained(node) && self.leads_needlessly(node) {
+            pause().await;
+        }
+
+        // The checks are strict while the broker stays drained.
+        self.end_period();
+        self.injector.wait_ms(for_ms).await;
+        self.begin(change);
+        self.release_brokers().await;
+    }
+
+    /// Whether the node leads a partition that another in-sync replica could lead.
+    fn leads_needlessly(&self, node: NodeId) -> bool {
+        let image = self.newest.image();
+        for topic in image.topics() {
+            for (index, partition) in
+                topic.partitions().filter(|(_, partition)| partition.leader == Some(node))
+            {
+                let could_lead = |other: &NodeId| {
+                    let has_store = !topic.is_tiered() || image.reaches_store(*other);
+                    *other != node
+                        && has_store
+                        && !image.is_drained(*other)
+                        && image.is_eligible(partition, *other)
+                };
+                if partition.isr.iter().any(could_lead)
+                    && !self.log(|log| log.has_flipped(&topic.name, index.0))
+                {
+                    return true;
+                }
+            }
+        }
+        false
+    }
+
+    async fn release_brokers(&mut self) {
+        while let Some(node) = self.newest.image().node_changes().drained.first().copied() {
+            self.tools().command("undrain", Some(node.0)).await;
+            pause().await;
+        }
+    }
+
+    /// Reverts the effects of late requests, and waits until no reassignment is in progress. A repair of a partition's placement
+    /// may wait for ever at corrupt records.
     pub(super) async fn settle(&mut self, tape: &Tape) {
         for timed in &tape.faults {
             if let Fault::Configure { topic, name, .. } = &timed.fault {
                 self.reset(topic, name).await;
             }
         }
-        let is_busy =
-            |image: &Image| image.reassignments().next().is_some() || image.node_changes().is_under_way();
         loop {
             self.lift_throttles().await;
-            if !is_busy(&self.newest.image()) {
+            self.release_brokers().await;
+            let image = self.newest.image();
+            let is_moving = self.log(|log| {
+                image.reassignments().any(|(topic, index, _)| !log.has_flipped(&topic.name, index.0))
+            });
+            if !is_moving && !image.node_changes().is_under_way() {
                 return;
             }
             pause().await;

@@ -20,6 +20,8 @@ const EXEMPT: &[&str] = &[
     "norn_internal_partitions_short",
     "norn_jwks_",
     "norn_node_info",
+    "norn_partitions_sharing_racks",
+    "norn_partitions_short",
     "norn_retention_overruled_settings",
     "norn_tier_cache_bytes",
     "norn_tier_owner",

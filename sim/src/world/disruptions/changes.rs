@@ -237,8 +237,17 @@ impl Changes {
         };
         let is_handed_over = topic.is_tiered() && former.leader.is_some_and(has_lost_store);
         let is_mirrored = before.topic(topic.id).is_some_and(|topic| topic.mirrored().is_some());
-        let is_expected = is_handed_over || (is_mirrored && former.leader == next.leader);
-        Some(match Step::between(former, next).verdict(is_expected) {
+        let is_drained = |node| [before, &self.image].map(|image| image.is_drained(node));
+        let leaves_drained = former.leader != next.leader
+            && former.leader.is_some_and(|node| is_drained(node).contains(&true));
+        let is_expected = is_handed_over || leaves_drained || (is_mirrored && former.leader == next.leader);
+
+        let mut step = Step::between(former, next);
+        // Only a fault or a move lets a drained broker lead.
+        if next.reassignment.is_none() && next.leader.is_some_and(|node| is_drained(node) == [true; 2]) {
+            step.returns_to_preferred = false;
+        }
+        Some(match step.verdict(is_expected) {
             Verdict::Minor => Change::Minor,
             Verdict::Planned => Change::Planned(id),
             Verdict::Forced(kind) => {

@@ -6,6 +6,7 @@ mod expiry;
 mod fetches;
 mod followers;
 mod groups;
+mod pipelining;
 mod records;
 mod session;
 mod settings;
@@ -46,6 +47,8 @@ pub enum Scenario {
     FetchShares,
     LargestBatch,
     FollowerInRack,
+    PipelinedRequests,
+    Recompression,
 }
 
 impl Scenario {
@@ -71,6 +74,8 @@ impl Scenario {
             (Self::FetchShares, DRAWN, true),
             (Self::LargestBatch, 1.0, shape.has_fast_network && !has("socket.request.max.bytes")),
             (Self::FollowerInRack, 0.5, has(super::racks::SELECTOR.0)),
+            (Self::PipelinedRequests, 0.4, true),
+            (Self::Recompression, DRAWN, true),
         ];
         let drawn =
             all.into_iter().filter(|(_, probability, is_possible)| *is_possible && rng.chance(*probability));
@@ -98,6 +103,8 @@ impl Scenario {
             Self::FetchShares => fetches::shares(session).await,
             Self::LargestBatch => fetches::largest_batch(session).await,
             Self::FollowerInRack => followers::in_rack(session).await,
+            Self::PipelinedRequests => pipelining::in_order(session).await,
+            Self::Recompression => records::recompression(session).await,
         };
         session.restore_defaults().await;
         match outcome.err()? {

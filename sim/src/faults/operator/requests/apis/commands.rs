@@ -119,6 +119,7 @@ struct NodeRow {
     id: NodeId,
     is_fenced: bool,
     is_leaving: bool,
+    is_drained: bool,
     replicas: usize,
     leaders: usize,
 }
@@ -130,6 +131,7 @@ fn node_rows(image: &Image) -> Vec<NodeRow> {
         id: broker.node,
         is_fenced: broker.fenced,
         is_leaving: image.is_leaving(broker.node),
+        is_drained: image.is_drained(broker.node),
         replicas: partitions.iter().filter(|partition| partition.replicas.contains(&broker.node)).count(),
         leaders: partitions.iter().filter(|partition| partition.leader == Some(broker.node)).count(),
     });
@@ -142,6 +144,7 @@ fn check_nodes(listed: NodesResponse, case: &mut Case) {
         id: node.id,
         is_fenced: node.state == NodeState::Fenced,
         is_leaving: node.departure.is_some(),
+        is_drained: node.drained,
         replicas: node.replicas,
         leaders: node.leaders,
     });
@@ -169,8 +172,9 @@ mod tests {
     use super::*;
 
     /// The reasons why the operator does not draw a command.
-    const NOT_DRAWN: [(&str, &str); 3] = [
+    const NOT_DRAWN: [(&str, &str); 4] = [
         ("it has no arguments, and the act `balance` sends it", "balance cancel_balance"),
+        ("the act `drain` sends it", "drain undrain"),
         (
             "it changes the store or the clients' groups, and has no dry run",
             "tier_purge tier_reclaim tier_restore_groups",

@@ -183,7 +183,9 @@ impl Api for ElectLeadersRequest {
                 };
                 let first = partition.replicas[0];
                 Expected::valid().must(is_preferred(partition), ElectionNotNeeded).may(
-                    !partition.isr.contains(&first) || !image.is_eligible(partition, first),
+                    !partition.isr.contains(&first)
+                        || !image.is_eligible(partition, first)
+                        || image.is_drained(first),
                     PreferredLeaderNotAvailable,
                 )
             };
