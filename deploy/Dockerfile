@@ -5,7 +5,8 @@ ARG BASE=debian:bookworm-slim
 FROM $BUILDER AS build
 # The path of a built binary in the context, with THIRD-PARTY-LICENSES beside it. BUILDER then needs only a shell.
 ARG BINARY=
-RUN [ -n "$BINARY" ] || { apt-get update && apt-get install -y --no-install-recommends build-essential python3 && rm -rf /var/lib/apt/lists/*; }
+RUN [ -n "$BINARY" ] || \
+    { apt-get update && apt-get install -y --no-install-recommends build-essential libssl-dev pkg-config python3 && rm -rf /var/lib/apt/lists/*; }
 WORKDIR /norn
 COPY . .
 RUN mkdir /built && if [ -n "$BINARY" ]; then \
@@ -16,6 +17,7 @@ RUN mkdir /built && if [ -n "$BINARY" ]; then \
 
 FROM $BASE
 # The authorities verify a provider of tokens, and health checks call curl or nc. A base that has all three needs no network.
+# The package of the authorities also brings OpenSSL's libraries.
 RUN set -- ca-certificates curl netcat-openbsd; dpkg -s "$@" > /dev/null 2>&1 || \
     { apt-get update && apt-get install -y --no-install-recommends "$@" && rm -rf /var/lib/apt/lists/*; }
 RUN useradd --system --uid 999 norn && install -d -o norn -m 1777 /data

@@ -21,13 +21,16 @@ LEGAL_FILE = re.compile(r"(un)?licen[cs]e|notice|copying|copyright", re.IGNORECA
 COPYRIGHT = re.compile(r"copyright (\(c\)|©|\d{4})", re.IGNORECASE)
 LEADING_COMMENT = re.compile(r"\s*(/\*.*?\*/|(//(?![!/])[^\n]*\n)+)", re.DOTALL)
 # The code in these folders is not linked. That includes the programs of LZ4, which are under the GPL.
-UNLINKED_FOLDERS = {"benches", "contrib", "examples", "programs", "tests"}
+UNLINKED_FOLDERS = {"benches", "contrib", "examples", "external", "programs", "tests", "util"}
 # Zstandard offers the GPL as an alternative to the BSD licence, which Norn chooses.
 UNUSED_ALTERNATIVES = {("zstd-sys", "zstd/COPYING")}
 # These bundled files begin with a licence that no licence file repeats.
 LICENSED_SOURCES = {"lz4-sys": ["liblz4/lib/xxhash.c"], "zstd-sys": ["zstd/lib/dictBuilder/divsufsort.c"]}
 # These crates come from one repository with the named crate, and only that has the licence file.
 LICENSED_WITH = {"mimalloc": "libmimalloc-sys"}
+# The portable build links the OpenSSL that a build dependency bundles.
+FEATURES = ("--features", "norn/vendored-openssl")
+LINKED_BY_BUILD_SCRIPTS = {"openssl-src"}
 RULE = "=" * 100
 
 
@@ -46,8 +49,9 @@ def linked_packages() -> list[Package]:
     linked = {tuple(line.split()[:2]) for line in tree.splitlines()}
 
     host = output("rustc", "--print", "host-tuple").strip()
-    metadata = json.loads(output(cargo, "metadata", "--locked", "--format-version", "1", "--filter-platform", host))
-    return [package for package in metadata["packages"] if package["source"] and (package["name"], f"v{package['version']}") in linked]
+    metadata = json.loads(output(cargo, "metadata", "--locked", "--format-version", "1", "--filter-platform", host, *FEATURES))
+    foreign = [package for package in metadata["packages"] if package["source"]]
+    return [one for one in foreign if (one["name"], f"v{one['version']}") in linked or one["name"] in LINKED_BY_BUILD_SCRIPTS]
 
 
 def copyright_header(path: Path) -> str:

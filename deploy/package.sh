@@ -42,13 +42,15 @@ tar --create --gzip --owner 0 --group 0 --sort name --file "$out/$name.tar.gz" -
 root=$stage/deb
 architecture=$(dpkg --print-architecture)
 libc=$(objdump --dynamic-syms "$program" | grep -oP 'GLIBC_\K[0-9.]+' | sort --version-sort | tail -n 1)
+# The portable build contains OpenSSL. Others use the system's.
+openssl=$(objdump --private-headers "$program" | sed -n 's/^ *NEEDED *libcrypto\.so\.\([0-9]*\)$/ libssl\1,/p')
 install_tree "$root/usr" /usr
 # The settings may get secrets. postinst gives the file to the group of the node.
 install -D -m 640 deploy/single-node.properties "$root/etc/norn/server.properties"
 install -D -m 755 -t "$root/DEBIAN" deploy/debian/{postinst,prerm,postrm}
 echo /etc/norn/server.properties > "$root/DEBIAN/conffiles"
-sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@LIBC@/$libc/; s/@SIZE@/$(du -sk "$root" | cut -f 1)/" \
-  deploy/debian/control > "$root/DEBIAN/control"
+sed -e "s/@VERSION@/$version/; s/@ARCHITECTURE@/$architecture/; s/@LIBC@/$libc/; s/@OPENSSL@/$openssl/" \
+  -e "s/@SIZE@/$(du -sk "$root" | cut -f 1)/" deploy/debian/control > "$root/DEBIAN/control"
 deb=norn_${version}_$architecture.deb
 dpkg-deb --build --root-owner-group -Zgzip -z6 "$root" "$out/$deb" > /dev/null
 

@@ -18,6 +18,7 @@ has_version() { # LEAST COMMAND...
 for_test() {
   need 'Rust with cargo (https://rustup.rs)' "${CARGO:-cargo}" --version
   need 'a C compiler (Debian: build-essential)' cc --version
+  need 'pkg-config and the headers of OpenSSL 3.0 or later (Debian: pkg-config libssl-dev)' pkg-config --atleast-version 3 openssl
   [[ -z ${NORN_TEST_GATE:-} ]] || need 'clippy, since NORN_TEST_GATE is set (rustup component add clippy)' clippy-driver --version
 }
 for_test_ci() {

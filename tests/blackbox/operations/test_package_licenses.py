@@ -23,6 +23,7 @@ def test_each_package_has_the_licences_of_the_dependencies(tmp_path, tmp_path_fa
     assert "proptest" not in listed
 
     assert ("object_store", "NOTICE.txt") in files
+    assert ("openssl-src", "openssl/LICENSE.txt") in files
     assert {("lz4-sys", "liblz4/lib/LICENSE"), ("zstd-sys", "zstd/LICENSE")} <= files
     for holder in ["Apache Software Foundation", "Daan Leijen", "Meta Platforms", "The Rust Project Developers", "Yann Collet"]:
         assert holder in text

@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 import http.server
 import re
+import ssl
 import threading
 import urllib.parse
 from collections.abc import Callable, Iterator
@@ -66,7 +67,7 @@ class Bucket:
     `conditions` says what becomes of a put's If-None-Match. Some servers ignore that header, and some reject it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         self.contents: dict[str, bytes] = {}
         self.requests: list[Request] = []
         self.fault: Callable[[Request], int | None] = lambda _: None
@@ -75,9 +76,11 @@ class Bucket:
         self._closed = threading.Event()
         self._server = Server(("127.0.0.1", free_port()), Handler)
         self._server.bucket = self
+        if tls:
+            self._server.socket = tls.wrap_socket(self._server.socket, server_side=True)
         self.settings = {
             "remote.log.storage.url": "s3://bucket",
-            "rsm.config.endpoint": f"http://127.0.0.1:{self._server.server_port}",
+            "rsm.config.endpoint": f"{"https" if tls else "http"}://127.0.0.1:{self._server.server_port}",
             "rsm.config.allow.http": "true",
             "rsm.config.region": "us-east-1",
             KEY: USUAL_KEY,

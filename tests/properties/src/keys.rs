@@ -61,7 +61,7 @@ fn stores(bytes: &[u8]) {
     assert!(revocation_lists("lists", bytes).map_or(true, |lists| !lists.is_empty()));
 }
 
-/// Reads any bytes as TLS reads a peer's certificate, which includes the conversion of X.509 version 1.
+/// Reads any bytes as TLS reads a peer's certificate.
 fn certificate(bytes: &[u8]) {
     let mut key = ED25519_HEADER.to_vec();
     key.extend([0_u8; 32]);

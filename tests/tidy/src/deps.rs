@@ -35,8 +35,12 @@ const MUST_LACK: &[(&str, &[&str])] = &[
 ];
 
 /// For each wrapped third-party crate, the only crates that may depend on it directly.
-const ONLY_IN: &[(&str, &[&str])] =
-    &[("madsim", &["norn-env", "norn-sim"]), ("raft", &["norn-quorum"]), ("ring", &["norn-env"])];
+const ONLY_IN: &[(&str, &[&str])] = &[
+    ("madsim", &["norn-env", "norn-sim"]),
+    ("openssl", &["norn-env"]),
+    ("raft", &["norn-quorum"]),
+    ("ring", &["norn-env"]),
+];
 
 /// A package with its direct dependencies (`named`), and its transitive dependencies without dev-dependencies (`beneath`).
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::{str::FromStr, sync::Arc};
 
 use object_store::{
-    Certificate, ClientOptions, Error, ObjectStore, RetryConfig,
+    ClientOptions, Error, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey as S3Key},
     azure::{AzureConfigKey as AzureKey, MicrosoftAzureBuilder},
     gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as GoogleKey},
@@ -13,9 +13,11 @@ use object_store::{
 
 use super::{
     StoreError,
+    connector::Connector,
     location::{Location, Provider, consists_of},
     responses::explain_setup,
 };
+use crate::tls::{CertificateDer, certificates_of_pem};
 
 /// The option that opts in to instance credentials. By default, `object_store` would query the machine's metadata service for them.
 const CREDENTIALS: &str = "credentials";
@@ -49,25 +51,36 @@ impl Bucket {
         if location.options.contains_key(CREDENTIALS_FILE) {
             return Err(StoreError::settings("only a broker reads rsm.config.credentials.file"));
         }
-        // The HTTP client takes the default provider. A program that embeds the broker may have installed its own.
-        let _ = crate::crypto::provider().install_default();
 
-        let client = client_options(provider, location)?;
+        let client = client_options(provider, location);
+        let connector = Connector { authorities: authorities(location)? };
         let variables = if is_of_instance(location) { environment() } else { vec![] };
         // Callers have their own retries.
         let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
         let built: Result<Bucket, Error> = match provider {
             Provider::S3 => {
                 let builder = s3(location, client, &variables)?.with_bucket_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
+                builder
+                    .with_http_connector(connector)
+                    .with_retry(retry)
+                    .build()
+                    .map(|store| Bucket::new(store, folder))
             }
             Provider::Google => {
                 let builder = google(location, client, &variables)?.with_bucket_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
+                builder
+                    .with_http_connector(connector)
+                    .with_retry(retry)
+                    .build()
+                    .map(|store| Bucket::new(store, folder))
             }
             Provider::Azure => {
                 let builder = azure(location, client, &variables)?.with_container_name(bucket);
-                builder.with_retry(retry).build().map(|store| Bucket::new(store, folder))
+                builder
+                    .with_http_connector(connector)
+                    .with_retry(retry)
+                    .build()
+                    .map(|store| Bucket::new(store, folder))
             }
         };
         built.map_err(|error| explain_setup(&error, location))
@@ -117,23 +130,23 @@ fn is_of_instance(location: &Location) -> bool {
     location.options.get(CREDENTIALS).is_some_and(|value| value == INSTANCE)
 }
 
-fn client_options(provider: Provider, location: &Location) -> Result<ClientOptions, StoreError> {
-    // A machine without trusted certificates can still reach a store that needs none.
+fn client_options(provider: Provider, location: &Location) -> ClientOptions {
+    // Parsing the system's certificates takes a tenth of a second.
     let needs_no_tls = provider == Provider::S3
         && is_plaintext(location)
         && location.options.keys().any(|name| name.ends_with("access_key_id"));
     // Callers have their own deadlines.
-    let client = ClientOptions::new().with_timeout_disabled().with_no_system_certificates(needs_no_tls);
-    let Some(path) = location.options.get(AUTHORITIES) else { return Ok(client) };
+    ClientOptions::new().with_timeout_disabled().with_no_system_certificates(needs_no_tls)
+}
+
+fn authorities(location: &Location) -> Result<Vec<CertificateDer<'static>>, StoreError> {
+    let Some(path) = location.options.get(AUTHORITIES) else { return Ok(vec![]) };
 
     let file = "the file that rsm.config.ssl.ca.location names";
     let pem =
         std::fs::read(path).map_err(|cause| StoreError::settings(format!("cannot read {file}: {cause}")))?;
-    let authorities = Certificate::from_pem_bundle(&pem).unwrap_or_default();
-    if authorities.is_empty() {
-        return Err(StoreError::settings(format!("{file} must contain complete certificates in PEM format")));
-    }
-    Ok(authorities.into_iter().fold(client, ClientOptions::with_root_certificate))
+    certificates_of_pem(&pem)
+        .map_err(|_| StoreError::settings(format!("{file} must contain complete certificates in PEM format")))
 }
 
 fn environment() -> Vec<(String, String)> {

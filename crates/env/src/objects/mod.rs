@@ -5,6 +5,8 @@
 #[cfg(not(madsim))]
 mod cloud;
 #[cfg(not(madsim))]
+mod connector;
+#[cfg(not(madsim))]
 mod directory;
 mod location;
 #[cfg(not(madsim))]

@@ -1,13 +1,16 @@
 //! What the errors of S3, GCS and Azure mean to a caller and to an operator.
 
 use std::error::Error as _;
+use std::io;
 
 use object_store::Error;
+use rustls::CertificateError;
 
 use super::{
     Created, StoreError, StoreErrorKind,
     location::{Location, Place, Provider, consists_of},
 };
+use crate::tls::explain_certificate;
 
 /// The most characters that an error quotes from the store's message.
 const CAUSE_CHARS_MAX: usize = 300;
@@ -101,7 +104,7 @@ pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
             "a credential service or a proxy has failed; check this machine's role and rsm.config.endpoint",
         ),
         (Some("416"), _) => return StoreError::length(),
-        (None, "") => return explain_connection(&cause, location),
+        (None, "") => return explain_connection(error, &cause, location),
         _ => (StoreErrorKind::Unavailable, "the store has failed"),
     };
     let response = without_secrets(format!("{status} {code}").trim(), location);
@@ -109,20 +112,30 @@ pub(super) fn explain(error: &Error, location: &Location) -> StoreError {
 }
 
 /// Explains an error that came before any response.
-fn explain_connection(cause: &str, location: &Location) -> StoreError {
-    let shown = without_secrets(cause, location);
-    if !cause.contains("invalid peer certificate") {
-        return StoreError::new(StoreErrorKind::Unavailable, shown);
-    }
-    let advice = if cause.contains("UnknownIssuer") || cause.contains("BadSignature") {
-        "is from an unknown authority; set rsm.config.ssl.ca.location to a PEM file with that authority's certificate"
-    } else if cause.contains("CaUsedAsEndEntity") {
-        "is marked as a CA certificate; give the store a certificate without CA:TRUE, and put its issuer into \
-         rsm.config.ssl.ca.location"
-    } else {
-        "is rejected; check its dates, and that it names the host of rsm.config.endpoint"
+fn explain_connection(error: &Error, cause: &str, location: &Location) -> StoreError {
+    let advice = match refusal(error) {
+        None => return StoreError::new(StoreErrorKind::Unavailable, without_secrets(cause, location)),
+        Some(CertificateError::UnknownIssuer) => {
+            "is from an unknown authority; set rsm.config.ssl.ca.location to a PEM file with that authority's certificate".to_owned()
+        }
+        Some(CertificateError::NotValidForNameContext { .. }) => {
+            "is rejected, since no subject alternative name (SAN) in it is the host of rsm.config.endpoint".to_owned()
+        }
+        Some(other) => explain_certificate(other),
     };
-    StoreError::settings(format!("the store's certificate {advice} ({shown})"))
+    StoreError::settings(format!("the store's certificate {advice}"))
+}
+
+/// The reason why the store's certificate was refused, if that has caused the error.
+fn refusal<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a CertificateError> {
+    if let Some(rustls::Error::InvalidCertificate(refusal)) = error.downcast_ref() {
+        return Some(refusal);
+    }
+    // The `source` of an I/O error skips the error that it wraps.
+    match error.downcast_ref::<io::Error>() {
+        Some(wrapper) => refusal(wrapper.get_ref()?),
+        None => refusal(error.source()?),
+    }
 }
 
 fn without_secrets(text: &str, location: &Location) -> String {
@@ -192,7 +205,7 @@ mod tests {
 
     #[test]
     fn an_unknown_issuer_is_final_and_names_the_setting() {
-        let cause = rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer);
+        let cause = io::Error::other(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer));
         let error = explained(Error::Generic { store: "S3", source: Box::new(cause) });
         assert!(!error.is_transient() && error.to_string().contains("rsm.config.ssl.ca.location"), "{error}");
     }

@@ -18,15 +18,13 @@ pub enum TlsError {
     )]
     KeyMismatch,
     #[error(
-        "the private key is not supported: use RSA with 2048 to 4096 bits, ECDSA on P-256 or P-384, or Ed25519"
+        "the private key is not supported: use RSA with 1024 bits or more, ECDSA on P-256, P-384 or P-521, Ed25519 or Ed448"
     )]
     UnsupportedKey,
     #[error("there is no usable certificate to trust")]
     NoRoots,
-    #[error(
-        "the revocation list cannot be used ({0}): it must be a complete list of version 2, with a CRL number"
-    )]
-    RevocationList(String),
+    #[error("the revocation list cannot be used: {0}")]
+    RevocationList(&'static str),
     #[error("none of the cipher suites belongs to an enabled protocol")]
     NoCipherSuite,
     #[error("{0:?} is neither a host name nor an IP address")]
@@ -65,24 +63,41 @@ impl HandshakeError {
     }
 }
 
-/// Recognises an error by its name, since `rustls` passes some errors of `webpki` on without their type.
-fn is_named(error: &CertificateError, name: &str) -> bool {
-    matches!(error, CertificateError::Other(other) if format!("{other:?}").contains(name))
+/// A cause for which `rustls` has no error. Each text continues "the certificate". `owner` is the CN of the certificate at fault, which
+/// may be an issuer's.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Flaw {
+    #[error(
+        "relies on a broken signature algorithm, such as SHA-1 or MD5: that of {owner:?} is {algorithm}. Reissue it with SHA-256"
+    )]
+    WeakSignature { owner: String, algorithm: String },
+    #[error(
+        "relies on a weak or unsupported key: that of {owner:?} is {key}. Replace it by RSA with 2048 bits or more, or ECDSA on P-256"
+    )]
+    WeakKey { owner: String, key: String },
+    #[error(
+        "is not from a trusted authority: its issuer {owner:?} lacks basicConstraints=CA:TRUE or the key usage keyCertSign. Reissue the \
+         issuer's certificate, or add this certificate itself to the trust store"
+    )]
+    NoAuthority { owner: String },
+    #[error("has a key usage without digitalSignature: reissue it with that usage")]
+    KeyUsage,
+    #[error("has an nsCertType that rules out this use: reissue it without that extension")]
+    NetscapeType,
+    #[error(
+        "may be revoked, since a revocation list with its issuer's name has no valid signature: replace that list in ssl.crl.location"
+    )]
+    RevocationList,
+    #[error("does not belong to the key that has signed the handshake")]
+    OtherKey,
+    #[error("is invalid: {cause}, in the certificate of {owner:?}")]
+    Other { owner: String, cause: &'static str },
 }
 
-/// The error from which `rustls` chooses its alert to the peer.
-pub(super) fn convert_webpki_error(error: webpki::Error) -> Error {
-    use webpki::Error as E;
-    Error::InvalidCertificate(match error {
-        E::BadDer | E::BadDerTime | E::TrailingData(_) => CertificateError::BadEncoding,
-        E::CertExpired { .. } | E::InvalidCertValidity => CertificateError::Expired,
-        E::CertNotValidYet { .. } => CertificateError::NotValidYet,
-        E::CertRevoked => CertificateError::Revoked,
-        E::UnknownIssuer => CertificateError::UnknownIssuer,
-        E::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        E::RequiredEkuNotFoundContext(_) => CertificateError::InvalidPurpose,
-        other => CertificateError::Other(OtherError(Arc::new(other))),
-    })
+impl From<Flaw> for CertificateError {
+    fn from(flaw: Flaw) -> CertificateError {
+        CertificateError::Other(OtherError(Arc::new(flaw)))
+    }
 }
 
 /// Explains the error in one line. `whose` names the owner of the certificate.
@@ -107,15 +122,15 @@ fn explain(whose: &str, error: &Error) -> String {
     text.replace(char::is_control, "?")
 }
 
-fn explain_certificate(error: &CertificateError) -> String {
+/// Continues the words "the certificate".
+pub(crate) fn explain_certificate(error: &CertificateError) -> String {
     use CertificateError as E;
     let cause = match error {
-        E::Expired | E::ExpiredContext { .. } => {
-            "has expired, or an issuer's certificate has: renew it, or correct the clock"
-        }
-        E::NotValidYet | E::NotValidYetContext { .. } => "is not valid yet: correct the clock",
+        E::BadEncoding => "is malformed",
+        E::Expired => "has expired, or an issuer's certificate has: renew it, or correct the clock",
+        E::NotValidYet => "is not valid yet: correct the clock",
         E::Revoked => "is revoked",
-        E::UnknownIssuer | E::BadSignature => {
+        E::UnknownIssuer => {
             "is not from a trusted authority: add its authority, which needs basicConstraints=CA:TRUE, to the trust store, and \
              intermediate certificates to the key store"
         }
@@ -127,27 +142,10 @@ fn explain_certificate(error: &CertificateError) -> String {
                 expected.to_str()
             );
         }
-        E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
+        E::InvalidPurpose => {
             "has the wrong extended key usage: a server needs serverAuth, a client clientAuth, and a node of a cluster both"
         }
-        _ if is_named(error, "UnsupportedSignatureAlgorithm") => {
-            "is signed with an unsupported algorithm, such as SHA-1 or DSA: reissue it with SHA-256, and RSA or ECDSA"
-        }
-        _ if is_named(error, "UnsupportedCertVersion") => {
-            "is not from a trusted authority, or is of X.509 version 2: add its authority to the trust store. An intermediate authority \
-             must be of version 3, with basicConstraints=CA:TRUE (openssl x509 -extfile)"
-        }
-        _ if is_named(error, "EndEntityUsedAsCa") => {
-            "is not from a trusted authority: its issuer lacks basicConstraints=CA:TRUE. Reissue the issuer's certificate, or \
-             add this certificate itself to the trust store"
-        }
-        _ if is_named(error, "InvalidCrlSignature") => {
-            "may be revoked, since a revocation list with its issuer's name has no valid signature: replace that list in \
-             ssl.crl.location"
-        }
-        _ if is_named(error, "CaUsedAsEndEntity") => {
-            "is a CA certificate: reissue it with basicConstraints=CA:FALSE, or add this certificate itself to the trust store"
-        }
+        E::Other(flaw) => return flaw.to_string(),
         other => return format!("is invalid: {other}"),
     };
     cause.to_owned()

@@ -1,16 +1,22 @@
 //! The TLS configuration of both ends of a connection: their certificates and trust stores. [`Stream`](crate::net::Stream) makes
 //! the connections.
 //!
-//! Sessions are never resumed, since that would skip the checks of certificates.
+//! `rustls` speaks the protocol, with the ciphers of `ring`. OpenSSL verifies certificates, since `rustls` knows only those of public
+//! web sites. Sessions are never resumed, since that would skip the checks of certificates.
 
+mod certificate;
 mod error;
 mod options;
+mod p521;
+mod path;
 mod revocation;
+mod signatures;
 mod suites;
 mod trust;
 mod verifier;
-mod version1;
 
+#[cfg(test)]
+mod path_tests;
 #[cfg(test)]
 pub(crate) mod tests;
 #[cfg(test)]
@@ -28,9 +34,12 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, ClientConfig, ServerConfig};
 
 use crate::crypto::WallClock;
+#[cfg(not(madsim))]
+pub(crate) use error::explain_certificate;
 pub use error::{HandshakeError, TlsError};
 pub use options::{ClientAuth, Identity, TlsOptions, certificates_of_pem};
 pub use suites::{PROTOCOLS, cipher_suites};
+use trust::Trust;
 use verifier::{ClientVerifier, ServerVerifier};
 
 /// The content types of the records with which a peer may begin.
@@ -54,7 +63,7 @@ impl TlsOptions {
         as_client.map_err(TlsError::Certificate)?;
         let name = server_name(host.unwrap_or("localhost"))?;
         let host_check = if host.is_some() { HostCheck::Verify } else { HostCheck::Skip };
-        let verifier = ServerVerifier::new(self, host_check)?;
+        let verifier = ServerVerifier { trust: Trust::non_empty(self)?, host_check };
         verifier.verify_server_cert(own, issuers, &name, &[], now).map(drop).map_err(TlsError::Certificate)
     }
 }
@@ -78,7 +87,7 @@ impl ServerTls {
         let identity = options.identity.as_ref().ok_or(TlsError::NoIdentity)?;
         let key = identity.certified()?;
         let (provider, versions) = suites::select(options);
-        let builder = ServerConfig::builder_with_details(provider, Arc::new(WallClock));
+        let builder = ServerConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock));
         let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
         let verifier = match client_auth {
             ClientAuth::None => None,
@@ -109,11 +118,7 @@ impl ServerTls {
 
         let has_lapsed = matches!(
             error,
-            rustls::Error::InvalidCertificate(
-                CertificateError::Expired
-                    | CertificateError::ExpiredContext { .. }
-                    | CertificateError::Revoked
-            )
+            rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::Revoked)
         );
         let has_lost_pin = was_pinned && !self.pins(own);
         if has_lapsed || has_lost_pin {
@@ -138,18 +143,33 @@ pub struct ClientTls(pub(crate) Arc<ClientConfig>);
 impl ClientTls {
     /// Configures a client.
     pub fn new(options: &TlsOptions, host_check: HostCheck) -> Result<ClientTls, TlsError> {
-        let (provider, versions) = suites::select(options);
-        let builder = ClientConfig::builder_with_details(provider, Arc::new(WallClock));
-        let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
-        let verifier = Arc::new(ServerVerifier::new(options, host_check)?);
-        let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
-        let mut config = match &options.identity {
-            Some(identity) => builder.with_client_cert_resolver(identity.certified()?),
-            None => builder.with_no_client_auth(),
-        };
-        config.resumption = Resumption::disabled();
-        Ok(ClientTls(Arc::new(config)))
+        let verifier = ServerVerifier { trust: Trust::non_empty(options)?, host_check };
+        Ok(ClientTls(Arc::new(client_config(options, verifier)?)))
     }
+
+    /// Configures an HTTP client that offers these `protocols`. Without trusted certificates it can still make plaintext requests.
+    #[cfg(not(madsim))]
+    pub(crate) fn for_https(options: &TlsOptions, protocols: &[&str]) -> Result<ClientConfig, TlsError> {
+        let verifier = ServerVerifier { trust: Trust::new(options)?, host_check: HostCheck::Verify };
+        let mut config = client_config(options, verifier)?;
+        config.alpn_protocols = protocols.iter().map(|protocol| protocol.as_bytes().to_vec()).collect();
+        Ok(config)
+    }
+}
+
+fn client_config(options: &TlsOptions, verifier: ServerVerifier) -> Result<ClientConfig, TlsError> {
+    let (mut provider, versions) = suites::select(options);
+    // A server of `rustls` would prefer this slow curve, so only clients have it.
+    provider.kx_groups.push(&p521::P521);
+    let builder = ClientConfig::builder_with_details(Arc::new(provider), Arc::new(WallClock));
+    let builder = builder.with_protocol_versions(&versions).map_err(|_| TlsError::NoCipherSuite)?;
+    let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
+    let mut config = match &options.identity {
+        Some(identity) => builder.with_client_cert_resolver(identity.certified()?),
+        None => builder.with_no_client_auth(),
+    };
+    config.resumption = Resumption::disabled();
+    Ok(config)
 }
 
 impl fmt::Debug for ServerTls {

@@ -7,8 +7,7 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 
 use super::error::TlsError;
-use super::version1::Readable;
-use crate::crypto;
+use super::{certificate, signatures};
 
 /// A private key with its certificates.
 pub struct Identity {
@@ -30,17 +29,11 @@ impl Identity {
     }
 
     pub(super) fn certified(&self) -> Result<Arc<SingleCertAndKey>, TlsError> {
-        // `rustls` compares the key with the converted certificate that it can parse. Peers get the original.
-        let readable = self.chain.iter().take(1).map(|own| Readable::new(own).der.into_owned()).collect();
-        match CertifiedKey::from_der(readable, self.key.clone_key(), &crypto::provider()) {
-            Ok(checked) => {
-                Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), checked.key))))
-            }
-            Err(rustls::Error::InconsistentKeys(_)) => Err(TlsError::KeyMismatch),
-            Err(rustls::Error::NoCertificatesPresented) => Err(TlsError::NoIdentity),
-            Err(error @ rustls::Error::InvalidCertificate(_)) => Err(TlsError::Certificate(error)),
-            Err(_) => Err(TlsError::UnsupportedKey),
-        }
+        let own = self.chain.first().ok_or(TlsError::NoIdentity)?;
+        let public = certificate::parse(own).and_then(|own| certificate::strong_key(&own));
+        let public = public.map_err(|error| TlsError::Certificate(error.into()))?;
+        let key = signatures::load(&self.key, &public)?;
+        Ok(Arc::new(SingleCertAndKey::from(CertifiedKey::new(self.chain.clone(), key))))
     }
 }
 

@@ -1,129 +1,128 @@
 //! Decides which certificates are revoked.
 //!
 //! All revocation lists of a certificate's issuer apply, whatever their order. Two CAs may share a name, for example during a key
-//! rotation, so a list is matched by the key that signed it. `webpki` itself would use the first list with the issuer's name.
+//! rotation, so a list is matched by the key that signed it. OpenSSL itself would use only the newest list with the issuer's name.
 
-use rustls::pki_types::{CertificateRevocationListDer, SubjectPublicKeyInfoDer};
-use webpki::{Cert, CertRevocationList, Error, OwnedCertRevocationList, RawPublicKeyEntity, VerifiedPath};
-use x509_cert::crl::CertificateList;
-use x509_cert::der::asn1::{AnyRef, BitStringRef};
-use x509_cert::der::oid::AssociatedOid;
-use x509_cert::der::{Decode, Encode};
-use x509_cert::ext::Extensions;
-use x509_cert::ext::pkix::AuthorityKeyIdentifier;
+use openssl::pkey::{PKey, Public};
+use openssl::x509::{CrlStatus, X509, X509Crl, X509Ref};
+use rustls::CertificateError;
+use rustls::pki_types::CertificateRevocationListDer;
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::oid::db::rfc5280::{ID_CE_AUTHORITY_KEY_IDENTIFIER, ID_CE_ISSUING_DISTRIBUTION_POINT};
+use x509_cert::der::{self, Decode, Tagged};
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, IssuingDistributionPoint};
+use x509_cert::ext::{Extension, Extensions};
 
-use super::error::TlsError;
-use crate::crypto;
-
-pub(super) type PublicKey = SubjectPublicKeyInfoDer<'static>;
+use super::certificate::is_same_name;
+use super::error::{Flaw, TlsError};
 
 /// The revocation lists of one end.
-#[derive(Debug)]
 pub(super) struct Revocations(Vec<List>);
 
-#[derive(Debug)]
 struct List {
-    der: CertificateRevocationListDer<'static>,
-    entries: CertRevocationList<'static>,
+    entries: X509Crl,
     /// The key in the trust store that has signed the list. The key of an intermediate CA may only come with a peer's chain.
-    signer: Option<PublicKey>,
+    signer: Option<PKey<Public>>,
     key_id: Option<Vec<u8>>,
 }
 
 impl Revocations {
-    /// Parses the lists. `trusted` has the subject and the key of each certificate in the trust store.
+    /// Parses the lists. `trusted` has the certificates of the trust store.
     pub fn new(
         lists: &[CertificateRevocationListDer<'static>],
-        trusted: &[(Vec<u8>, PublicKey)],
+        trusted: &[X509],
     ) -> Result<Revocations, TlsError> {
-        let parse = |der: &CertificateRevocationListDer<'static>| {
-            let entries = OwnedCertRevocationList::from_der(der);
-            let entries = entries.map_err(|error| TlsError::RevocationList(format!("{error:?}")))?;
-            let entries = CertRevocationList::from(entries);
-
-            let signer =
-                trusted.iter().find(|(subject, key)| subject == entries.issuer() && is_signed_by(der, key));
-            let fields: Option<CertificateList> = CertificateList::from_der(der).ok();
-            let key_id = fields.and_then(|fields| key_id(fields.tbs_cert_list.crl_extensions.as_ref()));
-            Ok(List { der: der.clone(), entries, signer: signer.map(|(_, key)| key.clone()), key_id })
-        };
-        lists.iter().map(parse).collect::<Result<_, _>>().map(Revocations)
+        lists.iter().map(|der| List::new(der, trusted)).collect::<Result<_, _>>().map(Revocations)
     }
 
-    /// Checks the peer's certificate, and the intermediate ones that lead from it to the trust store.
-    pub fn check_path(&self, path: &VerifiedPath<'_>) -> Result<(), Error> {
-        let mut certificate: &Cert<'_> = path.end_entity();
-        for issuer in path.intermediate_certificates() {
-            self.check(certificate, &issuer.subject_public_key_info())?;
-            certificate = issuer;
-        }
-        self.check(certificate, &webpki::spki_for_anchor(path.anchor()))
-    }
-
-    fn check(&self, certificate: &Cert<'_>, issuer: &PublicKey) -> Result<(), Error> {
+    /// Checks a certificate that the key `issuer` has signed.
+    pub fn check(&self, certificate: &X509, issuer: &PKey<Public>) -> Result<(), CertificateError> {
         for list in self.with_issuer_of(certificate) {
             let is_own = match &list.signer {
-                Some(signer) => signer == issuer,
-                None => is_signed_by(&list.der, issuer),
+                Some(signer) => signer.public_eq(issuer),
+                None => list.entries.verify(issuer).unwrap_or(false),
             };
             if is_own && list.has(certificate) {
-                return Err(Error::CertRevoked);
+                return Err(CertificateError::Revoked);
             }
             // A corrupt list may have lost the entry that revokes this certificate.
             if !is_own && list.signer.is_none() && !list.names_other_key(certificate) {
-                return Err(Error::InvalidCrlSignatureForPublicKey);
+                return Err(Flaw::RevocationList.into());
             }
         }
         Ok(())
     }
 
-    /// Returns whether a certificate of the trust store is revoked. Its issuer need not be known. `original` is the form that was
-    /// signed.
-    pub fn has(&self, certificate: &Cert<'_>, original: &[u8]) -> bool {
+    /// Returns whether a certificate of the trust store is revoked. Its issuer need not be known.
+    pub fn has(&self, certificate: &X509) -> bool {
         let is_own = |list: &List| match &list.signer {
-            Some(signer) => is_signed_by(original, signer),
+            Some(signer) => is_signed_by(certificate, signer),
             None => !list.names_other_key(certificate),
         };
         self.with_issuer_of(certificate).any(|list| list.has(certificate) && is_own(list))
     }
 
-    fn with_issuer_of<'a>(&'a self, certificate: &'a Cert<'_>) -> impl Iterator<Item = &'a List> {
-        let issuer = certificate.issuer();
-        self.0.iter().filter(move |list| list.entries.issuer() == issuer)
+    fn with_issuer_of<'a>(&'a self, certificate: &'a X509Ref) -> impl Iterator<Item = &'a List> {
+        self.0.iter().filter(|list| is_same_name(list.entries.issuer_name(), certificate.issuer_name()))
     }
 }
 
 impl List {
-    fn has(&self, certificate: &Cert<'_>) -> bool {
-        !matches!(self.entries.find_serial(certificate.serial()), Ok(None))
+    fn new(der: &[u8], trusted: &[X509]) -> Result<List, TlsError> {
+        let malformed = TlsError::RevocationList("it is malformed");
+        let (Ok(entries), Ok(extensions)) = (X509Crl::from_der(der), extensions(der)) else {
+            return Err(malformed);
+        };
+        if !extensions.iter().all(is_supported) {
+            return Err(TlsError::RevocationList(
+                "it is a delta or an indirect list, or has an unknown critical extension",
+            ));
+        }
+
+        let named =
+            trusted.iter().filter(|authority| is_same_name(authority.subject_name(), entries.issuer_name()));
+        let mut keys = named.filter_map(|authority| authority.public_key().ok());
+        let signer = keys.find(|key| entries.verify(key).unwrap_or(false));
+        Ok(List { entries, signer, key_id: key_id(&extensions) })
+    }
+
+    fn has(&self, certificate: &X509) -> bool {
+        !matches!(self.entries.get_by_cert(certificate), CrlStatus::NotRevoked)
     }
 
     /// Returns whether the list and the certificate both state their issuer's key, and differ in it.
-    fn names_other_key(&self, certificate: &Cert<'_>) -> bool {
-        let fields = x509_cert::Certificate::from_der(&certificate.der()).ok();
-        let own = fields.and_then(|fields| key_id(fields.tbs_certificate().extensions()));
-        own.is_some() && self.key_id.is_some() && own != self.key_id
+    fn names_other_key(&self, certificate: &X509Ref) -> bool {
+        let key_ids = self.key_id.as_ref().zip(certificate.authority_key_id());
+        key_ids.is_some_and(|(of_list, of_certificate)| of_list != of_certificate.as_slice())
     }
 }
 
-fn key_id(extensions: Option<&Extensions>) -> Option<Vec<u8>> {
-    let extensions = extensions?;
-    let found = extensions.iter().find(|extension| extension.extn_id == AuthorityKeyIdentifier::OID)?;
+/// The extensions of a list, which are the last field of its signed part.
+fn extensions(list: &[u8]) -> der::Result<Extensions> {
+    let parts = Vec::<AnyRef<'_>>::from_der(list)?;
+    let fields: Vec<AnyRef<'_>> =
+        parts.first().map(|signed| signed.decode_as()).transpose()?.unwrap_or_default();
+    match fields.last() {
+        Some(last) if last.tag().is_context_specific() => Extensions::from_der(last.value()),
+        _ => Ok(Extensions::new()),
+    }
+}
+
+/// A delta list has a critical extension that says so.
+fn is_supported(extension: &Extension) -> bool {
+    if extension.extn_id != ID_CE_ISSUING_DISTRIBUTION_POINT {
+        return !extension.critical;
+    }
+    IssuingDistributionPoint::from_der(extension.extn_value.as_bytes()).is_ok_and(|point| !point.indirect_crl)
+}
+
+fn key_id(extensions: &[Extension]) -> Option<Vec<u8>> {
+    let found = extensions.iter().find(|extension| extension.extn_id == ID_CE_AUTHORITY_KEY_IDENTIFIER)?;
     let authority = AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok()?;
     let identifier = authority.key_identifier?;
     Some(identifier.as_bytes().to_vec())
 }
 
-/// Returns whether `key` has signed a certificate or a list. Both consist of their content, an algorithm and a signature.
-pub(super) fn is_signed_by(der: &[u8], key: &PublicKey) -> bool {
-    let verify = || {
-        let [content, algorithm, signature] = Vec::<AnyRef<'_>>::from_der(der).ok()?[..] else { return None };
-        let content = content.to_der().ok()?;
-        let signature = signature.decode_as::<BitStringRef<'_>>().ok()?;
-        let key = RawPublicKeyEntity::try_from(key).ok()?;
-        let all = crypto::provider().signature_verification_algorithms.all;
-        let mut named = all.iter().filter(|known| known.signature_alg_id().as_ref() == algorithm.value());
-        named.find_map(|known| key.verify_signature(*known, &content, signature.raw_bytes()).ok())
-    };
-    verify().is_some()
+pub(super) fn is_signed_by(certificate: &X509Ref, key: &PKey<Public>) -> bool {
+    certificate.verify(key).unwrap_or(false)
 }

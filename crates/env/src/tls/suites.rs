@@ -1,10 +1,10 @@
 //! The versions and cipher suites of TLS, under Java's names.
 
-use std::sync::Arc;
+use std::sync::LazyLock;
 
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
 use rustls::version::{TLS12, TLS13};
-use rustls::{NamedGroup, SupportedCipherSuite, SupportedProtocolVersion};
+use rustls::{NamedGroup, SignatureScheme, SupportedCipherSuite, SupportedProtocolVersion, Tls12CipherSuite};
 
 use super::options::TlsOptions;
 use crate::crypto;
@@ -14,14 +14,25 @@ pub const PROTOCOLS: [&str; 2] = ["TLSv1.2", "TLSv1.3"];
 
 /// The supported cipher suites, the preferred one first.
 pub fn cipher_suites() -> Vec<String> {
-    preferred().iter().map(name).collect()
+    PREFERRED.iter().map(name).collect()
 }
 
 /// The cipher suites in order of preference. AES-128 comes first, since it needs the least CPU time.
-fn preferred() -> Vec<SupportedCipherSuite> {
-    let mut suites = crypto::provider().cipher_suites;
+static PREFERRED: LazyLock<Vec<SupportedCipherSuite>> = LazyLock::new(|| {
+    let mut suites: Vec<_> = crypto::provider().cipher_suites.into_iter().map(with_ed448).collect();
     suites.sort_by_key(|suite| !name(suite).contains("AES_128"));
     suites
+});
+
+/// A suite of TLS 1.2 lists its signature schemes, and those of `ring` lack Ed448.
+fn with_ed448(suite: SupportedCipherSuite) -> SupportedCipherSuite {
+    let SupportedCipherSuite::Tls12(original) = suite else { return suite };
+    if !original.sign.contains(&SignatureScheme::ED25519) {
+        return suite;
+    }
+    let sign = [original.sign, &[SignatureScheme::ED448]].concat().leak();
+    let extended = Tls12CipherSuite { common: CipherSuiteCommon { ..original.common }, sign, ..*original };
+    SupportedCipherSuite::Tls12(Box::leak(Box::new(extended)))
 }
 
 fn name(suite: &SupportedCipherSuite) -> String {
@@ -29,8 +40,8 @@ fn name(suite: &SupportedCipherSuite) -> String {
 }
 
 /// A provider with the chosen suites, and the chosen versions that have one of these. Unknown names select nothing.
-pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static SupportedProtocolVersion>) {
-    let all = preferred();
+pub(super) fn select(options: &TlsOptions) -> (CryptoProvider, Vec<&'static SupportedProtocolVersion>) {
+    let all = &*PREFERRED;
     let named = |wanted: &String| all.iter().find(|suite| name(suite) == *wanted).copied();
     let cipher_suites: Vec<SupportedCipherSuite> = if options.cipher_suites.is_empty() {
         all.clone()
@@ -51,5 +62,5 @@ pub(super) fn select(options: &TlsOptions) -> (Arc<CryptoProvider>, Vec<&'static
         // A server picks P-384 wherever the list has it, and that key exchange takes most of the CPU time of a handshake.
         provider.kx_groups.retain(|group| group.name() != NamedGroup::secp384r1);
     }
-    (Arc::new(provider), versions)
+    (provider, versions)
 }

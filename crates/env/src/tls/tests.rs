@@ -84,7 +84,11 @@ fn a_certificate_in_the_trust_store_is_trusted_until_it_expires() {
         valid.check_own_identity(Some("localhost")).unwrap();
         assert_fails(&valid, Some("other"), "is not valid for the host other");
         assert_fails(&self_signed(2001), None, "has expired");
-        assert_fails(&TlsOptions { roots: valid.roots, ..self_signed(4000) }, None, "is a CA certificate");
+        assert_fails(
+            &TlsOptions { roots: valid.roots, ..self_signed(4000) },
+            None,
+            "is not from a trusted authority",
+        );
     });
 }
 

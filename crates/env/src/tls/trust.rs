@@ -1,146 +1,173 @@
 //! Decides whether a peer's certificate is trusted. As in Java, it must be in the trust store itself, or have a chain to an
 //! authority there. Certificates in the store that are not CAs cannot act as issuers.
 
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::pki_types::{CertificateDer, TrustAnchor, UnixTime};
-use rustls::{DistinguishedName, RootCertStore};
-use webpki::{EndEntityCert, Error, KeyUsage, VerifiedPath};
-use x509_cert::der::Decode;
-use x509_cert::ext::pkix::{self, BasicConstraints};
+use std::collections::BTreeMap;
+use std::fmt;
 
+use openssl::x509::{X509, X509Ref};
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::{CertificateError, DistinguishedName};
+
+use super::certificate::{
+    self, Role, check_purpose, check_signature_strength, is_authority, is_same_name, is_self_issued,
+    strong_key,
+};
 use super::error::TlsError;
 use super::options::TlsOptions;
-use super::revocation::{PublicKey, Revocations, is_signed_by};
-use super::version1::{Algorithm, Readable};
-use crate::crypto;
+use super::path::{self, DeadEnd};
+use super::revocation::{Revocations, is_signed_by};
+use crate::sync::Mutex;
+
+/// The longest chains that Java accepts. Further certificates are ignored, which bounds the work for an unknown peer.
+const CLIENT_CHAIN_LEN_MAX: usize = 8;
+const SERVER_CHAIN_LEN_MAX: usize = 10;
+/// The bounds of [`Trust::recent`].
+const RECENT_COUNT_MAX: usize = 256;
+const RECENT_BYTES_MAX: usize = 8 * 1024;
 
 /// A trust store with its revocation lists.
-#[derive(Debug)]
 pub(super) struct Trust {
-    pub algorithms: WebPkiSupportedAlgorithms,
     /// The subjects of all certificates in the store, by which a client chooses its own.
     pub subjects: Vec<DistinguishedName>,
-    authorities: Vec<TrustAnchor<'static>>,
-    /// The certificates of the store that are not `revoked`.
-    listed: Vec<CertificateDer<'static>>,
-    revoked: Vec<CertificateDer<'static>>,
-    revoked_authorities: Vec<TrustAnchor<'static>>,
+    store: BTreeMap<Vec<u8>, X509>,
+    authorities: Vec<X509>,
+    /// The certificates of the store that are revoked.
+    revoked: Vec<X509>,
     revocations: Revocations,
+    /// The certificates of recently admitted peers, since OpenSSL takes longer to parse one than to verify it. No verdict is kept.
+    recent: Mutex<BTreeMap<Vec<u8>, X509>>,
 }
 
 impl Trust {
     pub fn new(options: &TlsOptions) -> Result<Trust, TlsError> {
-        let all = anchors(options.roots.iter());
-        if all.is_empty() {
-            return Err(TlsError::NoRoots);
-        }
+        // A store of public authorities may have some that cannot be used.
+        let parse = |der: &CertificateDer<'_>| Some((der.to_vec(), X509::from_der(der).ok()?));
+        let entries: Vec<(Vec<u8>, X509)> = options.roots.iter().filter_map(parse).collect();
+        let all: Vec<X509> = entries.iter().map(|(_, certificate)| certificate.clone()).collect();
 
-        let keys = all.roots.iter().map(|anchor| (anchor.subject.to_vec(), webpki::spki_for_anchor(anchor)));
-        let revocations = Revocations::new(&options.crls, &keys.collect::<Vec<_>>())?;
-        let revoked = revoked_among(&options.roots, &revocations);
-        let listed: Vec<_> = options.roots.iter().filter(|der| !revoked.contains(der)).cloned().collect();
+        let revocations = Revocations::new(&options.crls, &all)?;
+        let subjects = all.iter().filter_map(|certificate| certificate.subject_name().to_der().ok());
         Ok(Trust {
-            algorithms: crypto::provider().signature_verification_algorithms,
-            subjects: all.subjects(),
-            authorities: anchors(listed.iter().filter(|der| is_authority(der))).roots,
-            revoked_authorities: anchors(revoked.iter().filter(|der| is_authority(der))).roots,
-            listed,
-            revoked,
+            subjects: subjects.map(DistinguishedName::from).collect(),
+            store: entries.into_iter().collect(),
+            authorities: all.iter().filter(|certificate| is_authority(certificate)).cloned().collect(),
+            revoked: revoked_among(&all, &revocations),
             revocations,
+            recent: Mutex::new(BTreeMap::new()),
         })
     }
 
-    /// Checks the peer's `own` certificate, which it has sent with those of its `issuers`. Host names are not checked.
+    /// As [`Trust::new`], for an end that is of no use without a trusted certificate.
+    pub fn non_empty(options: &TlsOptions) -> Result<Trust, TlsError> {
+        let trust = Trust::new(options)?;
+        if trust.store.is_empty() {
+            return Err(TlsError::NoRoots);
+        }
+        Ok(trust)
+    }
+
+    /// Checks the peer's `own` certificate, which it has sent with those of its `issuers`, and returns it. Host names are not checked.
     pub fn verify(
         &self,
         own: &CertificateDer<'_>,
         issuers: &[CertificateDer<'_>],
-        usage: KeyUsage,
+        role: Role,
         now: UnixTime,
-    ) -> Result<(), Error> {
-        let is_among = |all: &[CertificateDer<'static>]| all.iter().any(|der| der.as_ref() == own.as_ref());
-        if is_among(&self.revoked) {
-            return Err(Error::CertRevoked);
+    ) -> Result<X509, CertificateError> {
+        let listed = self.store.get(own.as_ref());
+        if listed.is_some_and(|listed| self.revoked.contains(listed)) {
+            return Err(CertificateError::Revoked);
         }
+        let certificate = self.parse(own)?;
+        strong_key(&certificate)?;
 
-        let readable = Readable::new(own);
-        let certificate = EndEntityCert::try_from(&readable.der)?;
-        let adapted = readable.algorithms(self.algorithms.all);
-        let algorithms: Vec<_> = adapted.iter().map(Algorithm::as_dyn).collect();
-        let check = |path: &VerifiedPath<'_>| self.revocations.check_path(path);
-        let chained = certificate
-            .verify_for_usage(&algorithms, &self.authorities, issuers, now, usage, None, Some(&check))
-            .map(drop);
+        let chain_len_max = match role {
+            Role::Client => CLIENT_CHAIN_LEN_MAX,
+            Role::Server => SERVER_CHAIN_LEN_MAX,
+        };
+        let unlisted =
+            issuers.iter().take(chain_len_max - 1).filter(|der| !self.store.contains_key(der.as_ref()));
+        let mut presented = vec![(own.as_ref(), certificate.clone())];
+        presented.extend(unlisted.filter_map(|der| Some((der.as_ref(), self.parse(der).ok()?))));
+        let issuers = presented[1..].iter().map(|(_, issuer)| issuer.clone()).collect();
 
-        // Look for a revoked issuer in the store, which the peer need not send. The error must name the revocation, or the
-        // peer's open connections would stay.
-        if chained.is_err() && !is_among(&self.listed) {
-            let to_revoked_issuer = certificate.verify_for_usage(
-                &algorithms,
-                &self.revoked_authorities,
-                issuers,
-                now,
-                usage,
-                None,
-                None,
-            );
-            if to_revoked_issuer.is_ok() {
-                return Err(Error::CertRevoked);
+        match (self.verify_chain(&certificate, issuers, now), listed) {
+            (Err(CertificateError::Revoked), _) => return Err(CertificateError::Revoked),
+            (Ok(()), Some(_)) => {}
+            (Err(_), Some(listed)) => path::find(listed, vec![], vec![listed.clone()], now, |_| Ok(()))?,
+            (chained, None) => chained.and_then(|()| check_purpose(&certificate, role))?,
+        }
+        self.remember(presented);
+        Ok(certificate)
+    }
+
+    /// Parses a certificate that a peer has presented.
+    pub fn parse(&self, der: &[u8]) -> Result<X509, CertificateError> {
+        let known = self.recent.lock().get(der).cloned();
+        known.map_or_else(|| certificate::parse(der), Ok)
+    }
+
+    fn remember(&self, presented: Vec<(&[u8], X509)>) {
+        let mut recent = self.recent.lock();
+        for (der, certificate) in presented {
+            if der.len() > RECENT_BYTES_MAX || recent.contains_key(der) {
+                continue;
             }
+            if recent.len() == RECENT_COUNT_MAX {
+                recent.clear();
+            }
+            recent.insert(der.to_vec(), certificate);
         }
-        if matches!(chained, Ok(()) | Err(Error::CertRevoked)) || !is_among(&self.listed) {
-            return chained;
-        }
+    }
 
-        // Without any issuer, `webpki` gives these errors once it has checked the certificate's own dates.
-        match certificate.verify_for_usage(&algorithms, &[], &[], now, usage, None, None).map(drop) {
-            Err(Error::UnknownIssuer | Error::CaUsedAsEndEntity) => Ok(()),
-            alone => alone,
+    fn verify_chain(&self, own: &X509, issuers: Vec<X509>, now: UnixTime) -> Result<(), CertificateError> {
+        let is_named = |authority: &&X509| {
+            let mut chain = issuers.iter().chain([own]);
+            chain.any(|certificate| is_same_name(certificate.issuer_name(), authority.subject_name()))
+        };
+        let anchors = self.authorities.iter().filter(is_named).cloned().collect();
+        path::find(own, issuers, anchors, now, |path| self.check_issuers(path))
+    }
+
+    /// Checks the algorithms and the revocation lists of the issuers in a valid path.
+    fn check_issuers(&self, path: &[X509]) -> Result<(), DeadEnd> {
+        for (depth, [certificate, issuer]) in path.array_windows().enumerate() {
+            // Revoked authorities remain anchors, so that the error names the revocation, and the peer's open connections end.
+            if self.revoked.contains(issuer) {
+                return Err(DeadEnd::at(path, depth + 1, CertificateError::Revoked));
+            }
+            let key = strong_key(issuer).map_err(|error| DeadEnd::at(path, depth + 1, error))?;
+            let verdict = self
+                .revocations
+                .check(certificate, &key)
+                .and_then(|()| check_signature_strength(certificate));
+            verdict.map_err(|error| DeadEnd::at(path, depth, error))?;
         }
+        Ok(())
     }
 }
 
-fn anchors<'a>(certificates: impl Iterator<Item = &'a CertificateDer<'static>>) -> RootCertStore {
-    let mut store = RootCertStore::empty();
-    // A store of public authorities may have some that cannot be used.
-    store.add_parsable_certificates(certificates.cloned());
-    store
-}
-
-/// Returns whether a certificate may issue others. Version 1 has no extension for that, so such a certificate may if it is a root.
-fn is_authority(der: &[u8]) -> bool {
-    let Ok(certificate) = x509_cert::Certificate::from_der(der) else { return false };
-    let fields = certificate.tbs_certificate();
-    if fields.version() != x509_cert::Version::V3 {
-        return fields.issuer() == fields.subject();
+impl fmt::Debug for Trust {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Trust").field("certificates", &self.store.len()).finish_non_exhaustive()
     }
-    let is_ca =
-        matches!(fields.get_extension::<BasicConstraints>(), Ok(Some((_, constraints))) if constraints.ca);
-    let forbids_signing =
-        matches!(fields.get_extension::<pkix::KeyUsage>(), Ok(Some((_, usage))) if !usage.key_cert_sign());
-    is_ca && !forbids_signing
 }
 
 /// The certificates of a trust store that are revoked, or have a revoked ancestor. Verifying a chain misses them, since it
 /// stops at the store.
-fn revoked_among(
-    store: &[CertificateDer<'static>],
-    revocations: &Revocations,
-) -> Vec<CertificateDer<'static>> {
-    let readable: Vec<_> = store.iter().map(|der| (der, Readable::new(der))).collect();
-    let parsed =
-        readable.iter().filter_map(|(der, form)| Some((*der, EndEntityCert::try_from(&form.der).ok()?)));
-    let issued = parsed.filter(|(_, certificate)| certificate.issuer() != certificate.subject());
-    let (mut revoked, mut valid): (Vec<_>, Vec<_>) =
-        issued.partition(|(der, certificate)| revocations.has(certificate, der));
+fn revoked_among(store: &[X509], revocations: &Revocations) -> Vec<X509> {
+    let issued = store.iter().filter(|certificate| !is_self_issued(certificate)).cloned();
+    let (mut revoked, mut valid): (Vec<X509>, Vec<X509>) =
+        issued.partition(|certificate| revocations.has(certificate));
     let mut next = 0;
-    while let Some((_, issuer)) = revoked.get(next) {
+    while let Some(issuer) = revoked.get(next) {
         next += 1;
-        let key: PublicKey = issuer.subject_public_key_info();
+        let Ok(key) = issuer.public_key() else { continue };
         // A CA that was reissued with the same key remains trusted.
-        if valid.iter().all(|(_, other)| other.subject_public_key_info() != key) {
-            revoked.extend(valid.extract_if(.., |(der, _)| is_signed_by(der, &key)));
+        let has_key = |other: &X509Ref| other.public_key().is_ok_and(|other| other.public_eq(&key));
+        if !valid.iter().any(|other| has_key(other)) {
+            revoked.extend(valid.extract_if(.., |certificate| is_signed_by(certificate, &key)));
         }
     }
-    revoked.into_iter().map(|(der, _)| der.clone()).collect()
+    revoked
 }

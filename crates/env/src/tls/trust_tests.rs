@@ -10,19 +10,19 @@ use x509_cert::der::{Decode, Encode};
 use super::{CertificateDer, CertificateRevocationListDer, Identity, PrivateKeyDer, TlsOptions};
 use crate::testing::run;
 
-const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
-const UNTRUSTED: &str = "is not from a trusted authority";
-const REVOKED: &str = "is revoked";
+pub(super) const CA: IsCa = IsCa::Ca(BasicConstraints::Unconstrained);
+pub(super) const UNTRUSTED: &str = "is not from a trusted authority";
+pub(super) const REVOKED: &str = "is revoked";
 
 /// A key with its certificate, and the chain that it presents.
-struct Holder {
-    issuer: CertifiedIssuer<'static, KeyPair>,
-    chain: Vec<CertificateDer<'static>>,
+pub(super) struct Holder {
+    pub issuer: CertifiedIssuer<'static, KeyPair>,
+    pub chain: Vec<CertificateDer<'static>>,
     /// The name for which the certificate must be valid.
-    host: Option<&'static str>,
+    pub host: Option<&'static str>,
 }
 
-fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
+pub(super) fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
     let mut params = CertificateParams::new(vec!["localhost".to_owned()]).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
     params.serial_number = Some(serial.into());
@@ -32,22 +32,29 @@ fn params(name: &str, serial: u64, is_ca: IsCa) -> CertificateParams {
 }
 
 impl Holder {
-    fn new(params: CertificateParams) -> Holder {
+    pub fn new(params: CertificateParams) -> Holder {
         let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         Holder { chain: vec![issuer.der().clone()], issuer, host: Some("localhost") }
     }
 
-    fn root() -> Holder {
+    pub fn root() -> Holder {
         Holder::new(params("root", 1, CA))
     }
 
-    fn issue(&self, name: &str, serial: u64, is_ca: IsCa) -> Holder {
-        let key = KeyPair::generate().unwrap();
-        let issuer = CertifiedIssuer::signed_by(params(name, serial, is_ca), key, &self.issuer).unwrap();
+    pub fn issue(&self, name: &str, serial: u64, is_ca: IsCa) -> Holder {
+        self.sign(params(name, serial, is_ca))
+    }
+
+    pub fn sign(&self, params: CertificateParams) -> Holder {
+        self.sign_key(params, KeyPair::generate().unwrap())
+    }
+
+    pub fn sign_key(&self, params: CertificateParams, key: KeyPair) -> Holder {
+        let issuer = CertifiedIssuer::signed_by(params, key, &self.issuer).unwrap();
         Holder { chain: [&[issuer.der().clone()], &self.chain[..]].concat(), issuer, host: Some("localhost") }
     }
 
-    fn leaf(&self, serial: u64) -> Holder {
+    pub fn leaf(&self, serial: u64) -> Holder {
         self.issue("leaf", serial, IsCa::ExplicitNoCa)
     }
 
@@ -69,7 +76,7 @@ impl Holder {
         holder
     }
 
-    fn list(&self, serials: &[u64]) -> CertificateRevocationListDer<'static> {
+    pub fn list(&self, serials: &[u64]) -> CertificateRevocationListDer<'static> {
         let entry = |serial: &u64| RevokedCertParams {
             serial_number: (*serial).into(),
             revocation_time: date_time_ymd(2001, 1, 1),
@@ -89,7 +96,7 @@ impl Holder {
 
     /// Asserts the cause of the refusal, or that there is none, with the store and the lists in both orders.
     #[track_caller]
-    fn assert(
+    pub fn assert(
         &self,
         store: &[&Holder],
         lists: &[CertificateRevocationListDer<'static>],

@@ -1,30 +1,20 @@
 //! Lets `rustls` verify peers by a [`Trust`]. As in Java, a client may leave the host name unchecked.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_name;
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use webpki::KeyUsage;
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, ProtocolVersion, SignatureScheme};
 
-use super::HostCheck;
-use super::error::{TlsError, convert_webpki_error};
+use super::certificate::{Role, check_host, strong_key};
+use super::error::TlsError;
 use super::options::{ClientAuth, TlsOptions};
 use super::trust::Trust;
-use super::version1::Readable;
+use super::{HostCheck, signatures};
 
 #[derive(Debug)]
 pub(super) struct ServerVerifier {
-    trust: Trust,
-    host_check: HostCheck,
-}
-
-impl ServerVerifier {
-    pub(super) fn new(options: &TlsOptions, host_check: HostCheck) -> Result<ServerVerifier, TlsError> {
-        Ok(ServerVerifier { trust: Trust::new(options)?, host_check })
-    }
+    pub trust: Trust,
+    pub host_check: HostCheck,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -36,9 +26,9 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.trust.verify(own, issuers, KeyUsage::server_auth(), now).map_err(convert_webpki_error)?;
+        let certificate = self.trust.verify(own, issuers, Role::Server, now)?;
         if self.host_check == HostCheck::Verify {
-            verify_server_name(&ParsedCertificate::try_from(&Readable::new(own).der)?, name)?;
+            check_host(&certificate, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -49,7 +39,7 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
+        verify_signature(&self.trust, ProtocolVersion::TLSv1_2, message, own, signature)
     }
 
     fn verify_tls13_signature(
@@ -58,11 +48,11 @@ impl ServerCertVerifier for ServerVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
+        verify_signature(&self.trust, ProtocolVersion::TLSv1_3, message, own, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
+        signatures::schemes()
     }
 }
 
@@ -74,7 +64,10 @@ pub(super) struct ClientVerifier {
 
 impl ClientVerifier {
     pub(super) fn new(options: &TlsOptions, client_auth: ClientAuth) -> Result<ClientVerifier, TlsError> {
-        Ok(ClientVerifier { trust: Trust::new(options)?, is_required: client_auth == ClientAuth::Required })
+        Ok(ClientVerifier {
+            trust: Trust::non_empty(options)?,
+            is_required: client_auth == ClientAuth::Required,
+        })
     }
 }
 
@@ -93,7 +86,7 @@ impl ClientCertVerifier for ClientVerifier {
         issuers: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.trust.verify(own, issuers, KeyUsage::client_auth(), now).map_err(convert_webpki_error)?;
+        self.trust.verify(own, issuers, Role::Client, now)?;
         Ok(ClientCertVerified::assertion())
     }
 
@@ -103,7 +96,7 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
+        verify_signature(&self.trust, ProtocolVersion::TLSv1_2, message, own, signature)
     }
 
     fn verify_tls13_signature(
@@ -112,10 +105,22 @@ impl ClientCertVerifier for ClientVerifier {
         own: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Readable::new(own).der, signature, &self.trust.algorithms)
+        verify_signature(&self.trust, ProtocolVersion::TLSv1_3, message, own, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.trust.algorithms.supported_schemes()
+        signatures::schemes()
     }
+}
+
+fn verify_signature(
+    trust: &Trust,
+    version: ProtocolVersion,
+    message: &[u8],
+    own: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let certificate = trust.parse(own)?;
+    let key = strong_key(&certificate)?;
+    signatures::verify(&key, version, signed.scheme, message, signed.signature())
 }

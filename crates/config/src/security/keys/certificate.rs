@@ -3,12 +3,17 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use x509_cert::SubjectPublicKeyInfo;
-use x509_cert::der::{DateTime, Decode};
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::oid::AssociatedOid;
+use x509_cert::der::{self, DateTime, Decode, Encode, ErrorKind, Tag, TagNumber, Tagged};
 use x509_cert::ext::pkix::{SubjectAltName, name::GeneralName};
+use x509_cert::name::Name;
 use x509_cert::time::Time;
 
 use super::subject::java_name;
+
+const VERSION_FIELD: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(0) };
+const EXTENSIONS_FIELD: Tag = Tag::ContextSpecific { constructed: true, number: TagNumber(3) };
 
 /// An X.509 certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,13 +21,10 @@ pub struct Certificate {
     /// The subject, as Java's `X500Principal.getName()` prints it.
     pub subject: String,
     pub issuer: String,
-    /// The X.509 version, from 1 to 3.
-    pub version: u8,
     pub not_before_ms: i64,
     pub not_after_ms: i64,
     /// The DNS names and IP addresses among the subject's alternative names.
     pub alt_names: Vec<String>,
-    pub(super) key_info: SubjectPublicKeyInfo,
 }
 
 /// The error for bytes that are not a valid certificate.
@@ -32,26 +34,52 @@ pub struct CertificateError(String);
 
 impl Certificate {
     pub fn parse(der: &[u8]) -> Result<Certificate, CertificateError> {
-        let malformed = |error: x509_cert::der::Error| CertificateError(error.to_string());
-        let certificate = x509_cert::Certificate::from_der(der).map_err(malformed)?;
-        let signed = certificate.tbs_certificate();
-        // Ignore alternative names that cannot be parsed. TLS ignores unknown kinds of names, so such a certificate must still
-        // yield its subject.
-        let alt_names = signed.get_extension::<SubjectAltName>().ok().flatten();
-        Ok(Certificate {
-            subject: java_name(signed.subject()).map_err(malformed)?,
-            issuer: java_name(signed.issuer()).map_err(malformed)?,
-            version: signed.version() as u8 + 1,
-            not_before_ms: millis(signed.validity().not_before),
-            not_after_ms: millis(signed.validity().not_after),
-            alt_names: alt_names.iter().flat_map(|(_, names)| &names.0).filter_map(host).collect(),
-            key_info: signed.subject_public_key_info().clone(),
-        })
+        decode(der).map_err(|error| CertificateError(error.to_string()))
     }
 }
 
-fn millis(time: Time) -> i64 {
-    i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX)
+/// Decodes only the fields that are needed (RFC 5280, section 4.1). `x509_cert` would refuse the whole certificate for a long serial
+/// number, or for an extension that is named by a UUID, which Java accepts.
+fn decode(der: &[u8]) -> der::Result<Certificate> {
+    let incomplete = || der::Error::from(ErrorKind::Failed);
+    let [signed, _algorithm, _signature] = elements(AnyRef::from_der(der)?)?[..] else {
+        return Err(incomplete());
+    };
+    let mut fields = elements(signed)?;
+    fields.retain(|field| field.tag() != VERSION_FIELD);
+    let [_serial, _algorithm, issuer, validity, subject, _key, ref optional @ ..] = fields[..] else {
+        return Err(incomplete());
+    };
+    let [not_before, not_after] = elements(validity)?[..] else { return Err(incomplete()) };
+
+    let extensions = optional.iter().find(|field| field.tag() == EXTENSIONS_FIELD);
+    Ok(Certificate {
+        subject: java_name(&Name::from_der(&subject.to_der()?)?)?,
+        issuer: java_name(&Name::from_der(&issuer.to_der()?)?)?,
+        // `x509_cert` reads no date before 1970.
+        not_before_ms: millis(not_before).unwrap_or(0),
+        not_after_ms: millis(not_after)?,
+        alt_names: extensions.and_then(|extensions| alt_names(extensions.value())).unwrap_or_default(),
+    })
+}
+
+fn elements(sequence: AnyRef<'_>) -> der::Result<Vec<AnyRef<'_>>> {
+    sequence.decode_as()
+}
+
+fn millis(time: AnyRef<'_>) -> der::Result<i64> {
+    let time = Time::from_der(&time.to_der()?)?;
+    Ok(i64::try_from(time.to_unix_duration().as_millis()).unwrap_or(i64::MAX))
+}
+
+/// Leaves out the names that cannot be parsed.
+fn alt_names(extensions: &[u8]) -> Option<Vec<String>> {
+    let extensions = Vec::<Vec<AnyRef<'_>>>::from_der(extensions).ok()?;
+    let is_alt_names = |id: &AnyRef<'_>| id.value() == SubjectAltName::OID.as_bytes();
+    let extension = extensions.iter().find(|fields| fields.first().is_some_and(is_alt_names))?;
+    let names = Vec::<AnyRef<'_>>::from_der(extension.last()?.value()).ok()?;
+    let parse = |name: &AnyRef<'_>| GeneralName::from_der(&name.to_der().ok()?).ok();
+    Some(names.iter().filter_map(parse).filter_map(|name| host(&name)).collect())
 }
 
 fn host(name: &GeneralName) -> Option<String> {

@@ -146,22 +146,33 @@ fn jks_has_a_password_for_the_store_and_one_for_the_key() {
 }
 
 #[test]
-fn an_elliptic_curve_key_without_its_public_point_is_completed() {
+fn an_elliptic_curve_key_without_its_public_point_is_usable() {
     let Issued { key, own, .. } = issue();
     let mut outer = Vec::<AnyRef<'_>>::from_der(key.serialized_der()).unwrap();
     let inner = Vec::<AnyRef<'_>>::from_der(outer[2].value()).unwrap()[..2].to_vec().to_der().unwrap();
     outer[2] = AnyRef::new(Tag::OctetString, &inner).unwrap();
     let content = jks(&outer.to_der().unwrap(), &[own.der()], "p", "p");
     let identity = decode(content, &[("ssl.keystore.password", "p")]).unwrap();
-    assert!(norn_env::crypto::provider().key_provider.load_private_key(identity.key).is_ok());
+    identity.check().unwrap();
 }
 
 #[test]
 fn a_certificate_has_its_facts() {
     let Issued { own, .. } = issue();
     let facts = Certificate::parse(own.der()).unwrap();
-    assert_eq!((facts.subject.as_str(), facts.issuer.as_str(), facts.version), ("CN=node", "CN=ca", 3));
+    assert_eq!((facts.subject.as_str(), facts.issuer.as_str()), ("CN=node", "CN=ca"));
     assert_eq!(date(facts.not_after_ms), "2040-01-02T00:00:00Z");
+    assert_eq!(facts.alt_names, ["localhost", "::1"]);
+}
+
+#[test]
+fn fields_beyond_the_profile_of_rfc_5280_hide_no_facts() {
+    let mut params = params("node");
+    params.serial_number = Some(vec![1; 30].into());
+    params.not_before = rcgen::date_time_ymd(1960, 1, 1);
+    params.custom_extensions = vec![rcgen::CustomExtension::from_oid_content(&[2, 25, u64::MAX], vec![5, 0])];
+    let facts = Certificate::parse(params.self_signed(&KeyPair::generate().unwrap()).unwrap().der()).unwrap();
+    assert_eq!((facts.subject.as_str(), facts.not_before_ms), ("CN=node", 0));
     assert_eq!(facts.alt_names, ["localhost", "::1"]);
 }
 
