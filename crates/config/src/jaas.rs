@@ -7,6 +7,8 @@ use std::str::Chars;
 
 use super::secret::Secret;
 
+const LINE_ENDS: [char; 2] = ['\n', '\r'];
+
 /// One entry: `CLASS required name="value" ...;`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoginModule {
@@ -80,7 +82,7 @@ impl Parser<'_> {
 
     fn advance(&mut self, bytes: usize) {
         let (passed, rest) = self.rest.split_at(bytes);
-        self.line += passed.matches('\n').count();
+        self.line += passed.matches(LINE_ENDS).count() - passed.matches("\r\n").count();
         self.rest = rest;
     }
 
@@ -89,7 +91,7 @@ impl Parser<'_> {
         loop {
             self.advance(self.rest.len() - self.rest.trim_start().len());
             if self.rest.starts_with("//") {
-                self.advance(self.rest.find('\n').unwrap_or(self.rest.len()));
+                self.advance(self.rest.find(LINE_ENDS).unwrap_or(self.rest.len()));
             } else if let Some(comment) = self.rest.strip_prefix("/*") {
                 let len = comment.find("*/").ok_or(self.lacks("the */ of its comment"))?;
                 self.advance(len + "/**/".len());
@@ -129,7 +131,7 @@ impl Parser<'_> {
         let rest = &self.rest[1..];
         let mut is_escaped = false;
         let ends_text = |c: char| {
-            let ends = !is_escaped && (c == quote || c == '\n');
+            let ends = !is_escaped && (c == quote || LINE_ENDS.contains(&c));
             is_escaped = !is_escaped && c == '\\';
             ends
         };
@@ -189,6 +191,17 @@ mod tests {
         assert_eq!(sections.keys().collect::<Vec<_>>(), ["Client", "KafkaServer"]);
         assert_eq!(options(&sections["KafkaServer"][0]), [("user_a", "1")]);
         assert_eq!(sections["KafkaServer"][1].class, "B");
+    }
+
+    #[test]
+    fn each_kind_of_line_end_ends_a_comment_and_counts_once() {
+        for end in ["\n", "\r\n", "\r"] {
+            let parse = |text: &str| parse_file(&text.replace('\n', end));
+            let sections = parse("// users\nS {\n A required // first\n user_a=1;\n};").unwrap();
+            assert_eq!(options(&sections["S"][0]), [("user_a", "1")]);
+            let error = parse("// users\nS {\n A required user_a=\"1\n\";\n};").unwrap_err();
+            assert_eq!(error.to_string(), "line 3 lacks a closing quote");
+        }
     }
 
     #[test]
