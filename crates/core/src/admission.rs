@@ -8,7 +8,7 @@ use norn_protocol::types::{LeaderEpoch, Offset};
 
 use crate::metadata::TopicConfig;
 use crate::producer::{
-    Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rejections, Verdict, Verified,
+    Digests, Ending, MarkerVerdict, Markers, ProduceError, ProducerTable, Rejections, Verdict, Verified,
 };
 
 /// The sender of a batch.
@@ -35,6 +35,8 @@ pub struct Admission<'a> {
     pub config: &'a TopicConfig,
     /// The offset that a new batch gets.
     pub next_offset: Offset,
+    /// The digests of the batch, if it may repeat one that another cluster has written.
+    pub digests: Option<Digests>,
 }
 
 impl Admission<'_> {
@@ -97,7 +99,9 @@ impl Admission<'_> {
                 Verdict::Rejected(self.without_space().into())
             }
             Ok(()) => match self.sender {
-                Sender::Client | Sender::Coordinator => producers.check_batch(batch, self.next_offset),
+                Sender::Client | Sender::Coordinator => {
+                    producers.check_batch(&batch.header, self.digests, self.next_offset)
+                }
                 Sender::CoordinatorInTransaction(verified) => {
                     producers.check_offsets(&batch.header, verified)
                 }
@@ -140,6 +144,7 @@ mod tests {
             blocks_producers: false,
             config,
             next_offset: Offset(1),
+            digests: None,
         }
     }
 

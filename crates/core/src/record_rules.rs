@@ -1,7 +1,10 @@
 //! Validates produced records against their topic's settings (Kafka's `LogValidator.validateRecord`). Pure.
 
 use norn_protocol::ErrorCode;
-use norn_protocol::batch::{Batch, BatchError, BatchHeader, RecordInfo, TimestampType, validate_records};
+use norn_protocol::batch::{
+    Batch, BatchError, BatchHeader, Recompression, RecordInfo, TimestampType, validate_records,
+};
+use norn_protocol::compression::Codec;
 
 use crate::Millis;
 use crate::metadata::{TimestampSource, TopicConfig};
@@ -11,11 +14,13 @@ const NO_TIMESTAMP: i64 = -1;
 /// The longest batch under any setting: it has to fit into one frame of replication, together with a header.
 const BATCH_BYTES_MAX: i32 = i32::MAX - 1024;
 
-/// The topic settings that records or batches can violate.
+/// The topic settings that apply to produced batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordRules {
-    /// `max.message.bytes`, which limits the size of a batch as it is sent.
+    /// `max.message.bytes`, which limits the size of a batch as it is sent, and as it is stored.
     pub batch_bytes_max: usize,
+    /// See [`TopicConfig::codec`].
+    pub codec: Option<Codec>,
     /// How far timestamps may lie before and after the broker's clock, in ms; `None` with LogAppendTime.
     timestamps: Option<(i64, i64)>,
     /// Compaction needs a key in each record.
@@ -27,32 +32,39 @@ impl RecordRules {
         let limits = (config.message_timestamp_before_max_ms, config.message_timestamp_after_max_ms);
         RecordRules {
             batch_bytes_max: config.max_message_bytes.clamp(0, BATCH_BYTES_MAX) as usize,
+            codec: config.codec,
             timestamps: (config.message_timestamp_type == TimestampSource::CreateTime).then_some(limits),
             keys: config.cleanup_policy.compact,
         }
     }
 
+    /// Returns the codec to which a produced batch must be converted. As in Kafka, one that has the topic's codec keeps its level.
+    pub fn codec_for(&self, header: &BatchHeader) -> Option<Codec> {
+        self.codec.filter(|codec| header.compression() != Ok(codec.compression))
+    }
+
     /// Validates the records of a produced batch. Returns the batch to append, whose header has the timestamps of its records. An
-    /// error names at most `named_max` invalid records.
+    /// error names at most `named_max` invalid records. With a `target`, the returned batch is recompressed.
     ///
     /// `None` if the records decompress to more than `limit` bytes.
     pub fn validate(
         &self,
         batch: &Batch,
+        target: Option<Recompression>,
         now: Millis,
         named_max: usize,
         limit: u64,
     ) -> Option<Result<Batch, Invalid>> {
         let check = Check::new(self, &batch.header, now);
         let mut found = InvalidRecords::default();
-        let validated = validate_records(batch, limit, |record| {
+        let validated = validate_records(batch, target, limit, |record| {
             if let Some(fault) = check.fault(record) {
                 found.add(fault, named_max);
             }
         })?;
         Some(match validated {
+            Ok(_) | Err(BatchError::TooLarge) if found.count > 0 => Err(Invalid::Records(found)),
             Err(error) => Err(Invalid::Batch(error)),
-            Ok(_) if found.count > 0 => Err(Invalid::Records(found)),
             Ok(batch) => Ok(batch),
         })
     }
@@ -235,7 +247,7 @@ mod tests {
     }
 
     fn rejected(rules: &RecordRules, batch: &Batch) -> InvalidRecords {
-        match rules.validate(batch, NOW, 10, CLIENT_BUFFER_MAX).unwrap() {
+        match rules.validate(batch, None, NOW, 10, CLIENT_BUFFER_MAX).unwrap() {
             Err(Invalid::Records(records)) => records,
             other => panic!("{other:?}"),
         }
@@ -275,7 +287,12 @@ mod tests {
             let message = rejected.message("t-0");
             assert!(message.contains("2 record errors in total"), "{message}");
             assert!(message.contains("batchIndex=3, message='Compacted topic cannot accept message without key in topic partition t-0.'"), "{message}");
-            assert!(rules.validate(&batch(&[(0, true)], codec), NOW, 10, CLIENT_BUFFER_MAX).unwrap().is_ok());
+            assert!(
+                rules
+                    .validate(&batch(&[(0, true)], codec), None, NOW, 10, CLIENT_BUFFER_MAX)
+                    .unwrap()
+                    .is_ok()
+            );
         }
     }
 
@@ -289,7 +306,8 @@ mod tests {
         let rejected = rejected(&rules, &batch(&[(2000, false), (2000, true)], Compression::Lz4));
         assert_eq!(rejected.error_code(), ErrorCode::InvalidTimestamp);
         let keyless = batch(&[(2000, false); 50], Compression::Zstd);
-        let Some(Err(Invalid::Records(many))) = rules.validate(&keyless, NOW, 3, CLIENT_BUFFER_MAX) else {
+        let Some(Err(Invalid::Records(many))) = rules.validate(&keyless, None, NOW, 3, CLIENT_BUFFER_MAX)
+        else {
             panic!()
         };
         assert_eq!((many.named.len(), many.count, many.error_code()), (3, 50, ErrorCode::InvalidRecord));
@@ -308,7 +326,7 @@ mod tests {
         let created = rules(|_| {});
         let stamped = rules(|config| config.message_timestamp_type = TimestampSource::LogAppendTime);
         for codec in CODECS {
-            let taken = created.validate(&relayed(codec), NOW, 10, CLIENT_BUFFER_MAX).unwrap().unwrap();
+            let taken = created.validate(&relayed(codec), None, NOW, 10, CLIENT_BUFFER_MAX).unwrap().unwrap();
             assert_eq!(taken.header.timestamp_type(), TimestampType::Creation);
             assert_eq!(taken.header.max_timestamp, NOW.0 - 5);
             assert_eq!(norn_protocol::batch::verify_crc(&taken.bytes), Ok(()));

@@ -1,4 +1,4 @@
-//! A node-wide limit on the CPU time and memory used to decompress and decode records.
+//! A node-wide limit on the CPU time and memory used to decompress, decode and recompress records.
 
 use std::ops::ControlFlow;
 
@@ -28,6 +28,8 @@ const CONVERTED_HERE_MAX: usize = 64 << 10;
 #[derive(Clone, Debug)]
 pub struct Decoding {
     memory: Budget,
+    /// The half of `memory` that encoders may take. They can be a hundred times slower than decoders, which must not wait for them.
+    encoders: Budget,
     /// The least memory that a decoder is charged, which bounds their number.
     charge_min: usize,
 }
@@ -39,11 +41,12 @@ impl Default for Decoding {
 }
 
 impl Decoding {
-    /// Limits the number of concurrent decoders to `decoders`. The total memory never falls below that of the default number.
+    /// Limits the number of concurrent decoders to `decoders`, or two. The total memory never falls below that of the default number.
     pub fn new(decoders: usize) -> Self {
         let memory =
             Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);
-        Decoding { charge_min: memory.limit() as usize / decoders.max(1), memory }
+        let encoders = Budget::new("the memory to recompress records in", memory.limit() / 2);
+        Decoding { charge_min: memory.limit() as usize / decoders.max(2), memory, encoders }
     }
 
     /// Runs `work` on a batch, with the number of bytes that it may decompress. If those are too few, `work` returns
@@ -104,6 +107,12 @@ impl Decoding {
         self.memory.acquire(memory.max(self.charge_min)).await
     }
 
+    /// Waits until one more batch may be compressed with this much memory. The caller sets the deadline.
+    pub async fn encoder_permits(&self, memory: usize) -> [Permit; 2] {
+        let share = self.encoders.acquire(memory.max(self.charge_min)).await;
+        [share, self.permit(memory).await]
+    }
+
     /// Runs `work`, which converts `len` bytes of records between formats. `memory` is that of its decompressor, or 0 if it needs
     /// none. The caller sets the deadline, as for [`run`](Self::run).
     pub async fn convert<T: Send + 'static>(
@@ -126,5 +135,25 @@ impl Decoding {
     /// The memory budget that all decoders share.
     pub fn memory(&self) -> &Budget {
         &self.memory
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn encoders_leave_half_of_the_permits_to_decoders() {
+        norn_env::testing::run(|| async {
+            for (decoders, encoders_max) in [(1, 1), (3, 1), (8, 4)] {
+                let decoding = Decoding::new(decoders);
+                let encoders: Vec<_> =
+                    (0..10).filter_map(|_| decoding.encoder_permits(1).now_or_never()).collect();
+                assert_eq!(encoders.len(), encoders_max);
+                assert!(decoding.permit(1).now_or_never().is_some());
+            }
+        });
     }
 }

@@ -16,6 +16,7 @@ use norn_env::{
     sync::Mutex,
     task,
 };
+use norn_log::Decoding;
 use norn_node::{
     controller::Controller, effective_config::EffectiveConfig, metrics::Metrics, status::SharedStatus,
 };
@@ -35,6 +36,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PARTITIONS_AT_ONCE: u64 = 32;
 /// The maximum number of partitions that merge or repair objects at a time. More would leave no buffer memory for uploads.
 const REPLACERS_AT_ONCE: u64 = 2;
+/// The maximum number of batches that are decompressed for their digests at a time.
+const DECODERS: usize = 2;
 
 /// The state that the tasks of tiered storage share on one broker.
 pub struct TierContext {
@@ -57,6 +60,7 @@ pub struct TierContext {
     /// The permits to use the store. A task that holds one must never wait for `buffer`.
     pub(super) permits: Budget,
     pub(super) replacers: Budget,
+    pub(super) decoding: Decoding,
     min_free_bytes: u64,
     // Neither mutex is held across an await.
     rate: Mutex<Bucket>,
@@ -94,6 +98,7 @@ impl TierContext {
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
             replacers: Budget::new("tier replacements", REPLACERS_AT_ONCE),
+            decoding: Decoding::new(DECODERS),
             min_free_bytes: config.storage.min_free_bytes,
             resolved: Mutex::default(),
             rate: Mutex::new(Bucket::new(clock::now())),

@@ -6,8 +6,8 @@
 use bytes::Bytes;
 use norn_core::{
     Millis,
-    metadata::Image,
-    producer::{ProducerTable, Rewind, StoredProducers, Trust},
+    metadata::{FeatureLevel, Image},
+    producer::{Digests, ProducerTable, Rewind, StoredProducers, Trust},
     tier::{Manifest, ObjectId},
 };
 use norn_env::backoff::Backoff;
@@ -15,10 +15,13 @@ use norn_env::{
     clock::{self, Duration},
     task,
 };
-use norn_log::{LogView, ReadError};
+use norn_log::{Decoding, LogView, ReadError};
 use norn_node::status::TierWork;
 use norn_partition::partition::LeaderQuestion;
-use norn_protocol::types::Offset;
+use norn_protocol::{
+    batch::{Batch, BatchIter},
+    types::Offset,
+};
 use tokio::sync::oneshot;
 use tracing::{debug, info, warn};
 
@@ -71,7 +74,9 @@ pub(super) async fn states_at(led: &LedPartition, base: &Manifest, end: Offset) 
     let searched = clock::timeout_at(clock::now() + SEARCH_TIMEOUT, search(log, &mut rewind)).await;
     let mut states = task::compute(is_long, || former.followed_by(rewind.finish(), image.tier_owner().epoch));
 
-    let digests = add_digests(log, &mut states, former.end().max(log.start));
+    // Version 0.6 compares only the compressed digest, which serves as well unless the topic recompresses its batches.
+    let is_plain = image.has_level(FeatureLevel::SAFE_DEFAULTS) || view.record_rules.codec.is_some();
+    let digests = add_digests(log, &led.context.decoding, &mut states, former.end().max(log.start), is_plain);
     let digested = clock::timeout_at(clock::now() + SEARCH_TIMEOUT, digests).await;
     if !matches!((searched, digested), (Ok(Ok(())), Ok(Ok(())))) {
         debug!(
@@ -91,12 +96,24 @@ async fn search(log: &LogView, rewind: &mut Rewind) -> Result<(), ReadError> {
     Ok(())
 }
 
-async fn add_digests(log: &LogView, states: &mut StoredProducers, from: Offset) -> Result<(), ReadError> {
+async fn add_digests(
+    log: &LogView,
+    decoding: &Decoding,
+    states: &mut StoredProducers,
+    from: Offset,
+    is_plain: bool,
+) -> Result<(), ReadError> {
     for offset in states.without_digest(from) {
-        match read(log, offset, 1).await {
-            Ok(batch) => states.add_digest(&batch),
-            Err(ReadError::Corrupt { .. }) => {}
+        let batches = match read(log, offset, 1).await {
+            Ok(batches) => batches,
+            Err(ReadError::Corrupt { .. }) => continue,
             Err(cause) => return Err(cause),
+        };
+        let Some(Ok((header, bytes))) = BatchIter::new(&batches).next() else { continue };
+        let batch = Batch { header, bytes: batches.slice_ref(bytes) };
+        let records = batch.clone();
+        if let Some(digests) = decoding.run(&batch, move |limit| Digests::of(&records, limit)).await {
+            states.add_digest(&header, if is_plain { digests.plain } else { digests.compressed });
         }
     }
     Ok(())

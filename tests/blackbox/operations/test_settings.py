@@ -79,10 +79,10 @@ def test_a_setting_without_an_effect_is_accepted_with_a_warning(broker_async):
         assert done.returncode == 0, done.stderr
         return done.stderr
 
-    assert warnings("topic", "create", "as-produced", "--config", "compression.type=producer") == ""
-    for codec, words in [("zstd", ["topic", "create", "packed", "--config"]), ("lz4", ["topic", "config", "packed"]), ("gzip", ["cluster", "config"])]:
-        assert f"warning: compression.type={codec} has no effect" in warnings(*words, f"compression.type={codec}")
-        broker_async.wait_for_log(f"compression.type={codec} has no effect")
+    assert warnings("topic", "create", "packed", "--config", "compression.type=zstd", "--config", "preallocate=false") == ""
+    for setting, words in [("preallocate=true", ["topic", "create", "reserved", "--config"]), ("segment.jitter.ms=5", ["topic", "config", "reserved"]), ("log.preallocate=true", ["cluster", "config"])]:
+        assert f"warning: {setting} has no effect" in warnings(*words, setting)
+        broker_async.wait_for_log(f"{setting} has no effect")
 
 
 def test_a_topic_with_sync_flushing_keeps_it_under_an_async_broker(tmp_path):

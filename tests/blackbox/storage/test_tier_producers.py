@@ -32,8 +32,8 @@ def new_id(node):
     return answer["producer_id"]
 
 
-def batch(value, producer, sequence, epoch=0):
-    builder = DefaultRecordBatchBuilder(2, 0, False, producer, epoch, sequence, 1 << 20)
+def batch(value, producer, sequence, epoch=0, codec=0):
+    builder = DefaultRecordBatchBuilder(2, codec, False, producer, epoch, sequence, 1 << 20)
     builder.append(0, int(time.time() * 1000), None, value.encode(), [])
     return bytes(builder.build())
 
@@ -157,23 +157,27 @@ def test_producers_go_on_without_the_states_of_a_lost_manifest(tmp_path, store):
         assert send(cluster, batch("second", producer, 1)) == (0, 1)
 
 
-@pytest.mark.parametrize("timestamps", ["CreateTime", "LogAppendTime"])
-def test_a_restored_topic_knows_a_retry_from_a_new_producer_with_the_same_id(tmp_path, store, timestamps):
-    with TieredCluster(1, tmp_path / "lost", store) as lost:
+@pytest.mark.parametrize(
+    ("timestamps", "before", "after"), [("CreateTime", "producer", "lz4"), ("LogAppendTime", "zstd", "producer")]
+)
+def test_a_restored_topic_knows_a_retry_from_a_new_producer_with_the_same_id(tmp_path, store, timestamps, before, after):
+    """The clusters differ in their compression.type."""
+    same = "same" * 100
+    with TieredCluster(1, tmp_path / "lost", store, **{"compression.type": before}) as lost:
         lost.create("t", **{"message.timestamp.type": timestamps})
         ids = [new_id(lost.nodes[0]) for _ in range(2)]
-        unanswered = batch("same", ids[0], 0)
+        unanswered = batch(same, ids[0], 0, codec=DefaultRecordBatchBuilder.CODEC_GZIP)
         assert send(lost, unanswered) == (0, 0)
         assert send(lost, batch("old", ids[1], 0, epoch=3)) == (0, 1)
         lost.wait_until_copied("t")
-    with TieredCluster(1, tmp_path / "new", store) as new:
+    with TieredCluster(1, tmp_path / "new", store, **{"compression.type": after}) as new:
         assert new_id(new.nodes[0]) == ids[0]
         new.cli.done("tier", "restore", f"--from={lost.id}")
         assert new_id(new.nodes[0]) == ids[1]
         assert send(new, unanswered) == (0, 0)
-        assert send(new, batch("same", ids[0], 0)) == (0, 2)
+        assert send(new, batch(same, ids[0], 0)) == (0, 2)
         assert send(new, batch("new", ids[1], 0)) == (0, 3)
-        assert new.cli.values("t") == ["same", "old", "same", "new"]
+        assert new.cli.values("t") == [same, "old", same, "new"]
 
 
 @pytest.mark.parametrize("config", [{}, KEPT_LOCALLY], ids=["short local retention", "kept locally"])

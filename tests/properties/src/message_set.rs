@@ -17,15 +17,15 @@ const NOW: i64 = 1_700_000_000_000;
 pub fn message_set(input: &[u8]) {
     let input = Bytes::copy_from_slice(input);
     let _ = (up_convert_memory(&input), down_convert_memory(&input));
-    if let Ok(batch) = up_convert(&input, NOW, BYTES_MAX) {
+    if let Ok(batch) = up_convert(&input, NOW, BYTES_MAX, None) {
         assert_eq!(produced_batch(Some(batch.bytes.clone()), 2).as_ref(), Ok(&batch), "the header is valid");
-        let validated = validate_records(&batch, CLIENT_BUFFER_MAX, |_| {});
+        let validated = validate_records(&batch, None, CLIENT_BUFFER_MAX, |_| {});
         assert_eq!(validated, Some(Ok(batch.clone())), "the records are valid, and match the header");
         let fetched = down_convert(&batch.bytes, Format::V1, batch.header.base_offset, BYTES_MAX);
         assert!(matches!(fetched.stop, Stop::End | Stop::Full { .. }), "{:?}", fetched.stop);
         if let Stop::End = fetched.stop {
-            let again =
-                up_convert(&fetched.messages.into(), 0, 2 * BYTES_MAX).expect("a consumer gets a valid set");
+            let again = up_convert(&fetched.messages.into(), 0, 2 * BYTES_MAX, None)
+                .expect("a consumer gets a valid set");
             assert_eq!(
                 decode_records(&again.bytes).ok(),
                 decode_records(&batch.bytes).ok(),
@@ -37,7 +37,7 @@ pub fn message_set(input: &[u8]) {
     let Ok(header) = BatchHeader::parse(&input) else { return };
     let fetched = down_convert(&input, Format::V0, header.base_offset, BYTES_MAX);
     assert!(fetched.messages.len() <= BYTES_MAX, "the limit holds");
-    let again = up_convert(&fetched.messages.into(), NOW, 2 * BYTES_MAX);
+    let again = up_convert(&fetched.messages.into(), NOW, 2 * BYTES_MAX, None);
     assert_eq!(
         again.map_or(0, |batch| batch.header.record_count as u64),
         fetched.count,

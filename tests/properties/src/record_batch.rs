@@ -4,9 +4,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use norn_protocol::batch::{
-    Batch, BatchIter, DECOMPRESSED_MAX, EndMarker, decode_records, produced_batch, scan_records,
-    validate_records, verify_crc,
+    Batch, BatchIter, DECOMPRESSED_MAX, EndMarker, Recompression, decode_records, produced_batch,
+    records_crc, scan_records, validate_records, verify_crc,
 };
+use norn_protocol::compression::Compression;
 use norn_protocol::types::{LeaderEpoch, Offset};
 
 /// The newest version of Produce.
@@ -32,10 +33,22 @@ pub fn record_batch(input: &[u8]) {
     if let Ok(batch) = produced_batch(Some(bytes), PRODUCE) {
         assert!(batch.header.record_count > 0, "a producer's batch has records");
         assert!(!batch.header.is_control(), "a producer sends no control batch");
-        if let Some(Ok(batch)) = validate_records(&batch, UNPACKED, |_| {}) {
+        if let Some(Ok(batch)) = validate_records(&batch, None, UNPACKED, |_| {}) {
             validated(&batch);
+            recompressed(&batch);
         }
     }
+}
+
+/// A valid batch has the same records in another codec.
+fn recompressed(batch: &Batch) {
+    let compression = Compression::ALL[batch.header.crc as usize % Compression::ALL.len()];
+    let target = Recompression { codec: compression.into(), len_max: usize::MAX };
+    let Some(Ok(stored)) = validate_records(batch, Some(target), UNPACKED, |_| {}) else {
+        panic!("a valid batch can be recompressed")
+    };
+    let crc = |batch| records_crc(0, batch, UNPACKED).expect("a valid batch decompresses");
+    assert_eq!(crc(&stored), crc(batch), "recompression keeps the records");
 }
 
 /// A consumer can decode a validated batch completely.

@@ -64,6 +64,7 @@ const RULES: &[Rule] = &[
             "tests/",
             "crates/protocol/tests/",
             "crates/protocol/src/compression/zstd_reader.rs",
+            "crates/protocol/src/compression/zstd_writer.rs",
         ],
     },
     Rule {

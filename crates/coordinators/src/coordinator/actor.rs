@@ -381,6 +381,7 @@ impl<M: Machine> Actor<M> {
                     deadline,
                     origin,
                     predecessor: Predecessor::Unknown,
+                    digests: None,
                     reply,
                 };
                 self.setup.partition.produce(produce, deadline).await

@@ -1,5 +1,6 @@
 //! A topic's settings as Norn uses them: numbers and enums resolved from the layers of text.
 
+use norn_protocol::compression::{Codec, Compression};
 use serde::{Deserialize, Serialize};
 
 use super::config_def::{ConfigError, ConfigMap, list};
@@ -36,6 +37,8 @@ pub enum TimestampSource {
 #[derive(Clone, PartialEq, Debug)]
 pub struct TopicConfig {
     pub cleanup_policy: CleanupPolicy,
+    /// `compression.type` with its level; `None` keeps the codec of each batch.
+    pub codec: Option<Codec>,
     pub delete_retention_ms: i64,
     pub flush_mode: FlushMode,
     pub index_interval_bytes: i32,
@@ -73,6 +76,7 @@ impl TopicConfig {
         let get = Typed { layers };
         let config = TopicConfig {
             cleanup_policy: get.cleanup_policy()?,
+            codec: get.codec()?,
             delete_retention_ms: get.long("delete.retention.ms")?,
             flush_mode: match get.text("flush.mode")?.as_str() {
                 "async" if sync_intervals::unkept(layers).is_ok() => FlushMode::Async,
@@ -203,6 +207,18 @@ impl Typed<'_> {
         def.fraction(&self.layers.value(def).expect("the table has a default").value)
     }
 
+    fn codec(&self) -> Result<Option<Codec>, ConfigError> {
+        let (compression, level) = match self.text("compression.type")?.as_str() {
+            "uncompressed" => (Compression::None, 0),
+            "gzip" => (Compression::Gzip, self.int("compression.gzip.level")?),
+            "snappy" => (Compression::Snappy, 0),
+            "lz4" => (Compression::Lz4, self.int("compression.lz4.level")?),
+            "zstd" => (Compression::Zstd, self.int("compression.zstd.level")?),
+            _ => return Ok(None),
+        };
+        Ok(Some(Codec { compression, level }))
+    }
+
     fn cleanup_policy(&self) -> Result<CleanupPolicy, ConfigError> {
         let value = self.text("cleanup.policy")?;
         let parts = list(&value);
@@ -256,6 +272,26 @@ mod tests {
         assert_eq!(mode(&[("flush.messages", "1")]), FlushMode::Sync);
         assert_eq!(mode(&[("flush.ms", "1000")]), FlushMode::Sync);
         assert_eq!(mode(&[("flush.ms", &i64::MAX.to_string())]), FlushMode::Async);
+    }
+
+    #[test]
+    fn the_codec_and_its_level_come_from_any_layer() {
+        let none = ConfigMap::new();
+        let file = overrides(&[("compression.type", "zstd"), ("compression.gzip.level", "2")]);
+        let cluster = overrides(&[("compression.zstd.level", "-5")]);
+        let codec = |topic: &[(&str, &str)]| {
+            let topic = overrides(topic);
+            let layers = ConfigLayers { topic: &topic, broker: &none, cluster: &cluster, file: &file };
+            TopicConfig::resolve(&layers).map(|config| config.codec).ok()
+        };
+        let with = |compression, level| Some(Some(Codec { compression, level }));
+        assert_eq!(TopicConfig::default().codec, None);
+        assert_eq!(codec(&[]), with(Compression::Zstd, -5));
+        assert_eq!(codec(&[("compression.type", "gzip")]), with(Compression::Gzip, 2));
+        assert_eq!(codec(&[("compression.type", "lz4")]), Some(Some(Compression::Lz4.into())));
+        assert_eq!(codec(&[("compression.type", "producer")]), Some(None));
+        assert_eq!(codec(&[("compression.type", "none")]), None);
+        assert_eq!(codec(&[("compression.zstd.level", "23")]), None);
     }
 
     #[test]

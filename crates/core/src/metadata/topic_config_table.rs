@@ -3,8 +3,7 @@
 use super::config_def::Allowed::{Any, AtLeast, Between, BetweenOr, EachOf, OneOf};
 use super::config_def::ConfigType::{Boolean, Double, Int, List, Long, String};
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym, UpdateMode};
-
-const RECOMPRESS: &str = "batches keep the compression that their producer chose";
+use super::config_formats::{CLEANUP_POLICY, THROTTLED_REPLICAS};
 
 const fn topic(
     name: &'static str,
@@ -47,43 +46,40 @@ const DEFS: &[ConfigDef] = &[
         &[same("log.cleanup.policy")],
         "The policy for old segments: `delete` removes them at the retention limits, `compact` keeps the \
          last record of each key.",
-    ),
+    )
+    .format(&CLEANUP_POLICY),
     topic(
         "compression.gzip.level",
         Int,
         "-1",
         BetweenOr(1, 9, -1),
         &[same("compression.gzip.level")],
-        "The gzip level that is used when the broker compresses batches.",
-    )
-    .without_effect(RECOMPRESS),
+        "The level for compression.type=gzip.",
+    ),
     topic(
         "compression.lz4.level",
         Int,
         "9",
         Between(1, 17),
         &[same("compression.lz4.level")],
-        "The lz4 level that is used when the broker compresses batches.",
-    )
-    .without_effect(RECOMPRESS),
+        "The level for compression.type=lz4. As in Kafka, 9 is the fastest.",
+    ),
     topic(
         "compression.type",
         String,
         "producer",
         OneOf(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]),
         &[same("compression.type")],
-        "The compression of the topic's batches; `producer` keeps what the producer chose.",
-    )
-    .without_effect(RECOMPRESS),
+        "The codec to which the leader converts produced batches; `producer` keeps each batch's codec.",
+    ),
     topic(
         "compression.zstd.level",
         Int,
         "3",
         Between(-131_072, 22),
         &[same("compression.zstd.level")],
-        "The zstd level that is used when the broker compresses batches.",
-    )
-    .without_effect(RECOMPRESS),
+        "The level for compression.type=zstd.",
+    ),
     topic(
         "delete.retention.ms",
         Long,
@@ -135,7 +131,8 @@ const DEFS: &[ConfigDef] = &[
         Any,
         &[],
         "Replicas that follower.replication.throttled.rate limits while they are not in sync, as partition:broker pairs, or `*`.",
-    ),
+    )
+    .format(&THROTTLED_REPLICAS),
     topic(
         "index.interval.bytes",
         Int,
@@ -159,7 +156,8 @@ const DEFS: &[ConfigDef] = &[
         Any,
         &[],
         "Replicas that leader.replication.throttled.rate limits while they lead, as partition:broker pairs, or `*`.",
-    ),
+    )
+    .format(&THROTTLED_REPLICAS),
     topic(
         "local.retention.bytes",
         Long,
@@ -191,7 +189,7 @@ const DEFS: &[ConfigDef] = &[
         "1048588",
         AtLeast(0),
         &[same("message.max.bytes")],
-        "The maximum size of a record batch, as sent by the producer.",
+        "The maximum size of a record batch, both as sent and as stored.",
     ),
     topic(
         "message.timestamp.after.max.ms",

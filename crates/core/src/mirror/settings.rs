@@ -216,12 +216,6 @@ impl<'a> Following<'a> {
                 all.push(format!("the source's {name} is not copied"));
             }
         }
-        if self.source.values.get("compression.type").is_some_and(|value| value.text != "producer") {
-            all.push(
-                "compression.type has no effect here: new batches stay as their producers compress them"
-                    .to_owned(),
-            );
-        }
         // The value may be the operator's, or one that the source has unset while this cluster had feature level 6.
         for name in OPTIONAL_SETTINGS.into_iter().filter(|name| self.is_local(name)) {
             all.push(format!(

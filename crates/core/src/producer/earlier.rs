@@ -14,7 +14,7 @@ impl ProducerTable {
     pub fn before(&self, start: Offset) -> ProducerTable {
         let producers = self.producers.iter().filter_map(|(id, entry)| Some((*id, entry.before(start)?)));
         let mut foreign = self.foreign.clone();
-        foreign.retain(|_, batch| batch.span.last_offset < start);
+        foreign.retain(|batch| batch.span.last_offset < start);
         ProducerTable {
             producers: producers.collect(),
             end: start,
@@ -57,7 +57,7 @@ impl ProducerTable {
                 }
             }
         }
-        self.foreign.extend(earlier.foreign);
+        self.foreign.edit(|batches| batches.extend(earlier.foreign.iter()));
         self.expired_marker = self.expired_marker.max(earlier.expired_marker);
     }
 
@@ -67,9 +67,9 @@ impl ProducerTable {
         let extent = |entry: &ProducerEntry| (entry.last_offset(), entry.batches.len(), !entry.may_have_gap);
         let mut was_missing = self.unknown_below < former.unknown_below;
         self.unknown_below = self.unknown_below.max(former.unknown_below);
-        for (key, batch) in former.foreign {
+        for (key, batch) in former.foreign.iter() {
             self.end = self.end.max(batch.span.last_offset.plus(1));
-            was_missing |= self.foreign.insert(key, batch).is_none();
+            was_missing |= self.foreign.insert(*key, *batch);
         }
         for (id, entry) in former.producers {
             let is_early = entry.batches.front().is_some_and(|oldest| oldest.first_offset < first_stored);

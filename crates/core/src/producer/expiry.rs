@@ -35,7 +35,7 @@ impl ProducerTable {
     /// [`ProducerTable::active_from`]. Their timestamps must have expired too, since the other table also lacks the producers of
     /// records that it has never seen.
     pub fn expire_below(&mut self, active_from: Offset, now: Millis, ttl_ms: i64) -> usize {
-        self.foreign.retain(|_, batch| now.since(batch.appended_at) < ttl_ms);
+        self.foreign.retain(|batch| now.since(batch.appended_at) < ttl_ms);
         self.remove_expired(|entry| {
             let is_forgotten = entry.last_offset() < active_from && seems_idle(entry, now, ttl_ms);
             is_forgotten || now.since(entry.appended_at) >= ttl_ms

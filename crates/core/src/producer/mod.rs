@@ -37,6 +37,7 @@ pub use aborted::{Aborted, AbortedByProducer, AbortedTransaction};
 pub use entry::{BATCHES_KEPT, PRODUCER_BYTES};
 pub(crate) use entry::{BatchSpan, ProducerEntry};
 pub use error::ProduceError;
+pub use foreign::{Digests, ForeignBatches};
 pub use markers::{Cause, Ending, MarkerVerdict, Markers};
 pub use order::{Arrivals, Gaps, Predecessor, Rejections};
 pub use rewind::Rewind;

@@ -185,7 +185,7 @@ fn foreign_fields(foreign: &ForeignBatches) -> Vec<ForeignFields> {
 
 /// The foreign batches of a table that ends at `end`; `None` if one is invalid.
 fn foreign_batches(all: Vec<ForeignFields>, end: Offset) -> Option<ForeignBatches> {
-    let mut foreign = ForeignBatches::new();
+    let mut foreign = ForeignBatches::default();
     for fields in all {
         let span = fields.batch.map(BatchSpan::from).filter(|span| span.last_offset < end)?;
         let epoch = ProducerEpoch(i16::try_from(fields.epoch).ok()?);

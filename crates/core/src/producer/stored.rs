@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use norn_protocol::batch::BatchIter;
+use norn_protocol::batch::BatchHeader;
 use norn_protocol::types::Offset;
 use prost::Message;
 
 use super::entry::{BATCHES_KEPT, ProducerEntry};
-use super::foreign::{ForeignBatch, digest_of};
+use super::foreign::ForeignBatch;
 use super::snapshot::SnapshotError;
 use super::table::ProducerTable;
 use crate::Millis;
@@ -78,7 +78,9 @@ impl StoredProducers {
             "the producer table must be complete and have no transaction state"
         );
         keep_latest(&mut table.producers, PRODUCERS_MAX, ProducerEntry::last_offset);
-        keep_latest(&mut table.foreign, PRODUCERS_MAX * BATCHES_KEPT, |batch| batch.span.last_offset);
+        table.foreign.edit(|batches| {
+            keep_latest(batches, PRODUCERS_MAX * BATCHES_KEPT, |batch| batch.span.last_offset)
+        });
         let digests =
             digestible(&table).filter_map(|offset| Some((offset, *self.digests.get(&offset)?))).collect();
         StoredProducers { table, writer, digests }
@@ -93,10 +95,9 @@ impl StoredProducers {
         offsets
     }
 
-    /// Records the digest of the first of these verified batches.
-    pub fn add_digest(&mut self, batches: &[u8]) {
-        let Some(Ok((header, batch))) = BatchIter::new(batches).next() else { return };
-        if let Some(digest) = digest_of(&header, batch) {
+    /// Records one of the [`Digests`](super::Digests) of a batch, unless the batch is transactional.
+    pub fn add_digest(&mut self, header: &BatchHeader, digest: u32) {
+        if !header.is_transactional() {
             self.digests.insert(header.base_offset, digest);
         }
     }

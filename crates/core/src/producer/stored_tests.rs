@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use norn_protocol::batch::{Batch, BatchOptions, EndMarker, Record, build_batch};
+use norn_protocol::batch::{Batch, BatchOptions, CLIENT_BUFFER_MAX, EndMarker, Record, build_batch};
+use norn_protocol::compression::Compression;
 use norn_protocol::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use proptest::prelude::*;
 use uuid::Uuid;
 
 use super::stored::PRODUCERS_MAX;
-use super::{ProducerTable, Rewind, StoredProducers, Trust, Verdict};
+use super::{Digests, ProducerTable, Rewind, StoredProducers, Trust, Verdict};
 use crate::Millis;
 use crate::metadata::{TierOwner, TierStore};
 use crate::tier::{FencingToken, OwnerEpoch};
@@ -104,10 +105,25 @@ fn rewind(log: &[Batch], base_count: usize, count: usize, reads_max: usize) -> P
     rewind.finish()
 }
 
+fn digests(batch: &Batch) -> Digests {
+    Digests::of(batch, CLIENT_BUFFER_MAX).unwrap()
+}
+
+/// Checks a batch as a partition does after the Produce handler.
+fn check(table: &ProducerTable, batch: &Batch, log: &[Batch]) -> Verdict {
+    let needed = table.foreign().may_contain(&batch.header).then(|| digests(batch));
+    table.check_batch(&batch.header, needed, end_of(log))
+}
+
 fn stored(log: &[Batch]) -> StoredProducers {
+    stored_with(log, |batch| digests(batch).plain)
+}
+
+fn stored_with(log: &[Batch], digest_of: fn(&Batch) -> u32) -> StoredProducers {
     let mut stored = StoredProducers::default().followed_by(states(log), OwnerEpoch::new(1, 1));
     for offset in stored.without_digest(Offset::ZERO) {
-        stored.add_digest(&read(log, offset));
+        let batch = Batch::split_all(read(log, offset)).unwrap().remove(0);
+        stored.add_digest(&batch.header, digest_of(&batch));
     }
     assert_eq!(StoredProducers::decode(&stored.encode()), Ok(stored.clone()));
     stored
@@ -177,7 +193,7 @@ fn a_restored_state_matches_only_the_very_same_batch() {
     let twice = stored(&log).restored(NOW, 10).restored(NOW, 10);
     let mut table = StoredProducers::decode(&twice.encode()).unwrap().table(Trust::All);
     let duplicate = Verdict::Duplicate { first: Offset(0), last: Offset(0), timestamp: NOW };
-    assert_eq!(table.check_batch(&original, end_of(&log)), duplicate);
+    assert_eq!(check(&table, &original, &log), duplicate);
     for new in [
         batch(0, 2, 0, &[record(5, "new")]),
         batch(0, 2, 0, &[record(6, "old")]),
@@ -185,11 +201,40 @@ fn a_restored_state_matches_only_the_very_same_batch() {
         batch(0, 2, 9, &[record(5, "old")]),
         transactional,
     ] {
-        assert_eq!(table.check_batch(&new, end_of(&log)), Verdict::New);
+        assert_eq!(check(&table, &new, &log), Verdict::New);
     }
 
     table.expire(Millis(NOW.0 + 10), 10);
-    assert_eq!(table.check_batch(&original, end_of(&log)), Verdict::New);
+    assert_eq!(check(&table, &original, &log), Verdict::New);
+}
+
+#[test]
+fn a_retry_is_recognised_in_every_codec_and_by_the_digest_of_the_previous_release() {
+    let compressed = |compression, value| {
+        let options = BatchOptions {
+            compression,
+            producer_id: ProducerId(0),
+            producer_epoch: ProducerEpoch(0),
+            base_sequence: Sequence(0),
+            ..BatchOptions::default()
+        };
+        Batch::split_all(build_batch(&[record(5, value)], options).unwrap()).unwrap().remove(0)
+    };
+    let duplicate = Verdict::Duplicate { first: Offset(0), last: Offset(0), timestamp: NOW };
+    for stored_as in Compression::ALL {
+        let original = compressed(stored_as, "old");
+        let mut log = vec![];
+        append(&mut log, &original);
+        let table = stored(&log).table(Trust::Nobody);
+        for sent_as in Compression::ALL {
+            assert_eq!(check(&table, &compressed(sent_as, "old"), &log), duplicate);
+            assert_eq!(check(&table, &compressed(sent_as, "new"), &log), Verdict::New);
+        }
+        assert!(matches!(table.check_batch(&original.header, None, end_of(&log)), Verdict::Rejected(_)));
+
+        let former = stored_with(&log, |batch| digests(batch).compressed).table(Trust::Nobody);
+        assert_eq!(check(&former, &original, &log), duplicate);
+    }
 }
 
 #[test]

@@ -305,7 +305,7 @@ impl ProducerTable {
     pub fn truncate_to(&mut self, offset: Offset) -> Rollback {
         self.end = self.end.min(offset);
         self.unknown_below = self.unknown_below.map(|below| below.min(offset));
-        self.foreign.retain(|_, batch| batch.span.last_offset < offset);
+        self.foreign.retain(|batch| batch.span.last_offset < offset);
         let before = self.producers.len();
         self.producers.retain(|_, entry| entry.last_offset() < offset);
         if self.transactions.truncate_to(offset) && self.producers.len() == before {

@@ -51,7 +51,7 @@ struct Classes {
     matching: Budget,
 }
 
-/// The memory of one log directory for clients before Kafka 0.11, in addition to `queued.max.request.bytes`.
+/// The memory of one log directory for recompression and for clients before Kafka 0.11, in addition to `queued.max.request.bytes`.
 #[derive(Debug)]
 struct Conversions {
     produce: Budget,
@@ -133,7 +133,7 @@ impl Budgets {
         self.0.data.get(dir).map(|(_, budget)| budget)
     }
 
-    /// Returns the budget for batches converted from message sets, held until they are written to the log directory `dir`. Their
+    /// Returns the budget for batches converted to another codec or format, held until they are written to the log directory `dir`. Their
     /// requests may hold all of [`data`](Self::data), so waiting for that budget could deadlock.
     pub fn produce_conversion(&self, dir: usize) -> Option<&Budget> {
         self.0.conversions.get(dir).map(|conversions| &conversions.produce)

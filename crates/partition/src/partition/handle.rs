@@ -24,7 +24,7 @@ use norn_protocol::{
     ErrorCode,
     types::{LeaderEpoch, NodeId, Offset, PartitionId, PartitionIndex, ProducerId, TopicId},
 };
-use tokio::sync::{mpsc::error::TrySendError, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc::error::TrySendError, oneshot};
 use tracing::error;
 
 use super::{
@@ -60,6 +60,7 @@ pub struct Partition {
     read_errors: ReadErrors,
     last_corrupt: AtomicI64,
     refetches: Refetches,
+    conversions: Arc<Semaphore>,
 }
 
 /// Compares by identity: a partition whose log was reopened is not equal to its earlier instance.
@@ -90,6 +91,7 @@ impl Partition {
             read_errors: ReadErrors::default(),
             last_corrupt: AtomicI64::new(Offset::NONE.0),
             refetches: Refetches::new(clock::now()),
+            conversions: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -117,6 +119,15 @@ impl Partition {
     /// Whether only the broker itself may write to the topic.
     pub fn is_internal(&self) -> bool {
         is_internal(&self.topic)
+    }
+
+    /// Waits until no other batch for this partition is being converted on a thread. Otherwise the producers of one partition with
+    /// a slow codec could take all threads. The caller sets the deadline.
+    pub async fn conversion_turn(&self) -> OwnedSemaphorePermit {
+        let name = || format!("the turn to convert a batch for {}-{}", self.topic, self.index);
+        task::wait(name, self.conversions.clone().acquire_owned())
+            .await
+            .expect("the semaphore is never closed")
     }
 
     pub fn view(&self) -> Arc<View> {
@@ -266,8 +277,15 @@ impl Partition {
         let (reply, receiver) = oneshot::channel();
         let batch = ending.marker.batch(clock::wall_ms());
         let origin = Origin::Marker(ending);
-        let produce =
-            Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply };
+        let produce = Produce {
+            batch,
+            acks: Acks::All,
+            deadline,
+            origin,
+            predecessor: Predecessor::Unknown,
+            digests: None,
+            reply,
+        };
         self.produce(produce, deadline).await?;
         let name = || format!("a marker in {}-{}", self.topic, self.index);
         let work = Work::new("commit a marker", awaits_partition(self.id()));

@@ -242,7 +242,18 @@ type ProduceReceiver = oneshot::Receiver<Result<Produced, ProduceError>>;
 
 fn produce(batch: Batch, origin: Origin, deadline: clock::Instant) -> (Produce, ProduceReceiver) {
     let (reply, response) = oneshot::channel();
-    (Produce { batch, acks: Acks::All, deadline, origin, predecessor: Predecessor::Unknown, reply }, response)
+    (
+        Produce {
+            batch,
+            acks: Acks::All,
+            deadline,
+            origin,
+            predecessor: Predecessor::Unknown,
+            digests: None,
+            reply,
+        },
+        response,
+    )
 }
 
 #[test]

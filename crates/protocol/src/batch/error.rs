@@ -63,6 +63,14 @@ pub enum BatchError {
     /// zstd in a request older than Produce 7 (KIP-110): consumers from that time cannot read it.
     #[error("zstd needs Produce version 7 or later")]
     ZstdTooEarly,
+    /// The batch exceeds its limit after a conversion to another codec or format.
+    #[error(
+        "the batch exceeds max.message.bytes after its conversion to the topic's compression.type or format"
+    )]
+    TooLarge,
+    /// A codec's library failed to compress.
+    #[error("cannot compress the records: {0}")]
+    Compress(std::io::ErrorKind),
 }
 
 impl BatchError {
@@ -85,6 +93,8 @@ impl BatchError {
             | BatchError::Oversized(_)
             | BatchError::BadProducer => ErrorCode::InvalidRecord,
             BatchError::BadCompression(_) | BatchError::ZstdTooEarly => ErrorCode::UnsupportedCompressionType,
+            BatchError::TooLarge => ErrorCode::MessageTooLarge,
+            BatchError::Compress(_) => ErrorCode::UnknownServerError,
         }
     }
 

@@ -194,6 +194,11 @@ impl BatchHeader {
         if self.is_empty() { -1 } else { self.max_timestamp }
     }
 
+    pub(super) fn set_compression(&mut self, compression: Compression) {
+        self.attributes &= !COMPRESSION_MASK;
+        self.attributes |= i16::from(compression.code());
+    }
+
     pub(super) fn clear_transactional(&mut self) {
         self.attributes &= !TRANSACTIONAL;
     }

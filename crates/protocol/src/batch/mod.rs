@@ -1,8 +1,9 @@
 //! Record batches, format v2 (magic 2): parses headers without decoding records, splits concatenated batches, checks
-//! CRCs, and assigns offsets. The records remain the bytes that the producer sent. [`message_set`] converts from and
-//! to the formats before it.
+//! CRCs, and assigns offsets. The records remain the bytes that the producer sent, unless they are
+//! recompressed. [`message_set`] converts from and to the formats before it.
 
 mod control;
+mod encoder;
 mod error;
 mod header;
 mod keys;
@@ -16,6 +17,7 @@ mod validate;
 use bytes::Bytes;
 
 pub use control::EndMarker;
+pub use encoder::Recompression;
 pub use error::BatchError;
 pub use header::{BatchHeader, HEADER_LEN, TimestampType};
 pub use keys::{KeyedRecord, scan_keys};
@@ -23,7 +25,7 @@ pub use records::{
     BatchOptions, DECOMPRESSED_MAX, Header, Record, RecordError, Records, build_batch, decode_records,
 };
 pub use rewrite::empty_batch;
-pub use scan::{CLIENT_BUFFER_MAX, RecordInfo, scan_records};
+pub use scan::{CLIENT_BUFFER_MAX, RecordInfo, records_crc, scan_records};
 pub use validate::{produced_batch, validate_records};
 
 use crate::types::{LeaderEpoch, Offset};

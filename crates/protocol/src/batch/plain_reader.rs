@@ -3,7 +3,8 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{BatchHeader, HEADER_LEN, RecordError};
+use super::encoder::BatchEncoder;
+use super::{BatchError, BatchHeader, HEADER_LEN, RecordError};
 use crate::compression::{Compression, DecompressError, Decompressor};
 use crate::wire::WireError;
 
@@ -22,6 +23,8 @@ pub(super) struct PlainReader {
     before_chunk: u64,
     /// The most bytes that may be decompressed.
     limit: u64,
+    /// The encoder that gets each decompressed chunk.
+    copy: Option<Box<BatchEncoder>>,
 }
 
 enum Source {
@@ -41,6 +44,8 @@ pub(super) enum PlainReaderError {
     Wire(WireError),
     /// The records do not decompress, or exceed the limit.
     Decompress(DecompressError),
+    /// The encoder of the copy has failed.
+    Copy(BatchError),
 }
 
 impl From<WireError> for PlainReaderError {
@@ -55,6 +60,7 @@ impl PlainReaderError {
         match self {
             PlainReaderError::Wire(source) => RecordError::Malformed { index, source },
             PlainReaderError::Decompress(error) => error.into(),
+            PlainReaderError::Copy(error) => error.into(),
         }
     }
 }
@@ -83,7 +89,21 @@ impl PlainReader {
                 Source::Compressed { decoder, chunk: vec![0; chunk].into(), len: 0 }
             }
         };
-        Ok(PlainReader { source, at: 0, before_chunk: 0, limit })
+        Ok(PlainReader { source, at: 0, before_chunk: 0, limit, copy: None })
+    }
+
+    /// Makes a new reader pass all bytes to `encoder` too, so that one decompression serves both.
+    pub(super) fn copy_to(&mut self, encoder: BatchEncoder) {
+        self.copy = Some(Box::new(encoder));
+    }
+
+    /// Returns the encoder of [`PlainReader::copy_to`] with all bytes, after the reader has reached its end.
+    pub(super) fn into_copy(self) -> Result<Option<Box<BatchEncoder>>, BatchError> {
+        let Some(mut encoder) = self.copy else { return Ok(None) };
+        if let Source::Whole(bytes) = &self.source {
+            encoder.write(bytes)?;
+        }
+        Ok(Some(encoder))
     }
 
     /// Returns the number of bytes read.
@@ -111,6 +131,9 @@ impl PlainReader {
         }
         if self.before_chunk + *len as u64 > self.limit {
             return Err(PlainReaderError::Decompress(DecompressError::TooLarge { limit: self.limit }));
+        }
+        if let Some(encoder) = &mut self.copy {
+            encoder.write(&chunk[..read]).map_err(PlainReaderError::Copy)?;
         }
         Ok(read > 0)
     }

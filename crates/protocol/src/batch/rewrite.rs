@@ -125,7 +125,7 @@ impl Batch {
         };
         let shift = (first.0 - header.base_offset.0) as i32;
         let mut plain = PlainReader::new(&header, &bytes, CLIENT_BUFFER_MAX)?;
-        let mut encoder = Encoder::new(header.compression()?, vec![0; HEADER_LEN])?;
+        let mut encoder = Encoder::new(header.compression()?.into(), vec![0; HEADER_LEN])?;
         for index in 0..header.record_count {
             let (head, end) = shifted_head(&mut plain, shift).map_err(|error| error.at(index))?;
             encoder.write(&head)?;
@@ -157,7 +157,7 @@ fn shifted_head(plain: &mut PlainReader, shift: i32) -> Result<(BytesMut, u64), 
 }
 
 /// Writes the header, with the right length and CRC, over the first bytes of a batch.
-fn assemble(mut header: BatchHeader, mut batch: Vec<u8>) -> Batch {
+pub(super) fn assemble(mut header: BatchHeader, mut batch: Vec<u8>) -> Batch {
     let (fields, records) = batch.split_at_mut(HEADER_LEN);
     header.set_records_len(records.len() as i32);
     header.crc = header.crc_with(records);
@@ -182,7 +182,7 @@ impl RecordCopy<'_> {
         let (plain, encoder) = match &mut self.streams {
             Some(streams) => streams,
             none => {
-                let encoder = Encoder::new(header.compression()?, vec![0; HEADER_LEN])?;
+                let encoder = Encoder::new(header.compression()?.into(), vec![0; HEADER_LEN])?;
                 none.insert((PlainReader::new(header, bytes, CLIENT_BUFFER_MAX)?, encoder))
             }
         };

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use super::plain_reader::{PlainReader, PlainReaderError};
-use super::{BatchHeader, RecordError};
+use super::{Batch, BatchHeader, RecordError};
 use crate::compression::DecompressError;
 use crate::wire::WireError;
 
@@ -32,11 +32,19 @@ pub fn scan_records(
     header: &BatchHeader,
     batch: &Bytes,
     limit: u64,
+    visit: impl FnMut(&RecordInfo) -> ControlFlow<()>,
+) -> Result<(), RecordError> {
+    scan_plain(header, &mut PlainReader::new(header, batch, limit)?, visit)
+}
+
+/// As [`scan_records`], with a new reader of the batch's records.
+pub(super) fn scan_plain(
+    header: &BatchHeader,
+    plain: &mut PlainReader,
     mut visit: impl FnMut(&RecordInfo) -> ControlFlow<()>,
 ) -> Result<(), RecordError> {
-    let mut plain = PlainReader::new(header, batch, limit)?;
     for index in 0..header.record_count {
-        let record = next(&mut plain, index, header.base_timestamp)?;
+        let record = next(plain, index, header.base_timestamp)?;
         if visit(&record).is_break() {
             return Ok(());
         }
@@ -46,6 +54,15 @@ pub fn scan_records(
         Ok(false) => Err(RecordError::TrailingBytes),
         Err(error) => Err(error.at(header.record_count)),
     }
+}
+
+/// Continues the CRC-32C `crc` over the decompressed records of `batch`. Decompresses at most `limit` bytes.
+pub fn records_crc(mut crc: u32, batch: &Batch, limit: u64) -> Result<u32, RecordError> {
+    let mut plain = PlainReader::new(&batch.header, &batch.bytes, limit)?;
+    while !plain.at_end().map_err(|error| error.at(0))? {
+        crc = crc32c::crc32c_append(crc, plain.some(usize::MAX).map_err(|error| error.at(0))?);
+    }
+    Ok(crc)
 }
 
 impl RecordError {

@@ -5,7 +5,10 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Batch, BatchError, HEADER_LEN, RecordError, RecordInfo, scan_records};
+use super::encoder::BatchEncoder;
+use super::plain_reader::PlainReader;
+use super::scan::scan_plain;
+use super::{Batch, BatchError, HEADER_LEN, Recompression, RecordError, RecordInfo};
 use crate::compression::{Compression, DecompressError};
 use crate::types::ProducerId;
 
@@ -80,16 +83,36 @@ fn check_header(batch: &Batch) -> Result<(), BatchError> {
 /// Returns the batch with the largest timestamp of its records, which some producers leave unset. Timestamp limits,
 /// retention and searches by time rely on this header field. Kafka's `LogValidator` sets it as well.
 ///
+/// With a `target`, the same pass compresses the records again. Their decompressed bytes do not change.
+///
 /// Returns `None` if the records decompress to more than `limit` bytes; with [`super::CLIENT_BUFFER_MAX`] this is an
 /// error instead.
 pub fn validate_records(
     batch: &Batch,
+    target: Option<Recompression>,
+    limit: u64,
+    inspect: impl FnMut(&RecordInfo),
+) -> Option<Result<Batch, BatchError>> {
+    match validated(batch, target, limit, inspect) {
+        Err(error) if error.is_over_limit() && limit < super::CLIENT_BUFFER_MAX => None,
+        result => Some(result.map_err(|error| records_error(error, batch.header.record_count))),
+    }
+}
+
+fn validated(
+    batch: &Batch,
+    target: Option<Recompression>,
     limit: u64,
     mut inspect: impl FnMut(&RecordInfo),
-) -> Option<Result<Batch, BatchError>> {
+) -> Result<Batch, RecordError> {
+    let mut plain = PlainReader::new(&batch.header, &batch.bytes, limit)?;
+    if let Some(target) = target {
+        plain.copy_to(BatchEncoder::new(target)?);
+    }
+
     let mut latest = NO_TIMESTAMP;
     let mut misnumbered = None;
-    let scanned = scan_records(&batch.header, &batch.bytes, limit, |record| {
+    scan_plain(&batch.header, &mut plain, |record| {
         if record.offset_delta != record.index {
             misnumbered = Some(record.index);
             return ControlFlow::Break(());
@@ -97,13 +120,15 @@ pub fn validate_records(
         latest = latest.max(record.timestamp);
         inspect(record);
         ControlFlow::Continue(())
-    });
-    Some(match (misnumbered, scanned) {
-        (Some(index), _) => Err(BatchError::BadRecord(index)),
-        (None, Ok(())) => Ok(batch.clone().with_create_time(latest)),
-        (None, Err(error)) if error.is_over_limit() && limit < super::CLIENT_BUFFER_MAX => return None,
-        (None, Err(error)) => Err(records_error(error, batch.header.record_count)),
-    })
+    })?;
+    if let Some(index) = misnumbered {
+        return Err(BatchError::BadRecord(index).into());
+    }
+
+    let Some(encoder) = plain.into_copy()? else { return Ok(batch.clone().with_create_time(latest)) };
+    let mut header = batch.header;
+    header.set_create_time(latest);
+    Ok(encoder.finish(header)?)
 }
 
 /// Returns the error of a batch whose records cannot be read.

@@ -1,9 +1,63 @@
-//! Streaming compression. An encoder holds its output, and at most one block of its input.
+//! Streaming compression. An encoder holds its output, and a bounded part of its input.
 
 use std::io::{self, Write};
 
 use super::Compression;
 use super::snappy::SnappyWriter;
+use super::zstd_writer::{self, ZstdWriter};
+
+/// Kafka's default levels. With that of LZ4, Kafka selects the fast compressor, and with any other the high-compression one.
+const GZIP_LEVEL: i32 = -1;
+const LZ4_LEVEL: i32 = 9;
+const ZSTD_LEVEL: i32 = 3;
+/// The lowest level at which liblz4 selects its high-compression compressor.
+const LZ4_HIGH_LEVEL_MIN: u32 = 2;
+/// The memory of a gzip, snappy or LZ4 encoder.
+const SMALL_MEMORY: usize = 1 << 20;
+
+/// A compression type with its level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Codec {
+    /// The compression type.
+    pub compression: Compression,
+    /// The value of Kafka's setting for this type, such as `compression.zstd.level`. Ignored if the type has none.
+    pub level: i32,
+}
+
+impl From<Compression> for Codec {
+    /// Selects Kafka's default level.
+    fn from(compression: Compression) -> Codec {
+        let level = match compression {
+            Compression::None | Compression::Snappy => 0,
+            Compression::Gzip => GZIP_LEVEL,
+            Compression::Lz4 => LZ4_LEVEL,
+            Compression::Zstd => ZSTD_LEVEL,
+        };
+        Codec { compression, level }
+    }
+}
+
+impl Codec {
+    /// Returns the most memory that compressing takes beside the output, in bytes.
+    pub fn memory(self) -> usize {
+        match self.compression {
+            Compression::None => 0,
+            Compression::Gzip | Compression::Snappy | Compression::Lz4 => SMALL_MEMORY,
+            Compression::Zstd => zstd_writer::memory(self.level),
+        }
+    }
+
+    /// Returns the number of bytes that this codec compresses in about 100 µs.
+    pub fn quick_bytes(self) -> usize {
+        match self.compression {
+            Compression::None | Compression::Snappy => 64 << 10,
+            Compression::Lz4 if self.level == LZ4_LEVEL => 64 << 10,
+            Compression::Zstd if self.level <= ZSTD_LEVEL => 32 << 10,
+            Compression::Gzip => 2 << 10,
+            Compression::Lz4 | Compression::Zstd => 256,
+        }
+    }
+}
 
 /// Compresses the bytes that are written to it, and appends the result to a buffer.
 pub(crate) enum Encoder {
@@ -11,23 +65,21 @@ pub(crate) enum Encoder {
     Gzip(Box<flate2::write::GzEncoder<Vec<u8>>>),
     Snappy(Box<SnappyWriter>),
     Lz4(lz4::Encoder<Vec<u8>>),
-    Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+    Zstd(Box<ZstdWriter>),
 }
 
 impl Encoder {
     /// Appends to `out`. All methods fail only if the codec's library does (out of memory).
-    pub(crate) fn new(codec: Compression, out: Vec<u8>) -> io::Result<Encoder> {
-        Ok(match codec {
+    pub(crate) fn new(codec: Codec, out: Vec<u8>) -> io::Result<Encoder> {
+        Ok(match codec.compression {
             Compression::None => Encoder::Plain(out),
             Compression::Gzip => {
-                Encoder::Gzip(Box::new(flate2::write::GzEncoder::new(out, flate2::Compression::default())))
+                let level = u32::try_from(codec.level).map(flate2::Compression::new).unwrap_or_default();
+                Encoder::Gzip(Box::new(flate2::write::GzEncoder::new(out, level)))
             }
             Compression::Snappy => Encoder::Snappy(Box::new(SnappyWriter::new(out))),
-            // Kafka's consumers read only independent blocks.
-            Compression::Lz4 => {
-                Encoder::Lz4(lz4::EncoderBuilder::new().block_mode(lz4::BlockMode::Independent).build(out)?)
-            }
-            Compression::Zstd => Encoder::Zstd(zstd::stream::write::Encoder::new(out, 0)?),
+            Compression::Lz4 => Encoder::Lz4(lz4_encoder(codec.level, out)?),
+            Compression::Zstd => Encoder::Zstd(Box::new(ZstdWriter::new(codec.level, out)?)),
         })
     }
 
@@ -37,7 +89,7 @@ impl Encoder {
             Encoder::Gzip(encoder) => encoder.write_all(plain),
             Encoder::Snappy(encoder) => encoder.write(plain),
             Encoder::Lz4(encoder) => encoder.write_all(plain),
-            Encoder::Zstd(encoder) => encoder.write_all(plain),
+            Encoder::Zstd(encoder) => encoder.write(plain),
         }
     }
 
@@ -48,7 +100,7 @@ impl Encoder {
             Encoder::Gzip(encoder) => encoder.get_ref().len(),
             Encoder::Snappy(encoder) => encoder.written(),
             Encoder::Lz4(encoder) => encoder.writer().len(),
-            Encoder::Zstd(encoder) => encoder.get_ref().len(),
+            Encoder::Zstd(encoder) => encoder.written(),
         }
     }
 
@@ -65,4 +117,16 @@ impl Encoder {
             Encoder::Zstd(encoder) => encoder.finish(),
         }
     }
+}
+
+/// Begins a frame as Kafka's Java client writes it. Its consumers read only independent blocks, and the batch's CRC makes
+/// checksums needless.
+fn lz4_encoder(level: i32, out: Vec<u8>) -> io::Result<lz4::Encoder<Vec<u8>>> {
+    let level = if level == LZ4_LEVEL { 0 } else { level.unsigned_abs().max(LZ4_HIGH_LEVEL_MIN) };
+    lz4::EncoderBuilder::new()
+        .block_mode(lz4::BlockMode::Independent)
+        .block_checksum(lz4::liblz4::BlockChecksum::NoBlockChecksum)
+        .checksum(lz4::ContentChecksum::NoChecksum)
+        .level(level)
+        .build(out)
 }

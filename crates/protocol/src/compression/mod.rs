@@ -6,6 +6,7 @@ mod decoder;
 mod encoder;
 mod snappy;
 mod zstd_reader;
+mod zstd_writer;
 
 use std::io;
 
@@ -14,6 +15,7 @@ use thiserror::Error;
 
 pub use decoder::Decompressor;
 pub(crate) use decoder::with_lz4_header_checksum;
+pub use encoder::Codec;
 pub(crate) use encoder::Encoder;
 
 /// A compression type. The discriminant is its code in a batch's attributes.
@@ -85,7 +87,7 @@ pub enum DecompressError {
 
 /// Compresses `plain`. Fails only if the codec's library does (out of memory).
 pub fn compress(compression: Compression, plain: &[u8]) -> io::Result<BytesMut> {
-    let mut encoder = Encoder::new(compression, Vec::new())?;
+    let mut encoder = Encoder::new(compression.into(), Vec::new())?;
     encoder.write(plain)?;
     Ok(Bytes::from(encoder.finish()?).into())
 }
@@ -127,6 +129,52 @@ mod tests {
                 let compressed = compress(compression, &plain).unwrap().freeze();
                 assert_eq!(decompress(compression, &compressed).unwrap(), plain, "{compression:?} {len}");
             }
+        }
+    }
+
+    fn compress_in_pieces(codec: Codec, plain: &[u8]) -> Bytes {
+        let mut encoder = Encoder::new(codec, Vec::new()).unwrap();
+        for piece in plain.chunks(50_000) {
+            encoder.write(piece).unwrap();
+        }
+        encoder.finish().unwrap().into()
+    }
+
+    fn lines(count: u32) -> Vec<u8> {
+        (0..count).flat_map(|line| format!("GET /orders/{} 200\n", line * line % 977).into_bytes()).collect()
+    }
+
+    #[test]
+    fn levels_have_kafkas_meaning() {
+        let plain = lines(1000);
+        let len = |compression, level| {
+            let compressed = compress_in_pieces(Codec { compression, level }, &plain);
+            assert_eq!(decompress(compression, &compressed).unwrap(), plain, "{compression:?} {level}");
+            compressed.len()
+        };
+        assert!(len(Compression::Gzip, 1) > len(Compression::Gzip, 9));
+        assert_eq!(len(Compression::Gzip, -1), len(Compression::Gzip, 6));
+        assert!(len(Compression::Lz4, 9) > len(Compression::Lz4, 8));
+        assert!(len(Compression::Lz4, 1) > len(Compression::Lz4, 17));
+        assert!(len(Compression::Zstd, -131_072) > len(Compression::Zstd, 3));
+        assert!(len(Compression::Zstd, 3) > len(Compression::Zstd, 22));
+    }
+
+    #[test]
+    fn a_long_zstd_frame_has_a_bounded_window_and_does_not_affect_the_next() {
+        let short = lines(100);
+        let before = compress_in_pieces(Compression::Zstd.into(), &short);
+        let long = vec![7; 3 << 20];
+        for level in [3, 22] {
+            let codec = Codec { compression: Compression::Zstd, level };
+            let compressed = compress_in_pieces(codec, &long);
+            assert!(Decompressor::memory(Compression::Zstd, &compressed) < 5 << 20);
+            assert!(decompress(Compression::Zstd, &compressed).unwrap() == long);
+
+            let mut dropped = Encoder::new(codec, Vec::new()).unwrap();
+            dropped.write(&long).unwrap();
+            drop(dropped);
+            assert_eq!(compress_in_pieces(Compression::Zstd.into(), &short), before);
         }
     }
 

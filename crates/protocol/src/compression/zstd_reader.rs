@@ -20,7 +20,7 @@ pub(super) struct ZstdReader {
     is_between_frames: bool,
 }
 
-fn failure(code: ErrorCode) -> io::Error {
+pub(super) fn failure(code: ErrorCode) -> io::Error {
     io::Error::other(get_error_name(code))
 }
 

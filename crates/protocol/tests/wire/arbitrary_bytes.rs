@@ -30,7 +30,7 @@ fn read_frame(frame: Bytes) {
         let Ok(request) = head.decode_produce() else { return };
         for partition in request.topics.into_iter().flat_map(|topic| topic.partitions) {
             if let Ok(batch) = produced_batch(partition.records, head.version) {
-                let _ = validate_records(&batch, CLIENT_BUFFER_MAX, |_| {});
+                let _ = validate_records(&batch, None, CLIENT_BUFFER_MAX, |_| {});
             }
         }
     }

@@ -50,7 +50,7 @@ fn assert_response(key: ApiKey, version: i16, encoded: &[u8]) {
 fn assert_converted(golden: &str, format: Format, codec: &str) {
     let set = line(golden, &format!("v{} {codec}", format as u8));
     assert!(is_message_set(&set, 2) && !is_message_set(&set, 3));
-    let batch = up_convert(&set, NOW, 1 << 20).unwrap();
+    let batch = up_convert(&set, NOW, 1 << 20, None).unwrap();
     assert_eq!(batch.header.compression().unwrap().name(), codec);
     let expected = records().into_iter().map(|record| {
         let timestamp = if format == Format::V0 { NOW } else { record.timestamp };

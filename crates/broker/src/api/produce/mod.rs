@@ -1,15 +1,17 @@
 //! Produce (key 0), versions 0 to 13.
 //!
 //! Batches are validated here, in the order of the connection's requests, and then enter the queues of their partitions.
-//! Only the acknowledgements are awaited later. The records remain slices of the request's frame.
+//! Only the acknowledgements are awaited later. The records remain slices of the request's frame, unless they are converted.
 //!
 //! As in Kafka 4, Produce does not create topics, and closes the connection after an error with `acks=0`.
 
 mod access;
+mod conversion;
 mod legacy;
 mod new_leaders;
 mod rejection;
 mod transactional;
+mod validation;
 
 use std::sync::Arc;
 
@@ -22,7 +24,6 @@ use norn_config::Config;
 use norn_core::{
     Millis,
     producer::{Predecessor, ProduceError},
-    record_rules::Invalid,
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -32,16 +33,14 @@ use norn_node::{budgets::Budgets, metrics::Metrics};
 use norn_partition::partition::{Acks, Origin, Partition, PartitionTable, Produce, Produced};
 use norn_protocol::{
     ErrorCode,
-    batch::{
-        Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX, HEADER_LEN, message_set::is_message_set,
-        produced_batch,
-    },
-    compression::{Compression, Decompressor},
+    batch::{Batch, BatchHeader, message_set::is_message_set, produced_batch},
+    compression::Compression,
     produce::{ProduceRequest, TopicRef},
     types::{ProducerId, TopicId},
 };
 use rejection::Rejection;
 use tokio::sync::oneshot;
+use validation::Validation;
 
 use super::{
     Call, FrameMemory, REQUEST_TIMEOUT, Replicas, Yielder, common::partitions::lookup::missing_here,
@@ -58,9 +57,6 @@ const RECORD_ERRORS_MAX: usize = 1000;
 
 /// Clients before this version do not know KAFKA_STORAGE_ERROR, and would not retry.
 const STORAGE_ERROR_SINCE: i16 = 4;
-
-/// The decoder memory allowed for a batch of up to 1 MiB, and per MiB of a larger batch.
-const DECODER_BYTES_PER_MIB: u64 = 80 << 20;
 
 pub(super) async fn handle(
     call: Call,
@@ -158,6 +154,9 @@ fn reply(
 ) -> Reply {
     let responder = call.responder();
     if is_unanswered {
+        let appended = topics.iter().flat_map(|topic| &topic.partitions);
+        let appended = appended.filter_map(|append| append.partition.as_deref());
+        call.client.unacknowledged.add(appended, &replicas);
         return Reply::NoResponse(Box::pin(async move {
             let response = await_appends(topics, deadline, &replicas.metrics).await;
             match first_error(&response) {
@@ -286,9 +285,7 @@ impl Appender<'_> {
             Some(set) if is_message_set(&set, call.version) => {
                 // Boxed, so that the futures of all other requests stay small.
                 let converting = Box::pin(legacy::convert(set, partition, budgets));
-                let converted = clock::timeout_at(deadline + GRACE, converting).await;
-                let converted = converted.map_err(|_| ErrorCode::RequestTimedOut)?;
-                let (batch, now) = converted?;
+                let (batch, now) = self.in_time(converting).await??;
                 self.replicas.metrics.conversions.produced.inc_by(batch.header.record_count as u64);
                 (batch, Some(now))
             }
@@ -303,11 +300,36 @@ impl Appender<'_> {
         } else {
             Origin::Client
         };
+        let (rules, may_be_foreign) = match partition.view() {
+            view if view.is_abandoned => return Err(ErrorCode::NotLeaderOrFollower.into()),
+            view => (view.record_rules, view.foreign.may_contain(&batch.header)),
+        };
+        if batch.bytes.len() > rules.batch_bytes_max {
+            return Err(ProduceError::TooLarge.into());
+        }
+
+        let as_sent = may_be_foreign.then(|| batch.clone());
+        // A message set got the topic's codec already. Even if that has changed since, the batch must not wait for more of the memory
+        // that it holds.
+        let codec = if converted_at.is_some() { None } else { rules.codec_for(&batch.header) };
+        let is_trusted = self.config.producers.trust_compressed_batches
+            && batch.header.compression() != Ok(Compression::None);
         let now = converted_at.unwrap_or_else(|| Millis(clock::wall_ms()));
-        let batch = self.validate(partition, batch, now, record_errors_max).await?;
+        let validation = Validation { batch, rules, now, record_errors_max, quota: call.quota.clone() };
+        let validated = match codec {
+            Some(codec) => self.in_time(Box::pin(validation.recompress(codec, partition, budgets))).await??,
+            None if is_trusted => rules.trust(validation.batch, now),
+            None => self.in_time(validation.run(budgets)).await?,
+        };
+        let batch = validated.map_err(|invalid| Rejection::invalid(invalid, partition))?;
+        let digests = match as_sent {
+            Some(sent) => self.in_time(Box::pin(validation::digests(sent, budgets))).await?,
+            None => None,
+        };
+
         let bytes = match call.memory {
             FrameMemory::Buffer => batch.bytes,
-            FrameMemory::Call { .. } if converted_at.is_some() => batch.bytes,
+            FrameMemory::Call { .. } if converted_at.is_some() || codec.is_some() => batch.bytes,
             FrameMemory::Call { .. } => {
                 let charged = budgets.charge(partition.dir(), batch.bytes);
                 clock::timeout_at(deadline, charged).await.map_err(|_| ErrorCode::RequestTimedOut)?
@@ -315,60 +337,14 @@ impl Appender<'_> {
         };
         let batch = Batch { bytes, ..batch };
         let (reply, answered) = oneshot::channel();
-        let produce = Produce { batch, acks, deadline, origin, predecessor, reply };
+        let produce = Produce { batch, acks, deadline, origin, predecessor, digests, reply };
         partition.produce(produce, deadline).await?;
         Ok(answered)
     }
 
-    /// Validates the records of a batch by the topic's current settings. Compressed records are decompressed as a stream, in
-    /// bounded memory. The connection reads no further request meanwhile, which preserves their order.
-    async fn validate(
-        &self,
-        partition: &Partition,
-        batch: Batch,
-        now: Millis,
-        record_errors_max: usize,
-    ) -> Result<Batch, Rejection> {
-        let rules = match partition.view() {
-            view if view.is_abandoned => return Err(ErrorCode::NotLeaderOrFollower.into()),
-            view => view.record_rules,
-        };
-        if batch.bytes.len() > rules.batch_bytes_max {
-            return Err(ProduceError::TooLarge.into());
-        }
-        let compressed = batch.header.compression() != Ok(Compression::None);
-        let validated = if compressed && self.config.producers.trust_compressed_batches {
-            rules.trust(batch, now)
-        } else {
-            let records = batch.clone();
-            let quota = self.call.quota.clone();
-            let validating = self.budgets.decoding().run(&batch, move |limit| {
-                let plain_max = if limit == CLIENT_BUFFER_MAX { plain_bytes_max(&records) } else { limit };
-                let validate = || rules.validate(&records, now, record_errors_max, plain_max);
-                match &quota {
-                    // With this limit the validation runs on a blocking thread, so its time must be measured separately from the
-                    // handler's polls.
-                    Some(account) if limit == CLIENT_BUFFER_MAX => account.measure(validate),
-                    _ => validate(),
-                }
-            });
-            let validated = clock::timeout_at(self.deadline + GRACE, validating).await;
-            let validated = validated.map_err(|_| ErrorCode::RequestTimedOut)?;
-            validated.unwrap_or_else(|| Err(Invalid::Batch(BatchError::Oversized(plain_bytes_max(&batch)))))
-        };
-        validated.map_err(|invalid| Rejection::invalid(invalid, partition))
-    }
-}
-
-/// Returns the maximum decompressed size of a batch. A decoder uses only as much of its window as the records fill. So zstd's
-/// highest level, with a window of 128 MiB, works unless a small batch would fill that window.
-fn plain_bytes_max(batch: &Batch) -> u64 {
-    let codec = batch.header.compression().unwrap_or_default();
-    let affordable = DECODER_BYTES_PER_MIB * (batch.bytes.len() as u64).div_ceil(1 << 20);
-    if Decompressor::memory(codec, &batch.bytes.slice(HEADER_LEN..)) as u64 > affordable {
-        affordable
-    } else {
-        CLIENT_BUFFER_MAX
+    /// Awaits work on the records, up to the deadline of the request.
+    async fn in_time<F: Future>(&self, work: F) -> Result<F::Output, ErrorCode> {
+        clock::timeout_at(self.deadline + GRACE, work).await.map_err(|_| ErrorCode::RequestTimedOut)
     }
 }
 

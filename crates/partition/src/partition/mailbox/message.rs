@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use norn_core::{
     mirror::Run,
-    producer::{Ending, Predecessor, ProduceError, ProducerState, ProducerTable, Suspect, Verified},
+    producer::{Digests, Ending, Predecessor, ProduceError, ProducerState, ProducerTable, Suspect, Verified},
     replica::{Acks, Body, Message as ReplicaMessage},
     txn::Verification,
 };
@@ -82,6 +82,8 @@ pub struct Produce {
     pub deadline: Instant,
     pub origin: Origin,
     pub predecessor: Predecessor,
+    /// The digests of the batch as it was sent, if the view's foreign batches may contain it.
+    pub digests: Option<Digests>,
     pub reply: oneshot::Sender<Result<Produced, ProduceError>>,
 }
 

@@ -62,6 +62,7 @@ pub(in crate::partition) fn view_with_position(
         oldest_open: transactions.oldest_open(),
         has_suspects: state.appender.suspects().is_any(&state.producers),
         lacks_producers: state.producers.unknown_below().is_some(),
+        foreign: state.producers.foreign().clone(),
         producer_count: state.producers.len(),
         high_watermark: bounds.high_watermark,
         high_watermark_at,

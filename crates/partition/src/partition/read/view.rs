@@ -14,7 +14,7 @@ use std::{
 use norn_core::{
     cleaner::Rules,
     metadata::Tier,
-    producer::{Aborted, Unread},
+    producer::{Aborted, ForeignBatches, Unread},
     record_rules::RecordRules,
     replica::{Cleaned, Following, ReadReplica, Service},
 };
@@ -72,6 +72,8 @@ pub struct View {
     pub has_suspects: bool,
     /// Whether the replica is waiting for the producer state of batches that only the object store has.
     pub lacks_producers: bool,
+    /// The batches of another cluster that producers may still retry.
+    pub foreign: ForeignBatches,
     /// The number of producer ids whose state the replica keeps.
     pub producer_count: usize,
     pub high_watermark: Offset,
@@ -138,6 +140,7 @@ impl View {
             oldest_open: None,
             has_suspects: false,
             lacks_producers: false,
+            foreign: ForeignBatches::default(),
             producer_count: 0,
             high_watermark: log.start(),
             high_watermark_at: log.position_of(log.start()),

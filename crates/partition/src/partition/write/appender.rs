@@ -314,6 +314,7 @@ impl Appender {
             blocks_producers,
             config: &context.config,
             next_offset: self.next_offset,
+            digests: request.digests,
         }
     }
 }

@@ -14,7 +14,7 @@ mod down;
 mod up;
 
 pub use down::{DownConverted, Stop, down_convert, down_convert_memory};
-pub use up::{UpConvertError, is_message_set, up_convert, up_convert_memory};
+pub use up::{is_message_set, up_convert, up_convert_memory};
 
 /// Length of a message's offset and size, which the size does not count.
 const SIZE_END: usize = 12;

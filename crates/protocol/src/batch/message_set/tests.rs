@@ -40,13 +40,13 @@ fn set(format: Format, codec: Compression, records: &[Record]) -> Vec<u8> {
     }
 }
 
-fn up(set: Vec<u8>, bytes_max: usize) -> Result<Batch, UpConvertError> {
-    up_convert(&set.into(), NOW, bytes_max)
+fn up(set: Vec<u8>, bytes_max: usize) -> Result<Batch, BatchError> {
+    up_convert(&set.into(), NOW, bytes_max, None)
 }
 
 fn error_of(set: Vec<u8>) -> BatchError {
     match up(set, 1 << 20) {
-        Err(UpConvertError::Invalid(error)) => error,
+        Err(error) => error,
         other => panic!("{other:?}"),
     }
 }
@@ -110,7 +110,7 @@ proptest! {
         prop_assert_eq!(Some(batch.header.max_timestamp), records.iter().map(|record| record.timestamp).max());
         prop_assert_eq!(decode_records(&batch.bytes).unwrap(), records);
         prop_assert!(up(sent.clone(), batch.bytes.len()).is_ok());
-        prop_assert!(matches!(up(sent, batch.bytes.len() - 1), Err(UpConvertError::TooLarge)));
+        prop_assert!(matches!(up(sent, batch.bytes.len() - 1), Err(BatchError::TooLarge)));
     }
 
     #[test]
@@ -126,7 +126,7 @@ proptest! {
         // The offset is ignored.
         let at = 8 + at.index(sent.len() - 8);
         sent[at] ^= 1_u8 << bit;
-        prop_assert!(matches!(up(sent, 1 << 24), Err(UpConvertError::Invalid(_))));
+        prop_assert!(up(sent, 1 << 24).is_err_and(|error| error != BatchError::TooLarge));
     }
 
     #[test]

@@ -1,16 +1,14 @@
 //! Converts a producer's message set into one batch. Messages stream from the decompressor into the compressor, so
 //! memory depends only on the length of the batch.
 
-use std::io;
-
 use bytes::{BufMut, Bytes, BytesMut};
 use flate2::Crc;
-use thiserror::Error;
 
 use super::{COMPRESSION_MASK, Format, MAGIC_AT, PREFIX_LEN, SIZE_END};
+use crate::batch::encoder::BatchEncoder;
 use crate::batch::plain_reader::{PlainReader, PlainReaderError};
-use crate::batch::{Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX, HEADER_LEN};
-use crate::compression::{Compression, DecompressError, Decompressor, Encoder, with_lz4_header_checksum};
+use crate::batch::{Batch, BatchError, BatchHeader, CLIENT_BUFFER_MAX, Recompression};
+use crate::compression::{Codec, Compression, DecompressError, Decompressor, with_lz4_header_checksum};
 use crate::types::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::wire::{Reader, WireError, put_varint, put_varlong};
 
@@ -20,20 +18,6 @@ const BATCHES_ONLY_FROM: i16 = 3;
 const NO_TIMESTAMP: i64 = -1;
 /// Bytes of records that go to the compressor at once.
 const CHUNK: usize = 32 << 10;
-
-/// The reason why a message set cannot be converted into a batch.
-#[derive(Debug, Error)]
-pub enum UpConvertError {
-    /// The set is malformed.
-    #[error(transparent)]
-    Invalid(#[from] BatchError),
-    /// The batch would exceed the caller's limit.
-    #[error("the converted batch is too large")]
-    TooLarge,
-    /// A codec's library failed to compress.
-    #[error("cannot compress: {0}")]
-    Compress(#[from] io::Error),
-}
 
 /// Returns whether the records of a Produce request of this version are a message set. Like Kafka, versions before 3 accept a
 /// batch too.
@@ -49,18 +33,22 @@ pub fn up_convert_memory(set: &Bytes) -> usize {
     wrappers.map(|(codec, compressed)| Decompressor::memory(codec, &compressed)).max().unwrap_or(0)
 }
 
-/// Converts a message set into a batch of at most `bytes_max` bytes, with the codec of its first wrapper. Checks the
+/// Converts a message set into a batch of at most `len_max` bytes, with `codec` or else that of its first wrapper. Checks the
 /// CRC of each message, and ignores its offset. Messages of format v0 get the timestamp `now` (Unix ms).
-pub fn up_convert(set: &Bytes, now: i64, bytes_max: usize) -> Result<Batch, UpConvertError> {
-    let mut codec = Compression::None;
+pub fn up_convert(
+    set: &Bytes,
+    now: i64,
+    len_max: usize,
+    mut codec: Option<Codec>,
+) -> Result<Batch, BatchError> {
     for message in Outer::new(set) {
-        let found = wrapped(&message?)?;
-        if let (Compression::None, Some((first, _))) = (codec, found) {
-            codec = first;
+        if let Some((compression, _)) = wrapped(&message?)? {
+            codec = codec.or(Some(compression.into()));
         }
     }
 
-    let mut writer = BatchWriter::new(codec, now, bytes_max)?;
+    let codec = codec.unwrap_or(Compression::None.into());
+    let mut writer = BatchWriter::new(Recompression { codec, len_max }, now)?;
     let mut decompressed = 0;
     for message in Outer::new(set) {
         let message = message?;
@@ -183,14 +171,11 @@ fn open_wrapper(message: &[u8], codec: Compression, compressed: Bytes) -> Result
 
 /// Writes the records of a batch.
 struct BatchWriter {
-    codec: Compression,
-    /// The encoder's buffer begins with space for the header.
-    encoder: Encoder,
+    encoder: BatchEncoder,
     /// Bytes that the encoder has not received yet.
     chunk: BytesMut,
     /// The fields of the current record before its key.
     fields: BytesMut,
-    bytes_max: usize,
     now: i64,
     count: i32,
     base_timestamp: Option<i64>,
@@ -198,13 +183,11 @@ struct BatchWriter {
 }
 
 impl BatchWriter {
-    fn new(codec: Compression, now: i64, bytes_max: usize) -> io::Result<BatchWriter> {
+    fn new(target: Recompression, now: i64) -> Result<BatchWriter, BatchError> {
         Ok(BatchWriter {
-            codec,
-            encoder: Encoder::new(codec, vec![0; HEADER_LEN])?,
+            encoder: BatchEncoder::new(target)?,
             chunk: BytesMut::new(),
             fields: BytesMut::new(),
-            bytes_max: bytes_max.min(i32::MAX as usize),
             now,
             count: 0,
             base_timestamp: None,
@@ -213,14 +196,14 @@ impl BatchWriter {
     }
 
     /// Converts the next message of `plain`, which must not be a wrapper.
-    fn add(&mut self, plain: &mut PlainReader) -> Result<(), UpConvertError> {
+    fn add(&mut self, plain: &mut PlainReader) -> Result<(), BatchError> {
         let malformed = BatchError::BadRecord(self.count);
         let mut crc = Crc::new();
         let start: [u8; PREFIX_LEN] = plain.array().map_err(|error| self.invalid(error))?;
         crc.update(&start[MAGIC_AT..]);
         let prefix = Prefix::parse(&start)?;
         if prefix.codec != Compression::None {
-            return Err(malformed.into());
+            return Err(malformed);
         }
 
         let timestamp = match prefix.format {
@@ -232,7 +215,7 @@ impl BatchWriter {
         let key_len = i32::from_be_bytes(self.field(plain, &mut crc)?);
         let contents = (prefix.len - prefix.format.overhead()) as i32;
         if !(-1..=contents).contains(&key_len) {
-            return Err(BatchError::BadLength((prefix.len - SIZE_END) as i32).into());
+            return Err(BatchError::BadLength((prefix.len - SIZE_END) as i32));
         }
 
         let value_bytes = contents - key_len.max(0);
@@ -240,7 +223,7 @@ impl BatchWriter {
         self.copy(plain, key_len.max(0), &mut crc)?;
         let value_len = i32::from_be_bytes(self.field(plain, &mut crc)?);
         if value_len < -1 || value_len.max(0) != value_bytes {
-            return Err(BatchError::BadLength((prefix.len - SIZE_END) as i32).into());
+            return Err(BatchError::BadLength((prefix.len - SIZE_END) as i32));
         }
         put_varint(&mut self.chunk, value_len);
         self.copy(plain, value_bytes, &mut crc)?;
@@ -279,12 +262,12 @@ impl BatchWriter {
     }
 
     /// Copies a key or a value of `len` bytes.
-    fn copy(&mut self, plain: &mut PlainReader, len: i32, crc: &mut Crc) -> Result<(), UpConvertError> {
+    fn copy(&mut self, plain: &mut PlainReader, len: i32, crc: &mut Crc) -> Result<(), BatchError> {
         let mut left = len as usize;
         while left > 0 {
             let some = match plain.some(left.min(CHUNK)) {
                 Ok(some) => some,
-                Err(error) => return Err(self.invalid(error).into()),
+                Err(error) => return Err(self.invalid(error)),
             };
             crc.update(some);
             self.chunk.put_slice(some);
@@ -295,17 +278,18 @@ impl BatchWriter {
     }
 
     /// Passes the chunk to the encoder if it has at least `len` bytes.
-    fn encode_from(&mut self, len: usize) -> Result<(), UpConvertError> {
+    fn encode_from(&mut self, len: usize) -> Result<(), BatchError> {
         if self.chunk.len() >= len {
             self.encoder.write(&self.chunk)?;
             self.chunk.clear();
         }
-        if self.encoder.written() > self.bytes_max { Err(UpConvertError::TooLarge) } else { Ok(()) }
+        Ok(())
     }
 
     /// Returns the error for the current message, if its bytes cannot be read.
     fn invalid(&self, error: PlainReaderError) -> BatchError {
         match error {
+            PlainReaderError::Copy(error) => error,
             PlainReaderError::Wire(_) => BatchError::BadRecord(self.count),
             PlainReaderError::Decompress(DecompressError::Malformed { .. }) => BatchError::NotOfCodec,
             PlainReaderError::Decompress(DecompressError::TooLarge { .. }) => {
@@ -314,21 +298,16 @@ impl BatchWriter {
         }
     }
 
-    fn finish(mut self) -> Result<Batch, UpConvertError> {
+    fn finish(mut self) -> Result<Batch, BatchError> {
         self.encode_from(0)?;
         let base_timestamp = self.base_timestamp.ok_or(BatchError::NotOneBatch(0))?;
-        let mut bytes = self.encoder.finish()?;
-        if bytes.len() > self.bytes_max {
-            return Err(UpConvertError::TooLarge);
-        }
-
-        let mut header = BatchHeader {
+        self.encoder.finish(BatchHeader {
             base_offset: Offset::ZERO,
             length: 0,
             leader_epoch: LeaderEpoch::NONE,
             magic: BatchHeader::MAGIC,
             crc: 0,
-            attributes: BatchHeader::attributes_of(self.codec, false, false),
+            attributes: 0,
             last_offset_delta: self.count - 1,
             base_timestamp,
             max_timestamp: self.max_timestamp,
@@ -336,11 +315,6 @@ impl BatchWriter {
             producer_epoch: ProducerEpoch::NONE,
             base_sequence: Sequence::NONE,
             record_count: self.count,
-        };
-        header.set_records_len((bytes.len() - HEADER_LEN) as i32);
-        header.crc = header.crc_with(&bytes[HEADER_LEN..]);
-        bytes[..HEADER_LEN].copy_from_slice(&header.encode());
-        bytes.shrink_to_fit();
-        Ok(Batch { header, bytes: bytes.into() })
+        })
     }
 }

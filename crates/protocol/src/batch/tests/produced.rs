@@ -5,7 +5,7 @@ use super::*;
 /// The batch as a broker validates it.
 fn produced(bytes: Bytes) -> Result<Batch, BatchError> {
     let batch = produced_batch(Some(bytes), 9)?;
-    validate_records(&batch, CLIENT_BUFFER_MAX, |_| {}).unwrap()
+    validate_records(&batch, None, CLIENT_BUFFER_MAX, |_| {}).unwrap()
 }
 
 fn validate_produce(batch: &Batch) -> Result<(), BatchError> {
@@ -39,6 +39,53 @@ proptest! {
             prop_assert_eq!(verify_crc(&produced.bytes), Ok(()));
         }
     }
+}
+
+fn recompress(
+    batch: &Batch,
+    compression: Compression,
+    len_max: usize,
+    limit: u64,
+) -> Option<Result<Batch, BatchError>> {
+    validate_records(batch, Some(Recompression { codec: compression.into(), len_max }), limit, |_| {})
+}
+
+proptest! {
+    #![proptest_config(norn_test_size::config(64))]
+
+    #[test]
+    fn recompression_changes_only_the_codec(
+        records in prop::collection::vec(any_record(), 1..6), from in 0..5_usize, to in 0..5_usize, transactional: bool,
+    ) {
+        let options = |codec: usize| BatchOptions {
+            compression: Compression::ALL[codec],
+            producer_id: ProducerId(7),
+            producer_epoch: ProducerEpoch(2),
+            base_sequence: Sequence(10),
+            transactional,
+            ..BatchOptions::default()
+        };
+        let sent = produced(build_batch(&records, options(from)).unwrap()).unwrap();
+        let expected = produced(build_batch(&records, options(to)).unwrap()).unwrap();
+        let len = expected.bytes.len();
+        // The largest timestamp is corrected in the same pass.
+        let sent = sent.with_create_time(-5);
+        prop_assert_eq!(records_crc(1, &sent, CLIENT_BUFFER_MAX).unwrap(), records_crc(1, &expected, CLIENT_BUFFER_MAX).unwrap());
+        prop_assert_eq!(recompress(&sent, Compression::ALL[to], len, CLIENT_BUFFER_MAX), Some(Ok(expected)));
+        prop_assert_eq!(recompress(&sent, Compression::ALL[to], len - 1, CLIENT_BUFFER_MAX), Some(Err(BatchError::TooLarge)));
+    }
+}
+
+#[test]
+fn recompression_stops_at_its_length_within_a_record() {
+    let record = Record { value: Some(vec![0; 4 << 20].into()), ..Record::default() };
+    let options = BatchOptions { compression: Compression::Zstd, ..BatchOptions::default() };
+    let batch = produced(build_batch(&[record], options).unwrap()).unwrap();
+    // The result would be `None` if more than a quarter of the record were decompressed.
+    assert_eq!(recompress(&batch, Compression::None, 100_000, 1 << 20), Some(Err(BatchError::TooLarge)));
+    assert_eq!(recompress(&batch, Compression::Lz4, 100_000, 1 << 20), None);
+    let stored = recompress(&batch, Compression::Lz4, 100_000, CLIENT_BUFFER_MAX).unwrap().unwrap();
+    assert!(decode_records(&stored.bytes).unwrap() == decode_records(&batch.bytes).unwrap());
 }
 
 #[test]
