@@ -53,6 +53,7 @@ SECTIONS = {
     ),
     "transactions": Section("{python} tests/bench/transactions.py --seconds 2 --warm-up 15 " + PATHS, 300),
     "share": Section("{python} tests/bench/share.py --nodes 1 --records 500000 " + PATHS, 300),
+    "recompression": Section("{python} tests/bench/recompression.py " + PATHS, 600),
     "tls": Section("{python} tests/bench/security.py tls --rounds 3 " + PATHS, 300),
 }
 
