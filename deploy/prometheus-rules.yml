@@ -73,7 +73,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} internal partitions of {{ $labels.job }} have too few replicas: run norn cluster balance."
-          manual: docs/operating/monitoring.md#replicas-of-internal-topics
+          manual: docs/operating/scaling.md#automatic-repair
+      - alert: NornPartitionsMisplaced
+        expr: max by (job) (norn_partitions_short{job=~"norn.*"} + norn_partitions_sharing_racks{job=~"norn.*"}) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} partitions of {{ $labels.job }} lack replicas or racks: run norn cluster health."
+          manual: docs/operating/scaling.md#automatic-repair
       - alert: NornRepairBlocked
         expr: norn_repair_blocked_partitions{job=~"norn.*"} > 0
         for: 1m

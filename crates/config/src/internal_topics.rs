@@ -2,10 +2,13 @@
 //!
 //! Without a setting, an internal topic gets one replica per running broker, up to three. A node with both
 //! roles uses at least the number of initial voters, up to three. A broker-only node cannot know how many
-//! brokers will follow. For 15 minutes after it creates such a topic, it adds replicas on brokers that join.
+//! brokers will follow. The controller adds replicas on brokers that join later.
 
 use norn_core::{
-    metadata::Image, nodes::InternalFactors, share_state::SHARE_STATE_TOPIC, txn::TRANSACTION_STATE_TOPIC,
+    metadata::Image,
+    nodes::{InternalFactors, InternalSettings},
+    share_state::SHARE_STATE_TOPIC,
+    txn::TRANSACTION_STATE_TOPIC,
 };
 
 use super::{Config, identity::has_role};
@@ -30,10 +33,8 @@ pub struct InternalReplicas {
     pub required: usize,
     /// The value of the setting, which by default counts the voters that bootstrapped the cluster.
     configured: usize,
-    /// The replication factor in a cluster with enough brokers.
-    pub wanted: usize,
-    /// Whether more brokers may still start, and this node cannot know how many.
-    pub expects_brokers: bool,
+    /// Whether the settings state the replication factor.
+    is_set: bool,
     min_isr: MinIsr,
 }
 
@@ -51,7 +52,8 @@ impl InternalReplicas {
     pub fn factor(&self, image: &Image) -> usize {
         let staying = || image.brokers().filter(|broker| !image.is_leaving(broker.node));
         let on_registered = staying().count().min(self.configured);
-        let on_running = staying().filter(|broker| broker.is_active()).count().min(self.wanted);
+        let wanted = if self.is_set { self.configured } else { UNLESS_SET };
+        let on_running = staying().filter(|broker| broker.is_active()).count().min(wanted);
         self.required.max(on_registered).max(on_running)
     }
 
@@ -107,13 +109,17 @@ impl Config {
         // Where nodes have both roles, each voter is a broker. The number of dedicated controllers says nothing about the brokers.
         let expects_brokers = !is_set && !has_role(&self.values, "controller");
         let required = if expects_brokers { 1 } else { configured };
-        let wanted = if is_set { configured } else { UNLESS_SET };
-        InternalReplicas { topic, required, configured, wanted, expects_brokers, min_isr }
+        InternalReplicas { topic, required, configured, is_set, min_isr }
     }
 
+    /// Returns the settings by which the internal topics grow and shrink.
     pub fn internal_factors(&self) -> InternalFactors {
         let InternalTopics { offsets, transactions, share_state } = self.internal_topics();
-        let factors = [offsets, transactions, share_state].map(|replicas| (replicas.topic, replicas.wanted));
-        InternalFactors(factors.to_vec())
+        let settings = |replicas: InternalReplicas| InternalSettings {
+            topic: replicas.topic.to_owned(),
+            factor: replicas.is_set.then_some(replicas.configured),
+            adapts_min_isr: matches!(replicas.min_isr, MinIsr::ByFactor),
+        };
+        InternalFactors([offsets, transactions, share_state].map(settings).into())
     }
 }

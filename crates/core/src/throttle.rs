@@ -27,6 +27,9 @@ pub(crate) const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.repli
 /// The default of each rate.
 pub const UNLIMITED: &str = "9223372036854775807";
 
+/// The bytes per second that stand in for an unlimited `reassignment.rate` during a repair, since no operator watches its load.
+pub const REPAIR_RATE: u64 = 50 << 20;
+
 /// The burst size, as a duration. One message carries the records for this much time, and an idle bucket saves up the same
 /// amount.
 const BURST: Duration = Duration::from_millis(100);
@@ -109,14 +112,18 @@ impl Rates {
     /// The rates from `leader` to a follower. `file` has the leader's static settings. They stand in for the follower's too,
     /// which the leader cannot see.
     pub fn between(image: &Image, file: &ConfigMap, leader: NodeId, follower: NodeId) -> Rates {
-        let rate = |(node, name): (NodeId, &str)| -> Option<u64> {
+        let rate = |node: NodeId, name: &str| -> Option<u64> {
             let layers = [image.broker_configs(node), Some(image.cluster_configs()), Some(file)];
             let value = layers.into_iter().flatten().find_map(|layer| layer.get(name))?;
             value.trim().parse().ok().filter(|rate| *rate < i64::MAX as u64)
         };
-        let settings =
-            [(leader, LEADER_RATE), (follower, FOLLOWER_RATE), (leader, MOVE_RATE), (follower, MOVE_RATE)];
-        Rates(settings.map(rate))
+        let default = if image.is_repairing() { Some(REPAIR_RATE) } else { None };
+        Rates([
+            rate(leader, LEADER_RATE),
+            rate(follower, FOLLOWER_RATE),
+            rate(leader, MOVE_RATE).or(default),
+            rate(follower, MOVE_RATE).or(default),
+        ])
     }
 
     /// Returns the limits that apply. Kafka's throttle settings replace `reassignment.rate`, even if they are higher.

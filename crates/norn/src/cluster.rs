@@ -50,6 +50,12 @@ pub(crate) async fn quorum(
     Ok(quorum.filter(|quorum| quorum.error_code == 0 && quorum.leader_id.0 >= 0))
 }
 
+/// Returns the dedicated controllers, each with its id, its peer address, and whether it is fenced.
+pub(crate) fn controllers(response: &DescribeClusterResponse) -> Vec<(i32, Endpoint, bool)> {
+    let field = response.unknown_tagged_fields.get(&CONTROLLERS_TAG);
+    field.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
+}
+
 impl Cluster {
     async fn read(client: &mut Client) -> Result<Cluster, ClientError> {
         let brokers = client.call(&health_issues::request()).await?;
@@ -83,12 +89,6 @@ impl Cluster {
         })
     }
 
-    /// Returns the dedicated controllers, each with its id, its peer address, and whether it is fenced.
-    fn controllers(&self) -> Vec<(i32, Endpoint, bool)> {
-        let field = self.brokers.unknown_tagged_fields.get(&CONTROLLERS_TAG);
-        field.and_then(|json| serde_json::from_slice(json).ok()).unwrap_or_default()
-    }
-
     /// Returns the node's role in the quorum, or an empty string if it has none.
     fn role(&self, node: i32) -> &'static str {
         let is_voter = self.voters.iter().any(|voter| voter.replica_id.0 == node);
@@ -108,23 +108,6 @@ impl Cluster {
         let affected = self.partitions.iter().filter(|(name, partition)| is_affected(name, partition));
         let names = replicas::named(affected.map(|(name, _)| name));
         (!names.is_empty()).then(|| format!("{what}: {names}"))
-    }
-
-    /// Returns the problem of the partitions whose replicas could be in more racks. A stopped broker still counts for its rack, and
-    /// a partition that moves is checked after its move.
-    fn shared_racks(&self) -> Option<String> {
-        let brokers = self.brokers.brokers.iter();
-        let racks: BTreeMap<_, _> =
-            brokers.filter_map(|broker| Some((broker.broker_id, broker.rack.as_deref()?))).collect();
-        let rack_count = racks.values().collect::<BTreeSet<_>>().len();
-        let problem =
-            self.affected("partitions with replicas in fewer racks than possible", |name, partition| {
-                let in_racks: Vec<_> =
-                    partition.replica_nodes.iter().filter_map(|node| racks.get(node)).collect();
-                let distinct = in_racks.iter().collect::<BTreeSet<_>>().len();
-                distinct < in_racks.len().min(rack_count) && !self.moves.contains_key(name)
-            })?;
-        Some(format!("{problem}. The loss of one rack may lose their records: run `norn cluster balance`"))
     }
 
     /// Returns whether the node is an observer now. After a change of disks a node may be listed as both voter and observer, with
@@ -153,7 +136,7 @@ impl Cluster {
         }
 
         let voters: BTreeSet<i32> = self.voters.iter().map(|voter| voter.replica_id.0).collect();
-        let controllers = self.controllers();
+        let controllers = controllers(&self.brokers);
         for (node, ..) in controllers.iter().filter(|(_, _, is_fenced)| *is_fenced) {
             problems.push(format!(
                 "controller {node} is fenced: it has stopped, cannot reach the quorum, or is still starting"
@@ -182,7 +165,6 @@ impl Cluster {
                 |node: i32| self.moves.get(name).is_some_and(|moving| moving.adding.contains(&node));
             partition.leader_id.0 >= 0 && behind.any(|node| !is_added(node.0))
         }));
-        problems.extend(self.shared_racks());
         problems
     }
 }
@@ -213,7 +195,7 @@ pub(crate) async fn describe(client: &mut Client, format: Format) -> Result<Stri
         ]));
     }
 
-    let dedicated = cluster.controllers();
+    let dedicated = controllers(&cluster.brokers);
     let mut controllers = Columns::new(&["CONTROLLER", "ADDRESS", "STATE", "QUORUM"]);
     for (node, at, is_fenced) in &dedicated {
         controllers.values(json!([
@@ -294,32 +276,5 @@ mod tests {
         assert!(
             matches!(&problems(&[1, 2])[..], [only] if only.starts_with("node 3 is a voter, but has not registered"))
         );
-    }
-
-    #[test]
-    fn a_partition_is_reported_only_if_it_could_be_in_more_racks() {
-        let is_reported = |racks: &[&str], replicas: &[i32]| {
-            let brokers = (1..).zip(racks).map(|(id, rack): (i32, _)| {
-                let rack = Some(str_bytes(rack)).filter(|rack| !rack.is_empty());
-                DescribeClusterBroker::default().with_broker_id(id.into()).with_rack(rack)
-            });
-            let replicas = replicas.iter().map(|id| (*id).into()).collect();
-            let partition = MetadataResponsePartition::default().with_replica_nodes(replicas);
-            let cluster = Cluster {
-                brokers: DescribeClusterResponse::default().with_brokers(brokers.collect()),
-                controller: None,
-                voters: vec![],
-                observers: vec![],
-                partitions: BTreeMap::from([(("t".to_owned(), 0), partition)]),
-                moves: BTreeMap::new(),
-            };
-            cluster.shared_racks().is_some()
-        };
-        assert!(is_reported(&["a", "a", "b"], &[1, 2]));
-        assert!(is_reported(&["a", "a", "b", "c"], &[1, 2, 3]));
-        assert!(!is_reported(&["a", "a", "b"], &[1, 3]));
-        assert!(!is_reported(&["a", "a", "b"], &[1, 2, 3]));
-        assert!(!is_reported(&["a", "a", "b"], &[1]));
-        assert!(!is_reported(&["", "", ""], &[1, 2]));
     }
 }

@@ -118,6 +118,12 @@ fn data(record: &Record) -> Value {
             "brokerId": node,
             "directory": format_uuid(*directory),
         }),
+        Record::TopicPlacement { id, placement } => json!({
+            "topicId": id.to_string(),
+            "replicationFactor": placement.factor,
+            "minReplicationFactor": placement.factor_min,
+            "manualPartitions": placement.manual,
+        }),
         Record::RemoveTopic { id } => json!({ "topicId": id.to_string() }),
         Record::Config { resource, name, value } => setting(*resource, name, value.as_deref()),
         Record::Credential { id, credential } => credential_without_keys(id, credential.iterations),
@@ -183,12 +189,12 @@ fn mirror_json(record: &MirrorRecord) -> Value {
 }
 
 fn node_changes(changes: &NodeChanges) -> Value {
-    let NodeChanges { departures, balance, balances, moves } = changes;
+    let NodeChanges { departures, balance, balances, moves, drained } = changes;
     let moves = moves.iter().map(|(PartitionId { topic, index }, target)| {
 json!({ "topicId": topic.to_string(), "partitionId": index, "target": target })
 });
     let moves: Vec<Value> = moves.collect();
-    json!({ "departures": departures, "balance": balance, "balances": balances, "moves": moves })
+    json!({ "departures": departures, "balance": balance, "balances": balances, "moves": moves, "drained": drained })
 }
 
 fn credential_without_keys(id: &CredentialId, iterations: u32) -> Value {

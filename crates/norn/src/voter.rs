@@ -7,11 +7,11 @@ use norn_core::nodes::listed;
 use norn_protocol::NodeId;
 use serde_json::json;
 
-use crate::client::Grant;
-use crate::cluster;
+use crate::client::{Client, ClientError, Grant};
 use crate::failed::Failed;
 use crate::preview::{Preview, check_cluster_grant};
 use crate::target::Bootstrap;
+use crate::{cluster, health_issues};
 
 #[derive(Debug, Args)]
 pub struct DemoteArgs {
@@ -46,6 +46,14 @@ pub async fn demote(args: DemoteArgs) -> Result<String, Failed> {
 
     if preview.dry_run {
         check_cluster_grant(&mut client, Operation::Alter, &what).await?;
+        let mut down = fenced_nodes(&mut client).await?;
+        down.retain(|node| others.contains(node));
+        if 2 * down.len() >= others.len() {
+            let down = listed(down);
+            return Err(Failed::because(format!(
+                "{what}: the change needs a majority of the voters {voters}, and of these {down} are down: start or demote them first"
+            )));
+        }
     } else {
         let request = RemoveRaftVoterRequest::default()
             .with_cluster_id(None)
@@ -60,4 +68,12 @@ pub async fn demote(args: DemoteArgs) -> Result<String, Failed> {
     }
     let text = || format!("{} node {id}; voters: {voters}\n", preview.verb("demote", "demoted"));
     Ok(preview.report(|| json!({ "node": id, "voters": others }), text))
+}
+
+/// Returns the brokers and dedicated controllers that have no session with the controller.
+async fn fenced_nodes(client: &mut Client) -> Result<Vec<NodeId>, ClientError> {
+    let response = client.call(&health_issues::request()).await?;
+    let brokers = response.brokers.iter().filter(|broker| broker.is_fenced).map(|broker| broker.broker_id.0);
+    let controllers = cluster::controllers(&response).into_iter().filter(|(.., is_fenced)| *is_fenced);
+    Ok(brokers.chain(controllers.map(|(node, ..)| node)).map(NodeId).collect())
 }

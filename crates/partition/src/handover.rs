@@ -1,5 +1,5 @@
 //! Planned leader changes, which lose no record that was acknowledged with `acks=1`. They happen at shutdown, in preferred
-//! elections, and when a leader cannot reach the object store.
+//! elections, during `norn node drain`, and when a leader cannot reach the object store.
 //!
 //! Each leader is *drained* before the controller is asked to elect a new one. Its possible successors receive every record that
 //! it has acknowledged, and from then on it only acknowledges records that they have (`norn_core::replica`).
@@ -51,6 +51,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long a drained leader stays drained while it waits for the election. This is the longest time that the quorum may take to
 /// commit the election.
 const ELECTED_WITHIN: Duration = Duration::from_secs(60);
+/// The time between two checks of a drained broker for partitions that others can lead.
+const DRAINED_CHECK_PAUSE: Duration = Duration::from_secs(1);
 /// The most leaders that are moved at once.
 const MOVES_MAX: usize = 1_000;
 
@@ -303,19 +305,40 @@ fn leader_to_drain(image: &Image, id: PartitionId) -> Result<Option<(NodeId, Lea
     }
 }
 
-/// Moves the leadership of this broker's tiered partitions to in-sync `successors`, because this broker cannot reach the object
-/// store.
-pub async fn hand_over_tiered(service: &PartitionService, successors: &[NodeId]) -> Result<(), RequestError> {
+/// Hands partitions over for as long as an operator keeps this broker drained. A partition may fall to the broker at any time, and
+/// its other replicas may return later.
+pub async fn hand_over_while_drained(service: Arc<PartitionService>) {
+    let controller = &service.controller;
+    let node = controller.node();
+    let mut images = controller.images();
+    loop {
+        let is_due = |image: &Arc<Image>| image.is_drained(node) && image.is_alive(node);
+        let drained = async { images.wait_for(is_due).await.is_ok() };
+        if !task::idle(|| "a drain of this broker".into(), drained).await {
+            return;
+        }
+
+        let brokers: Vec<NodeId> = controller.image().brokers().map(|broker| broker.node).collect();
+        if let Err(error) = hand_over(&service, &brokers).await {
+            warn!("this drained broker cannot hand over its partitions right now: {error}");
+        }
+        task::idle(|| "the next check of a drained broker".into(), clock::idle_for(DRAINED_CHECK_PAUSE))
+            .await;
+    }
+}
+
+/// Moves the leadership of this broker's partitions to those in-sync `successors` that are better leaders, because this broker is
+/// drained or cannot reach the object store.
+pub async fn hand_over(service: &PartitionService, successors: &[NodeId]) -> Result<(), RequestError> {
     let controller = &service.controller;
     let image = controller.image();
     let mut leaders: Vec<Led> = vec![];
     let mut states = vec![];
-    for topic in image.topics().filter(|topic| topic.is_tiered()) {
+    let is_in_maintenance = image.is_drained(controller.node());
+    for topic in image.topics().filter(|topic| is_in_maintenance || topic.is_tiered()) {
         for (index, partition) in topic.partitions() {
             let is_led = partition.leader == Some(controller.node());
-            if is_led
-                && image.successors_with_store(topic.id, partition).any(|node| successors.contains(&node))
-            {
+            if is_led && image.better_leaders(topic.id, partition).any(|node| successors.contains(&node)) {
                 let id = PartitionId::new(topic.id, index);
                 leaders.push((id, partition.leader_epoch));
                 states.push((id, partition.partition_epoch));
@@ -337,10 +360,8 @@ pub async fn hand_over_tiered(service: &PartitionService, successors: &[NodeId])
             continue;
         }
 
-        info!(
-            "this broker hands {} tiered partition(s) to brokers that reach the remote storage",
-            partitions.len()
-        );
+        let reason = if is_in_maintenance { "is drained" } else { "does not reach the remote storage" };
+        info!("this broker hands {} partition(s) to other brokers, since it {reason}", partitions.len());
         let request = ReachRequest::HandOver { partitions, successors: successors.to_vec() };
         controller
             .request(Request::Tier(TierRequest::Reach(request)), clock::now() + ELECTION_TIMEOUT)

@@ -20,7 +20,7 @@ use norn_node::{
     controller::{Controller, RequestError},
     rpc::ProbeStoreRequest,
 };
-use norn_partition::{handover::hand_over_tiered, partition::PartitionService};
+use norn_partition::{handover::hand_over, partition::PartitionService};
 use norn_protocol::types::NodeId;
 use tracing::{debug, warn};
 use uuid::Uuid;
@@ -127,7 +127,7 @@ async fn report_lack(service: &PartitionService, store: Uuid, hands_over: bool) 
         );
     }
     if hands_over {
-        hand_over_tiered(service, &witnesses).await?;
+        hand_over(service, &witnesses).await?;
     }
     Ok(())
 }

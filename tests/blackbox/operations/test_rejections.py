@@ -96,7 +96,7 @@ def test_an_internal_topic_that_cannot_be_created_until_a_broker_joins(tmp_path)
             assert_ends(first, "norn_rejection_causes")
 
 
-def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_path):
+def test_internal_topics_grow_and_shrink_with_their_cluster_unless_their_factor_is_set(tmp_path):
     topics = ("offsets.topic", "transaction.state.log", "share.coordinator.state.topic")
     settings = {f"{topic}.num.partitions": 1 for topic in topics} | {"share.coordinator.state.topic.replication.factor": 1}
     (first,), (peer,) = founders(tmp_path, 1, settings | AUTO_CREATE)
@@ -109,18 +109,17 @@ def test_internal_topics_grow_with_their_cluster_unless_their_factor_is_set(tmp_
         name_peers(first, peer)
         wait_until_healthy(first.bootstrap)
         with running(*others), Connection(first.port) as client:
-            assert_told(first, "__consumer_offsets has fewer replicas", "norn_internal_partitions_short")
-            assert attempt(first, "cluster health").stderr.count("__consumer_offsets") == 1
-            assert "warning: __consumer_offsets" in attempt(first, "node add 2").stderr
+            first.wait_for_log("fewer replicas than the cluster could give them: __consumer_offsets-0")
+            run(first, "node add 2")
             run(first, "node add 3")
             client.ask("Metadata", 12, topics=[{"name": "__transaction_state"}, {"name": "__share_group_state"}],
                        allow_auto_topic_creation=True)
-            assert "__consumer_offsets" in run(first, "cluster balance --dry-run")
-            assert wait_for(lambda: factors(client, "__transaction_state")) == {3}
-            assert first.metric("norn_internal_partitions_short") == 1
-            run(first, "cluster balance")
-            assert_ends(first, "norn_internal_partitions_short")
             expected = {"__consumer_offsets": {3}, "__transaction_state": {3}, "__share_group_state": {1}, "t": {1}}
-            assert {topic: factors(client, topic) for topic in expected} == expected
-            first.kill()
-            assert Commands(others[0].bootstrap).committed("g", "t") == [1]
+            wait_for(lambda: {topic: factors(client, topic) for topic in expected} == expected)
+            assert_ends(first, "norn_internal_partitions_short")
+
+            removal = attempt(others[1], "node remove 1")
+            assert removal.returncode == 0 and "__consumer_offsets, __transaction_state falls to 2" in removal.stderr, removal.stderr
+            cli = Commands(others[1].bootstrap)
+            assert {"setting": "min.insync.replicas", "value": "1", "source": "topic"} in cli.json("topic", "config", "__transaction_state")
+            assert cli.committed("g", "t") == [1]

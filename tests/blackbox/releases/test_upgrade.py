@@ -8,7 +8,9 @@ import re
 
 import pytest
 from broker import NORN, Broker, norn, wait_until_healthy
+from commands import Commands
 from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka.admin import NewTopic
 from kafka import errors
 from kafka.admin import KafkaAdminClient
 from load import Load, assert_all_delivered, commit, create_topics
@@ -42,6 +44,11 @@ def assert_fails(result, text):
     assert result[0] == 1 and text in result[1], result
 
 
+def assignments(node):
+    topics = Commands(node.bootstrap).admin.list_topics(timeout=60).topics
+    return {(name, index): each.replicas for name, topic in topics.items() for index, each in topic.partitions.items()}
+
+
 def kill_with_tails(node):
     wait_for(node.has_tails)
     node.kill()
@@ -54,6 +61,7 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         load = Load(servers, "orders", 30, pause=0.02, **{"enable.idempotence": True, "message.timeout.ms": 300_000})
         group = Consumer({"bootstrap.servers": servers, "group.id": "billing", "log_level": 0})
         commit(group, TopicPartition("orders", 0, 7))
+        assigned = assignments(nodes[0])
 
         def roll(some, build, end=Broker.stop):
             for node in some:
@@ -89,6 +97,38 @@ def test_a_cluster_rolls_forward_and_back_under_load_and_then_raises_its_level(t
         assert_all_delivered(load, servers)
         assert group.committed([TopicPartition("orders", 0)], 30)[0].offset == 7
         group.close()
+        assert assigned.items() <= assignments(nodes[0]).items()
+
+
+@pytest.mark.full
+def test_an_upgrade_moves_no_replica_even_to_a_better_rack(tmp_path, old):
+    def prepare(node_id, node):
+        install(node, old)
+        node.settings["broker.rack"] = "b" if node_id == 3 else "a"
+
+    with three_voters(tmp_path, prepare) as nodes:
+        first, _, last = nodes
+        cli = Commands(bootstrap(nodes))
+        compacted = {"cleanup.policy": "compact"}
+        topics = [NewTopic("older", 1, replica_assignment=[[1, 2]]), NewTopic("__consumer_offsets", 1, 3, config=compacted)]
+        for created in cli.admin.create_topics(topics).values():
+            created.result(60)
+        assigned = wait_for(lambda: assignments(first), lambda found: len(found) == 2)
+        for build in ("new", old, "new"):
+            for node in nodes:
+                assert node.stop() == 0
+                install(node, build)
+                node.start()
+        assert "needs feature level 9" in cli.failed("node", "drain", 1)
+        wait_for(lambda: upgrade(first)[0] == 0)
+
+        # The repair of a newer topic shows that the controller has had its chance to move the older ones.
+        assert last.stop() == 0
+        cli.create("newer", 1, 2)
+        last.start()
+        wait_for(lambda: 3 in assignments(first).get(("newer", 0), []))
+        assert assigned.items() <= assignments(first).items()
+        assert "fewer racks than possible: older-0." in cli.failed("cluster", "health")
 
 
 def test_an_old_founder_keeps_the_level_low_until_it_is_dead_and_exempt(tmp_path, old):

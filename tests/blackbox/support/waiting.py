@@ -56,7 +56,8 @@ def record_calls(read: Callable[[], Any], calls: list[str]) -> Any:
         while caller and caller.f_code.co_name in ("<genexpr>", "<listcomp>", "<setcomp>", "<dictcomp>"):
             caller = caller.f_back
         name = frame.f_code.co_name
-        if event == "return" and caller and caller.f_back is own_frame and name.isidentifier():
+        # The object that __new__ returns may have no repr yet.
+        if event == "return" and caller and caller.f_back is own_frame and name.isidentifier() and name != "__new__":
             calls.append(f"  {name}() returned {brief(value)}")
 
     own_frame = inspect.currentframe()

@@ -53,6 +53,8 @@ impl AnyCommand {
                 Command::Add { .. }
                 | Command::Remove { .. }
                 | Command::CancelRemoval { .. }
+                | Command::Drain { .. }
+                | Command::Undrain { .. }
                 | Command::Balance {}
                 | Command::CancelBalance { .. },
             ) => Operation::Alter,
@@ -127,6 +129,8 @@ fn described(command: Command) -> Option<String> {
         Command::Add { node, .. } => format!("give node {node} a vote"),
         Command::Remove { node, .. } => format!("remove node {node}"),
         Command::CancelRemoval { node, .. } => format!("cancel the removal of node {node}"),
+        Command::Drain { node, .. } => format!("drain node {node}"),
+        Command::Undrain { node, .. } => format!("undrain node {node}"),
         Command::Balance {} => "balance the replicas".to_owned(),
         Command::CancelBalance { .. } => "cancel the balance".to_owned(),
     })

@@ -8,7 +8,7 @@ use norn_protocol::types::NodeId;
 use prometheus_client::encoding::DescriptorEncoder;
 
 /// The gauges that sum the counts of one subject's issues, with their names and help texts.
-const SUMS: [(Subject, &str, &str); 11] = [
+const SUMS: [(Subject, &str, &str); 13] = [
     (Subject::NoQuorum, "norn_quorum_unreachable", "1 while this node reaches no metadata quorum"),
     (
         Subject::Isolated,
@@ -50,6 +50,16 @@ const SUMS: [(Subject, &str, &str); 11] = [
         Subject::ShortInternalTopic,
         "norn_internal_partitions_short",
         "Partitions of internal topics with fewer replicas than the cluster could give them",
+    ),
+    (
+        Subject::ShortTopic,
+        "norn_partitions_short",
+        "Partitions of other than internal topics with fewer replicas than their replication factor",
+    ),
+    (
+        Subject::SharedRacks,
+        "norn_partitions_sharing_racks",
+        "Partitions with replicas in fewer racks than possible",
     ),
     (
         Subject::OverruledRetention,

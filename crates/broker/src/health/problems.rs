@@ -7,9 +7,9 @@ use norn_core::{
     health::{HealthIssue, Subject},
     metadata::{FeatureLevel, Image},
     mirror,
-    nodes::InternalFactors,
+    nodes::{InternalFactors, PlacementScan},
 };
-use norn_env::descriptors;
+use norn_env::{descriptors, sync::Mutex};
 use norn_log::dir::{Health, LogDir};
 use norn_node::{
     controller::Controller, effective_config::OverruledRetention, levels::AWAITING_UPGRADE, metrics::Metrics,
@@ -39,6 +39,7 @@ pub(crate) struct Problems {
     images: watch::Receiver<Arc<Image>>,
     shared_status: Arc<SharedStatus>,
     factors: InternalFactors,
+    scan: Mutex<PlacementScan>,
     protocol_warning: Option<String>,
 }
 
@@ -62,6 +63,7 @@ impl Problems {
             images: controller.images(),
             shared_status: partitions.shared_status.clone(),
             factors: config.internal_factors(),
+            scan: Mutex::default(),
             protocol_warning: peer_protocol_warning(config),
         }
     }
@@ -184,6 +186,12 @@ impl Problems {
         }
     }
 
+    fn placement_issues(&self, image: &Image) -> Vec<HealthIssue> {
+        let mut scan = self.scan.lock();
+        scan.update(image, &self.factors);
+        scan.issues().to_vec()
+    }
+
     /// Adds the issues that follow from the metadata.
     fn add_metadata(&self, issues: &mut IssueList, image: &Image) {
         if !image.has_level(FeatureLevel::LOWEST_SERVED) {
@@ -198,9 +206,7 @@ impl Problems {
         if let Some(text) = describe_leaderless(image) {
             issues.push(Subject::Leaderless, image.partition_totals().leaderless, text);
         }
-        for topic in self.factors.short_topics(image) {
-            issues.push(Subject::ShortInternalTopic, topic.partitions, topic.to_string());
-        }
+        issues.0.extend(self.placement_issues(image));
         issues.add(Subject::HaltedMirror, mirror::status::halts(image));
         if let Some(overruled) = OverruledRetention::of(image, self.node) {
             issues.push(Subject::OverruledRetention, overruled.settings.len(), overruled.to_string());

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use norn_core::{
     health::{Change, Facts, HealthIssue, HealthIssues, Subject},
     metadata::Image,
-    nodes::{InternalFactors, ShortTopic},
+    nodes::{InternalFactors, PlacementScan},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -140,12 +140,12 @@ async fn watch_cluster(
     let mut isolation = Isolation::default();
     let mut frozen = FrozenTopics::default();
     let mut images = watched.controller.images();
-    let mut short = vec![];
+    let mut scan = PlacementScan::default();
     let mut awaited = None;
     let watched_task = WatchedTask::new("health checks");
     loop {
         watched_task.due_in(TICK);
-        log_short_topics(&mut short, watched.factors.short_topics(&watched.controller.image()));
+        log_placement(&mut scan, &watched.controller.image(), &watched.factors);
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut issues, &mut isolation, &mut frozen);
@@ -163,16 +163,16 @@ async fn watch_cluster(
     }
 }
 
-/// Logs when an internal topic starts or stops having too few replicas.
-fn log_short_topics(logged: &mut Vec<ShortTopic>, present: Vec<ShortTopic>) {
-    let lacks = |all: &[ShortTopic], one: &ShortTopic| all.iter().all(|other| other.name != one.name);
-    for topic in present.iter().filter(|topic| lacks(logged, topic)) {
-        warn!("{topic}");
+/// Logs when partitions start or stop lacking replicas or racks.
+fn log_placement(scan: &mut PlacementScan, image: &Image, factors: &InternalFactors) {
+    let logged: Vec<Subject> = scan.issues().iter().map(|issue| issue.subject).collect();
+    scan.update(image, factors);
+    for issue in scan.issues().iter().filter(|issue| !logged.contains(&issue.subject)) {
+        warn!("{}", issue.text);
     }
-    for topic in logged.iter().filter(|topic| lacks(&present, topic)) {
-        info!("{} has as many replicas as the cluster can give it", topic.name);
+    if !logged.is_empty() && scan.issues().is_empty() {
+        info!("all partitions have as many replicas and racks as the cluster can give them");
     }
-    *logged = present;
 }
 
 /// Logs once that partitions wait for a broker. A broker that restarts quickly is not reported as fenced, and needs no advice.

@@ -311,9 +311,22 @@ fn start_oversight(
     tasks.push(copiers);
     tasks.push(mirrors::start(&ctx.mirrors));
     if config.is_broker() {
+        tasks.push(task::spawn(
+            "handovers of a drain",
+            handover::hand_over_while_drained(partitions.service.clone()),
+        ));
         tasks.push(task::spawn("tiered offsets of groups", ctx.tier_admin.groups.clone().run()));
     }
-    let load = Load::register(&partitions.metrics, config, controller.clone(), tables, groups, &dirs.dirs);
+    let dir_health = &partitions.dir_health;
+    let load = Load::register(
+        &partitions.metrics,
+        config,
+        controller.clone(),
+        tables,
+        groups,
+        &dirs.dirs,
+        dir_health,
+    );
     Oversight {
         table: partitions.table.clone(),
         shared_status: ctx.shared_status.clone(),

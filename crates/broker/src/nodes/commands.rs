@@ -1,7 +1,7 @@
 //! Executes the operator's node commands on whichever broker receives them.
 
 use norn_core::{
-    controller::{Failure, NodeError, NodeRequest, Request},
+    controller::{Failure, NodeError, NodeRequest, Request, check_drain},
     nodes::{self, Command, DefaultFactor, Layout, NodesResponse, Objective},
 };
 use norn_env::{
@@ -9,6 +9,7 @@ use norn_env::{
     task,
 };
 use norn_node::controller::{Controller, RequestError};
+use norn_partition::handover;
 use norn_protocol::{ErrorCode, types::NodeId};
 use norn_quorum::Change;
 use norn_tier::confirm_reach;
@@ -50,11 +51,24 @@ pub(crate) async fn execute(
         }
         Command::Balance {} => Some(NodeRequest::Balance),
         Command::CancelBalance { .. } => Some(NodeRequest::CancelBalance),
+        Command::Drain { node, .. } => {
+            check_drain(&image, node)?;
+            Some(NodeRequest::Drain { node })
+        }
+        Command::Undrain { node, .. } => {
+            check_drain(&image, node)?;
+            Some(NodeRequest::Undrain { node })
+        }
     };
     if let Some(request) = &request
         && !command.is_read_only()
     {
         record(controller, request.clone(), deadline).await?;
+    }
+    if let Command::Undrain { node, dry_run: false } = command {
+        let partitions = task::compute(true, || nodes::preferred_partitions(&controller.image(), node));
+        // The periodic election of preferred leaders covers the partitions that fail here.
+        handover::elect_preferred(controller, &partitions, deadline).await;
     }
 
     // The image is read before the usage reports: a node that has just removed itself may end while it waits for them.
@@ -66,13 +80,21 @@ pub(crate) async fn execute(
     let usage = meter.usage(controller).await;
     let mut response = task::compute(true, || {
         let mut response = nodes::describe(&image, &roster, &usage, listener);
-        let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
+        let layout = || Layout::of(&image, &usage);
         match (command, &request) {
             (Command::PlanBalance {}, _) => {
                 nodes::preview(&mut response, &layout(), Objective::Balance, &image, &usage);
             }
             (Command::Remove { node, dry_run: true }, _) => {
-                nodes::preview(&mut response, &layout().without(node), Objective::of(&image), &image, &usage);
+                let objective = match Objective::of(&image) {
+                    Objective::Balance => Objective::Balance,
+                    Objective::Evacuate | Objective::Repair => Objective::Evacuate,
+                };
+                nodes::preview(&mut response, &layout().without(node), objective, &image, &usage);
+            }
+            (Command::Drain { node, .. }, _) => nodes::preview_drain(&mut response, &image, node),
+            (Command::Undrain { node, dry_run: true }, _) => {
+                nodes::preview_undrain(&mut response, &image, node)
             }
             (_, Some(request)) if command.is_read_only() => {
                 nodes::keep_reverted(&mut response, &image, request)
@@ -81,9 +103,6 @@ pub(crate) async fn execute(
         }
         response
     });
-    if matches!(command, Command::Add { .. }) {
-        warnings.extend(meter.internal_factors.short_topics(&image).iter().map(ToString::to_string));
-    }
     response.warnings.extend(warnings);
     Ok(response)
 }

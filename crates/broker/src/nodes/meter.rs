@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use norn_config::Config;
-use norn_core::nodes::InternalFactors;
-use norn_core::nodes::{Space, Usage, UsageReport};
+use norn_core::nodes::{InternalFactors, Space, Usage, UsageReport};
 use norn_env::{
     clock::{self, Duration, Instant},
     task,
@@ -29,8 +28,7 @@ pub(crate) struct Meter {
     /// `log.dir.min.free.bytes`
     min_free_bytes: u64,
     bootstraps_alone: bool,
-    /// The replication factors of the internal topics, which each plan needs in addition to the usage.
-    pub(super) internal_factors: InternalFactors,
+    internal_factors: InternalFactors,
 }
 
 impl Meter {
@@ -50,7 +48,12 @@ impl Meter {
         let logs = task::compute(true, || {
             table.iter().map(|partition| (partition.id(), partition.view().log.size())).collect()
         });
-        UsageReport { space, logs, bootstraps_alone: self.bootstraps_alone }
+        UsageReport {
+            space,
+            logs,
+            bootstraps_alone: self.bootstraps_alone,
+            internal: self.internal_factors.clone(),
+        }
     }
 
     async fn space(&self) -> Option<Space> {

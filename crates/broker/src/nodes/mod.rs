@@ -1,12 +1,11 @@
-//! Removes nodes and balances replicas, as `norn_core::nodes` decides.
+//! Removes and drains nodes, balances replicas, and repairs their placement, as `norn_core::nodes` decides.
 //!
 //! Any broker accepts the operator's `commands` and records them in the metadata. The `supervisor` on the controller's node
-//! then carries out what the metadata requests. Each node measures its disks for both (`meter`). One broker reports the
-//! removals that are `blocked`. New internal topics gain replicas on further brokers without a command (`growth`).
+//! then carries out what the metadata requests, and otherwise repairs the placement. Each node measures its disks for both
+//! (`meter`). One broker reports the removals that are `blocked`.
 
 mod blocked;
 mod commands;
-mod growth;
 mod meter;
 mod supervisor;
 
@@ -16,7 +15,6 @@ use norn_protocol::types::NodeId;
 
 pub(crate) use blocked::report_blocked_removals;
 pub(crate) use commands::{execute, promote, unregister};
-pub(crate) use growth::Growth;
 pub(crate) use meter::Meter;
 pub(crate) use supervisor::supervise;
 

@@ -1,6 +1,7 @@
-//! The task that continues removals and balances. Every node runs it, but it is active only while its node leads the quorum.
+//! The task that continues removals and balances, and repairs the placement. Every node runs it, but it is active only while its
+//! node leads the quorum.
 //!
-//! - It owns the [`Mover`], and drops it when the term or the work ends.
+//! - It owns the [`Mover`], and drops it when the term ends.
 //! - It has no queue: it watches the metadata image.
 //! - It sends to the controller and to the quorum, and asks the brokers for their usage.
 //! - It ends with the broker.
@@ -10,7 +11,7 @@ use std::sync::Arc;
 use norn_core::{
     controller::{Failure, NodeRequest, Request, Response},
     metadata::Image,
-    nodes::{self, Layout, Mover, Step},
+    nodes::{self, Mover, Objective, Step},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -30,6 +31,8 @@ use super::{Meter, roster};
 const TICK: Duration = Duration::from_millis(200);
 /// The timeout of one step. The quorum needs a few seconds to determine that a change is unsafe.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of partitions from which reading them all may take longer than a millisecond.
+const MANY_PARTITIONS: usize = 5_000;
 /// Pause after a step has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -63,66 +66,78 @@ async fn while_leading<F: Future<Output = bool>>(
     }
 }
 
-/// Waits for a removal or a balance, and works until there is none. Returns false if the quorum has ended.
+/// Works whenever there is a removal, a balance or a repair. Returns false once the quorum has ended.
 async fn work(controller: &Controller, meter: &Meter) -> bool {
+    let mut mover = Mover::default();
     let mut images = controller.images();
-    let begun = async { images.wait_for(|image| image.node_changes().is_under_way()).await.is_ok() };
-    if !task::idle(|| "a removal or a balance".into(), begun).await {
-        return false;
-    }
-    let ended = async { images.wait_for(|image| !image.node_changes().is_under_way()).await.is_ok() };
-    // These run concurrently, because a rejected change of the voters takes seconds.
-    select! {
-        is_running = task::idle(|| "the end of removals and balances".into(), ended) => is_running,
-        () = move_replicas(controller, meter) => true,
-        () = end_nodes(controller) => true,
+    loop {
+        images.mark_unchanged();
+        if has_work(&mut mover, &controller.image()) {
+            // These run concurrently, because a rejected change of the voters takes seconds.
+            select! {
+                () = move_replicas(controller, meter, &mut mover) => {}
+                () = end_nodes(controller) => {}
+            }
+        } else if task::idle(|| "a removal, a balance or a repair".into(), images.changed()).await.is_err() {
+            return false;
+        }
     }
 }
 
-async fn move_replicas(controller: &Controller, meter: &Meter) {
-    let mut mover = Mover::default();
+fn has_work(mover: &mut Mover, image: &Image) -> bool {
+    task::compute(image.partition_totals().all >= MANY_PARTITIONS, || mover.has_work(image, clock::now()))
+}
+
+/// Plans and begins moves until there is no more work.
+async fn move_replicas(controller: &Controller, meter: &Meter, mover: &mut Mover) {
     let mut images = controller.images();
     let mut obstacles = Warnings::default();
     let mut failures = Warnings::default();
     let watched_task = WatchedTask::new("node changes");
-    loop {
+    while has_work(mover, &controller.image()) {
         watched_task.due_in(TICK);
         if mover.needs_plan(&controller.image(), clock::now()) {
             let usage = meter.usage(controller).await;
             let image = controller.image();
-            let layout = || Layout::of(&image, &usage).growing(&image, &meter.internal_factors);
-            task::compute(true, || mover.update_plan(layout(), &image, clock::now()));
+            task::compute(true, || mover.update_plan(&image, &usage, clock::now()));
             obstacles.set(nodes::obstacles(&image, mover.stranded()));
         }
 
         let image = images.borrow_and_update().clone();
-        let Some(request) = mover.next_request(&image, clock::now()) else {
+        let outcome = if let Some(change) = mover.next_min_isr(&image, clock::now()) {
+            let outcome = ask(controller, change.request()).await;
+            outcome.inspect(|()| info!("min.insync.replicas of {} is now {}", change.topic, change.replicas))
+        } else if let Some(request) = mover.next_request(&image, clock::now()) {
+            prepare(controller, &image, &request).await;
+            let outcome = ask(controller, Request::ChangeNodes(request.clone())).await;
+            outcome.inspect_err(|_| mover.request_failed(&request, &controller.image()))
+        } else {
             next_image(&mut images).await;
             continue;
         };
-        match &request {
-            NodeRequest::TakeBack { partitions } => {
-                warn!(
-                    "cancelling {} reassignments, because they are waiting for brokers that are down",
-                    partitions.len()
-                );
-            }
-            NodeRequest::EndBalance { .. } => {
-                handover::elect_all_preferred(controller).await;
-                info!("the replicas are balanced");
-            }
-            _ => {}
-        }
+        let failed = outcome.err().map(|failure| format!("cannot reassign replicas right now: {failure}"));
+        failures.retry_after(failed.into_iter().collect()).await;
+    }
+}
 
-        let failure = ask(controller, request).await.err();
-        failures
-            .retry_after(
-                failure
-                    .map(|failure| format!("cannot reassign replicas right now: {failure}"))
-                    .into_iter()
-                    .collect::<Vec<_>>(),
-            )
-            .await;
+/// Logs the request, and elects the preferred leaders if it ends a balance.
+async fn prepare(controller: &Controller, image: &Image, request: &NodeRequest) {
+    match request {
+        NodeRequest::Move { moves } if Objective::of(image) == Objective::Repair => {
+            norn_env::sometimes!("a repair move begins");
+            info!("repairing the placement of {} partitions", moves.len());
+        }
+        NodeRequest::TakeBack { partitions } => {
+            warn!(
+                "cancelling {} reassignments, because they are waiting for brokers that are down",
+                partitions.len()
+            );
+        }
+        NodeRequest::EndBalance { .. } => {
+            handover::elect_all_preferred(controller).await;
+            info!("the replicas are balanced");
+        }
+        _ => {}
     }
 }
 
@@ -157,15 +172,15 @@ async fn take_step(controller: &Controller, node: NodeId, step: Step) -> Result<
             if matches!(request, NodeRequest::Complete { .. }) {
                 info!("node {node} has left the cluster");
             }
-            return ask(controller, request).await;
+            return ask(controller, Request::ChangeNodes(request)).await;
         }
     };
     Ok(controller.change_members(change, clock::now() + STEP_TIMEOUT).await?)
 }
 
-/// Sends a request to the controller. Also fails if one of the request's moves fails.
-async fn ask(controller: &Controller, request: NodeRequest) -> Result<(), Failure> {
-    match controller.request(Request::ChangeNodes(request), clock::now() + STEP_TIMEOUT).await? {
+/// Sends a request to the controller. Also fails if one of the request's items fails.
+async fn ask(controller: &Controller, request: Request) -> Result<(), Failure> {
+    match controller.request(request, clock::now() + STEP_TIMEOUT).await? {
         Response::Items(results) => results.into_iter().collect(),
         _ => Ok(()),
     }
@@ -178,7 +193,7 @@ async fn next_image(images: &mut watch::Receiver<Arc<Image>>) {
             clock::idle_until(tick).await;
         }
     };
-    task::idle(|| "progress of a removal or a balance".into(), next).await;
+    task::idle(|| "progress of the planned moves".into(), next).await;
 }
 
 /// Logs each warning once, for as long as it holds.
@@ -197,8 +212,7 @@ impl Warnings {
     async fn retry_after(&mut self, failed: Vec<String>) {
         self.set(failed);
         if !self.0.is_empty() {
-            task::idle(|| "the next attempt of a removal or a balance".into(), clock::sleep(RETRY_PAUSE))
-                .await;
+            task::idle(|| "the next attempt of the planned moves".into(), clock::sleep(RETRY_PAUSE)).await;
         }
     }
 }

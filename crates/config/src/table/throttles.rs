@@ -30,6 +30,6 @@ pub(super) const RATES: [ConfigDef; 3] = [
         Allowed::AtLeast(1),
         "Maximum bytes per second that this broker sends, and receives, for reassignments that Kafka's \
          throttles do not cover. New records produced to those partitions do not count towards the limit. \
-         Not a setting of Kafka.",
+         During an automatic repair, the default is 50 MiB. Not a setting of Kafka.",
     )),
 ];

@@ -10,7 +10,7 @@ use crate::txn::TRANSACTION_STATE_TOPIC;
 pub const INTERNAL_TOPICS_SETTING: &str = "change.internal.topics.enable";
 
 /// Rejects the deletion of an internal topic.
-pub(super) fn protect_from_deletion(topic: &Topic) -> Result<(), ControllerError> {
+pub fn protect_from_deletion(topic: &Topic) -> Result<(), ControllerError> {
     protect(topic, "it cannot be deleted")
 }
 

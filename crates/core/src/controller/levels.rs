@@ -9,6 +9,7 @@ use super::bounds;
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Registration, Request, Response};
+use super::nodes::NodeRequest;
 use crate::acl::{Authorization, RegisteredAuthorization};
 use crate::metadata::{FeatureLevel, Image, LevelTooLow, Record, RetentionDefaults};
 
@@ -101,6 +102,7 @@ impl Request {
         match self {
             Request::ResignLeadership { successors: Some(_), .. }
             | Request::ElectLeaders { drained: Some(_), .. }
+            | Request::ChangeNodes(NodeRequest::Drain { .. } | NodeRequest::Undrain { .. })
             | Request::CompleteRegistration { .. } => FeatureLevel::SAFE_DEFAULTS,
             Request::Tier(request) => request.level(),
             Request::FormCluster { .. }

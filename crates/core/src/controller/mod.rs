@@ -45,7 +45,7 @@ pub use bounds::{CONFIG_VALUE_BYTES_MAX, IMAGE_BYTES_MAX};
 pub use configs::{ConfigEdit, ConfigOp, ConfigTarget, ResourceEdits, Wanted, check_group_change, replacing};
 pub use elections::Election;
 pub use error::ControllerError;
-pub use internal::INTERNAL_TOPICS_SETTING;
+pub use internal::{INTERNAL_TOPICS_SETTING, protect_from_deletion};
 pub use levels::{Upgrade, UpgradeError};
 pub use message::{
     Action, CorrelationId, CreatedTopic, DiskReport, Event, Failure, ITEMS_MAX, IncomingRequest, IsrChange,
@@ -55,11 +55,12 @@ pub use mirror_notes::NoteChange;
 pub(crate) use mirror_topics::rehearse_updates;
 pub use mirrors::{MirrorRequest, MirrorStep, Promotion};
 pub(crate) use nodes::check_remaining_brokers;
-pub use nodes::{NodeError, NodeRequest};
+pub use nodes::{NodeError, NodeRequest, check_drain};
 pub use reach::ReachRequest;
 pub(crate) use reach::{check_store_remains, lack_of_store};
 use reassignment::reassign;
 pub use reassignment::{PartitionMove, ReassignmentError};
+pub(crate) use replication::MIN_INSYNC_REPLICAS;
 pub use sessions::SESSION_TICK;
 pub use tiers::TierRequest;
 pub(crate) use tiers::superseding_records;

@@ -1,4 +1,4 @@
-//! Records the stages of node removals and of replica balancing, and starts their reassignments.
+//! Records drains, and the stages of node removals and of replica balancing. Starts the reassignments of these, and of repairs.
 //!
 //! The task that asks for a step ([`crate::nodes`]) may have seen an older image, or belong to a former controller. So each step is
 //! checked here, and one that is outdated changes nothing.
@@ -10,14 +10,14 @@ use serde::{Deserialize, Serialize};
 use super::draft::Draft;
 use super::error::ControllerError;
 use super::message::{Failure, Response};
-use super::placement::Placement;
+use super::placement::{Placement, wanted};
 use super::reach::{self, check_store_remains};
 use super::reassignment::{PartitionMove, cancel_moves, records_of_move};
 use super::replication::partition;
-use crate::metadata::{Balance, ConfigResource, Departure, Image, NodeChanges, Record};
-use crate::nodes::PlannedMove;
+use crate::metadata::{Balance, ConfigResource, Departure, FeatureLevel, Image, NodeChanges, Record};
+use crate::nodes::{Goal, InternalFactors, PlannedMove};
 
-/// A step of a node removal or of replica balancing. Each request is safe to retry.
+/// A drain, or a step of a node removal, a balance or a repair. Each request is safe to retry.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum NodeRequest {
     /// The operator wants the node to leave.
@@ -58,6 +58,13 @@ pub enum NodeRequest {
     TakeBack {
         partitions: Vec<PartitionId>,
     },
+    /// The broker is to lead only where no other in-sync replica can. Needs feature level 9.
+    Drain {
+        node: NodeId,
+    },
+    Undrain {
+        node: NodeId,
+    },
 }
 
 impl NodeRequest {
@@ -83,6 +90,8 @@ pub enum NodeError {
     Unknown { node: NodeId },
     #[error("node {node} cannot become a voter, since it is not running or is still starting: see its log")]
     NotRunning { node: NodeId },
+    #[error("node {node} is a dedicated controller, which leads no partitions and needs no drain")]
+    NotBroker { node: NodeId },
     #[error("node {node} is being removed from the cluster")]
     Leaving { node: NodeId },
     #[error(
@@ -168,6 +177,7 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::Unregister { node } => {
             let is_fenced = image.broker(node).is_some_and(|broker| broker.fenced);
             if image.is_stopping(node) && is_fenced && image.replicas_on(node).all == 0 {
+                changes.drained.remove(&node);
                 clear_settings(draft, node);
                 reach::forget(draft, node);
                 draft.write(&[Record::UnregisterBroker { node }])?;
@@ -190,10 +200,19 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         NodeRequest::EndBalance { balances } => {
             if changes.balance == Balance::Running && changes.balances == balances {
                 changes.balance = Balance::Idle;
+                wanted::adopt_all(draft);
             }
         }
         NodeRequest::Move { moves } => response = begin_moves(draft, &mut changes, moves),
         NodeRequest::TakeBack { .. } => {}
+        NodeRequest::Drain { node } => {
+            check_drain(&image, node)?;
+            changes.drained.insert(node);
+        }
+        NodeRequest::Undrain { node } => {
+            check_drain(&image, node)?;
+            changes.drained.remove(&node);
+        }
     }
     cancel_moves(draft, reverted);
 
@@ -202,6 +221,18 @@ pub(super) fn decide(draft: &mut Draft<'_>, request: NodeRequest) -> Result<Resp
         draft.write_last(&Record::NodeChanges(changes));
     }
     Ok(response)
+}
+
+/// Checks that the node can be drained or undrained.
+pub fn check_drain(image: &Image, node: NodeId) -> Result<(), ControllerError> {
+    image.require_level(FeatureLevel::SAFE_DEFAULTS, "Draining a node")?;
+    if image.broker(node).is_none() {
+        return Err(NodeError::Unknown { node }.into());
+    }
+    if !image.is_broker(node) && !image.is_drained(node) {
+        return Err(NodeError::NotBroker { node }.into());
+    }
+    Ok(())
 }
 
 /// Removes the dynamic settings of a node, so that no later node with its id inherits them.
@@ -215,7 +246,8 @@ pub(super) fn clear_settings(draft: &mut Draft<'_>, node: NodeId) {
 
 fn remove(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Result<(), NodeError> {
     if !image.is_leaving(node) {
-        check_remaining_brokers(image, node)?;
+        // Only the brokers know their settings, and the command has asked them.
+        check_remaining_brokers(image, &InternalFactors::unstated(), node)?;
         check_store_remains(image, node)?;
         changes.departures.insert(node, Departure::Draining);
     }
@@ -238,8 +270,13 @@ fn remove_empty(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Resul
     Ok(())
 }
 
-/// Checks that enough brokers are registered for each partition, without this node and all others that leave.
-pub(crate) fn check_remaining_brokers(image: &Image, node: NodeId) -> Result<(), NodeError> {
+/// Checks that enough brokers are registered for each partition, without this node and all others that leave. A topic that
+/// has grown with the cluster may shrink again.
+pub(crate) fn check_remaining_brokers(
+    image: &Image,
+    internal: &InternalFactors,
+    node: NodeId,
+) -> Result<(), NodeError> {
     if !image.is_broker(node) {
         return Ok(());
     }
@@ -249,6 +286,9 @@ pub(crate) fn check_remaining_brokers(image: &Image, node: NodeId) -> Result<(),
         return Err(NodeError::LastBroker { node });
     }
     for topic in image.topics_by_name() {
+        if Goal::of(topic, internal).is_some_and(|goal| goal.may_shrink_to(brokers)) {
+            continue;
+        }
         let factors = topic.partitions().map(|(_, partition)| partition.target().len());
         if let Some(factor) = factors.max().filter(|factor| *factor > brokers) {
             return Err(NodeError::TooFewBrokers { node, topic: topic.name.to_string(), factor, brokers });
@@ -269,15 +309,17 @@ fn cancel_removal(image: &Image, changes: &mut NodeChanges, node: NodeId) -> Res
 
 fn begin_moves(draft: &mut Draft<'_>, changes: &mut NodeChanges, moves: Vec<PlannedMove>) -> Response {
     let mut placement = Placement::new(draft.image());
-    let begin = |PlannedMove { topic, index, from, to }| -> Result<(), Failure> {
+    let begin = |planned: PlannedMove| -> Result<(), Failure> {
         let image = draft.image();
+        let repairs = planned.is_repair(image);
+        let PlannedMove { topic, index, from, to } = planned;
         let id = PartitionId::new(topic, index);
         let Ok(present) = partition(image, id) else { return Ok(()) };
         let evacuates = from.iter().any(|node| image.is_leaving(*node) && !to.contains(node));
         let balances = changes.balance == Balance::Running && present.reassignment.is_none();
-        if present.target() == from && (evacuates || balances) {
+        if present.target() == from && (evacuates || balances || repairs) {
             let requested = PartitionMove { topic, partition: index, target: Some(to.clone()) };
-            let may_change_factor = to.len() > from.len();
+            let may_change_factor = true;
             let records = records_of_move(image, &mut placement, &requested, may_change_factor)?;
             draft.write(&records)?;
             changes.moves.insert(id, to);

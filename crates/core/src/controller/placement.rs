@@ -5,13 +5,15 @@
 //! number.
 //!
 //! A broker that is down gets no preferred leader. It gets followers where the others do not suffice, or where its rack would have
-//! no replica otherwise, since an outage ends and the placement stays. Racks claim at most half of a partition's replicas in this
-//! way, so three replicas with `min.insync.replicas=2` accept writes at once. A broker that is being removed gets nothing.
+//! no replica otherwise, which saves a repair after the outage. Racks claim at most half of a partition's replicas in this way. From
+//! feature level 9 on, they also leave `min.insync.replicas` on running brokers, so that the partition accepts writes at once. A broker
+//! that is being removed gets nothing.
 //!
 //! Unlike Kafka's `StripedReplicaPlacer`, the placement uses no randomness, so equal images give equal assignments.
 
 mod directories;
 mod invariants;
+pub(super) mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +22,7 @@ use uuid::Uuid;
 
 pub(super) use self::directories::TopicSpread;
 use super::error::ControllerError;
-use crate::metadata::{Broker, Image, ReplicaCount, Topic};
+use crate::metadata::{Broker, FeatureLevel, Image, ReplicaCount, Topic};
 
 /// The maximum number of new partitions whose followers may be moved to equalize the brokers. A few are enough, and the limit
 /// bounds the search.
@@ -36,6 +38,8 @@ pub struct Placement {
     attempted: usize,
     /// The spread of each topic whose replicas the request has moved. It is read from the metadata image only once.
     moved: BTreeMap<TopicId, TopicSpread>,
+    /// The number of replicas that go to running brokers before a rack that is down gets one.
+    running_min: usize,
 }
 
 #[derive(Clone, Debug)]
@@ -69,7 +73,7 @@ impl Placement {
         };
         let staying = image.brokers().filter(|broker| !image.is_leaving(broker.node));
         let brokers = staying.map(|broker| (broker.node, load(broker))).collect();
-        Placement { brokers, placed: 0, attempted: 0, moved: BTreeMap::new() }
+        Placement { brokers, placed: 0, attempted: 0, moved: BTreeMap::new(), running_min: 1 }
     }
 
     /// How many partitions were placed since the load was read from the image.
@@ -91,6 +95,13 @@ impl Placement {
             }
         }
         self
+    }
+
+    /// Sets the `min.insync.replicas` of the partitions that are assigned next. It yields to the racks if no repair can follow.
+    pub(super) fn set_min_insync_replicas(&mut self, image: &Image, replicas: usize) {
+        if image.has_level(FeatureLevel::SAFE_DEFAULTS) {
+            self.running_min = replicas;
+        }
     }
 
     /// Returns the placement without these brokers.
@@ -257,8 +268,9 @@ impl Placement {
     fn next(&mut self, factor: usize) -> Vec<NodeId> {
         let mut replicas: Vec<NodeId> = Vec::with_capacity(factor);
         let mut racks = BTreeSet::new();
+        let running_min = self.running_min.max(factor.div_ceil(2));
         while replicas.len() < factor {
-            let follower = || self.follower(&replicas, &racks, replicas.len() >= factor.div_ceil(2));
+            let follower = || self.follower(&replicas, &racks, replicas.len() >= running_min);
             let chosen = match replicas[..] {
                 [] => self.leader(),
                 [leader] => follower().filter(|(_, load)| !load.active).or_else(|| self.successor_of(leader)),

@@ -26,8 +26,8 @@ pub enum ReachRequest {
     Found { store: Uuid, brokers: Vec<(NodeId, BrokerEpoch)> },
     /// This registration cannot read the store's marker, although another broker can.
     Lacking { store: Uuid, node: NodeId, broker_epoch: BrokerEpoch },
-    /// The leaders of these partitions cannot access the object store. They are drained: their possible successors have all
-    /// acknowledged records. The `successors` have just read the store's marker.
+    /// The leaders of these partitions cannot access the object store, or their broker is drained. Their possible successors have all
+    /// acknowledged records. Only the `successors` may be elected.
     HandOver { partitions: Vec<(PartitionId, PartitionEpoch)>, successors: Vec<NodeId> },
     /// These offsets have not reached the store before their topics were deleted. Needs feature level 8.
     Unflushed { partitions: Vec<(PartitionId, Range<Offset>)> },
@@ -104,21 +104,22 @@ fn record_of_handover(
     is_successor: impl Fn(NodeId) -> bool,
 ) -> Option<Record> {
     let present = partition(image, id).ok().filter(|present| present.partition_epoch == epoch)?;
-    let successor = image.successors_with_store(id.topic, present).find(|node| is_successor(*node))?;
+    let successor = image.better_leaders(id.topic, present).find(|node| is_successor(*node))?;
     let next = present.elect(|node| node == successor);
     Some(record_of_change(id, present, next, min_insync_replicas(image, id.topic)))
 }
 
 impl Image {
-    /// The replicas that should take a tiered partition from a leader that lacks the store, in order of preference.
-    pub fn successors_with_store<'a>(
+    /// The replicas that should take the partition from a leader that lacks the store or is drained, in order of preference.
+    pub fn better_leaders<'a>(
         &'a self,
         topic: TopicId,
         partition: &'a Partition,
     ) -> impl Iterator<Item = NodeId> + 'a {
-        let lacking = partition.leader.filter(|leader| !self.reaches_store(*leader));
+        let unsuitable =
+            partition.leader.filter(|leader| !self.reaches_store(*leader) || self.is_drained(*leader));
         partition.replicas.iter().copied().filter(move |node| {
-            lacking.is_some_and(|leader| self.is_worse_leader(topic, leader, *node))
+            unsuitable.is_some_and(|leader| self.is_worse_leader(topic, leader, *node))
                 && partition.isr.contains(node)
                 && self.is_eligible(partition, *node)
         })
@@ -134,7 +135,7 @@ pub(super) fn best_leader(
     candidates.reduce(|best, next| if image.is_worse_leader(topic, best, next) { next } else { best })
 }
 
-/// As [`Partition::elect`], with a preference for brokers that can access the object store. The ISR still comes before the ELR.
+/// As [`Partition::elect`], but avoids worse leaders ([`Image::is_worse_leader`]). The ISR still comes before the ELR.
 pub(super) fn elect(
     image: &Image,
     topic: TopicId,

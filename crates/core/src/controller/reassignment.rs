@@ -4,7 +4,7 @@
 //! The change that makes a move ready also completes it (`replication::record_of_change`). The exception is a move that removes
 //! the leader: the leader requests the completion itself, once its successors have all records that it has acknowledged.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::ErrorCode;
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
@@ -16,6 +16,7 @@ use super::error::ControllerError;
 use super::message::{Failure, Response};
 use super::nodes::NodeError;
 use super::placement::Placement;
+use super::placement::wanted::{self, ManualChange};
 use super::reach;
 use super::replication::{min_insync_replicas, partition, record_of_change};
 use super::topics::check_capacity;
@@ -87,6 +88,20 @@ impl PartitionMove {
         }
         Ok(Some(target.clone()))
     }
+
+    /// Whether the operator chooses another replication factor with this move. Cancelling a repair is no such choice.
+    fn changes_factor(&self, image: &Image) -> bool {
+        let id = PartitionId::new(self.topic, self.partition);
+        let Some(present) = image.partition(id) else { return false };
+        match &self.target {
+            Some(target) => target.len() != present.target().len(),
+            None => {
+                let is_planned =
+                    image.node_changes().moves.get(&id).is_some_and(|target| target == present.target());
+                !is_planned && present.original().len() != present.target().len()
+            }
+        }
+    }
 }
 
 /// Validates the target of a move. As in Kafka, the error names the lowest broker id that is wrong.
@@ -112,11 +127,27 @@ fn check_target(image: &Image, target: &[NodeId]) -> Result<(), ControllerError>
 /// Handles AlterPartitionReassignments.
 pub(super) fn reassign(draft: &mut Draft<'_>, moves: &[PartitionMove], may_change_factor: bool) -> Response {
     let mut placement = Placement::new(draft.image());
+    let mut changes: BTreeMap<TopicId, ManualChange> = BTreeMap::new();
     let begin = |requested: &PartitionMove| -> Result<(), Failure> {
         let records = records_of_move(draft.image(), &mut placement, requested, may_change_factor)?;
-        Ok(draft.write(&records)?)
+        let changes_factor = requested.changes_factor(draft.image());
+        draft.write(&records)?;
+
+        let change = changes.entry(requested.topic).or_default();
+        change.partitions.insert(requested.partition);
+        change.changes_factor |= changes_factor;
+        Ok(())
     };
-    Response::Items(moves.iter().map(begin).collect())
+    let results = moves.iter().map(begin).collect();
+
+    for (id, change) in changes {
+        let image = draft.image();
+        if let Some(record) = image.topic(id).and_then(|topic| wanted::record_of_manual(image, topic, change))
+        {
+            draft.write_splitting(&record);
+        }
+    }
+    Response::Items(results)
 }
 
 /// The records that start, change or cancel a move; none if the partition has that target already.

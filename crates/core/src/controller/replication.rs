@@ -18,7 +18,7 @@ use crate::metadata::{
     Record, Topic, TopicConfig,
 };
 
-pub(super) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
+pub(crate) const MIN_INSYNC_REPLICAS: &str = "min.insync.replicas";
 pub(super) const FLUSH_MODE: &str = "flush.mode";
 
 /// Sets the ISR that a partition's leader requests (KIP-497). The leader must know the partition's newest state, and each new
@@ -225,8 +225,12 @@ impl Image {
 
 /// The lowest `min.insync.replicas` that any leader of the topic may apply.
 pub(super) fn min_insync_replicas(image: &Image, topic: TopicId) -> usize {
-    let own = image.topic(topic).and_then(|topic| min_insync_replicas_in(&topic.configs));
-    own.unwrap_or_else(|| default_min_insync_replicas(image))
+    min_insync_replicas_with(image, image.topic(topic).map_or(&super::NO_CONFIGS, |topic| &topic.configs))
+}
+
+/// As [`min_insync_replicas`], for a topic with these settings of its own.
+pub(super) fn min_insync_replicas_with(image: &Image, own: &ConfigMap) -> usize {
+    min_insync_replicas_in(own).unwrap_or_else(|| default_min_insync_replicas(image))
 }
 
 /// Whether a broker that registers with this value lowers the `min.insync.replicas` that may apply to topics without a value of

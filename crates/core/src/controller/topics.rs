@@ -14,12 +14,14 @@ use super::mirror_notes;
 use super::mirrors;
 use super::mutations::Meter;
 use super::nodes::NodeError;
+use super::placement::wanted::{self, ManualChange};
 use super::placement::{Placement, TopicSpread};
 use super::reach::Excluded;
+use super::replication::min_insync_replicas_with;
 use super::{ControllerConfig, tiers};
 use crate::metadata::{
     Broker, ConfigLayers, ConfigMap, ConfigResource, Image, Partition, Record, TOPIC_CONFIGS, Tier,
-    TopicConfig, check_sync_intervals, is_tiered,
+    TopicConfig, WantedPlacement, check_sync_intervals, is_tiered,
 };
 use crate::mirror::Reservation;
 use serde::{Deserialize, Serialize};
@@ -128,6 +130,7 @@ fn create_topic(
     let restored = if is_tiered(&configs) { restored } else { &[] };
     let image = draft.image();
     let excluded = Excluded::new(image, is_tiered(&configs));
+    placement.set_min_insync_replicas(image, min_insync_replicas_with(image, &configs));
     let configs: Vec<(String, String)> = configs.into_iter().collect();
     let assignments = assignments(config, image, placement, &excluded, requested)?;
     excluded.check(&assignments)?;
@@ -138,6 +141,7 @@ fn create_topic(
         vec![Record::Topic { id: requested.id, name: TopicName::from(requested.name.as_str()) }];
     let mut placed = placement.clone();
     records.extend(new_partitions(image, requested.id, 0, &assignments, &mut placed));
+    records.extend(wanted::record(image, requested.id, wanted_placement(config, requested, &assignments)));
     let resource = ConfigResource::Topic(requested.id);
     records.extend(configs.iter().cloned().map(|(name, value)| Record::Config {
         resource,
@@ -153,6 +157,21 @@ fn create_topic(
         replication_factor: assignments.first().map_or(0, Vec::len) as i16,
         configs,
     })
+}
+
+/// The placement that a new topic should keep. A default factor applies in full, even if the brokers were too few for it.
+fn wanted_placement(
+    config: &ControllerConfig,
+    requested: &CreatableTopic,
+    assignments: &[Vec<NodeId>],
+) -> WantedPlacement {
+    let mut placement = WantedPlacement::with_factor(assignments.first().map_or(1, Vec::len));
+    if !requested.assignments.is_empty() {
+        placement.manual.extend(requested.assignments.iter().map(|(index, _)| *index));
+    } else if requested.replication_factor == -1 {
+        placement.factor = config.default_replication_factor.unsigned_abs().into();
+    }
+    placement
 }
 
 fn check_name(image: &Image, name: &str) -> Result<(), ControllerError> {
@@ -214,11 +233,12 @@ fn new_partitions<'a>(
 ) -> impl Iterator<Item = Record> + 'a {
     let active = |node| image.broker(node).is_some_and(Broker::is_active);
     let mut spread = TopicSpread::new(image, topic);
-    assignments.iter().zip(first..).map(move |(replicas, index)| Record::Partition {
-        topic,
-        index: PartitionIndex(index),
-        partition: Partition::create(replicas.clone(), active)
-            .in_directories(placement.place(replicas, &mut spread)),
+    assignments.iter().zip(first..).map(move |(replicas, index)| {
+        let mut partition = Partition::create(replicas.clone(), active)
+            .in_directories(placement.place(replicas, &mut spread));
+        let undrained = replicas.iter().copied().find(|node| active(*node) && !image.is_drained(*node));
+        partition.leader = undrained.or(partition.leader);
+        Record::Partition { topic, index: PartitionIndex(index), partition }
     })
 }
 
@@ -279,7 +299,7 @@ fn new_configs(
         let Some(value) = value else {
             return Err(ControllerError::NullConfig { name: name.clone() });
         };
-        def.check(value)?;
+        def.check_new(value)?;
         configs.insert(name.clone(), def.canonical(value));
     }
     let with_them = ConfigLayers { topic: &configs, ..*layers };
@@ -379,6 +399,7 @@ pub(super) fn grow(
 
     let factor = topic.replication_factor();
     let excluded = Excluded::new(image, topic.is_tiered());
+    placement.set_min_insync_replicas(image, image.min_insync_replicas_of(topic.id));
     let assignments = match &requested.assignments {
         Some(assigned) if assigned.len() != added => {
             return Err(ControllerError::AssignmentCount { added, assigned: assigned.len() }.into());
@@ -399,6 +420,11 @@ pub(super) fn grow(
     let mut placed = placement.clone();
     let mut records: Vec<_> = new_partitions(image, topic.id, first, &assignments, &mut placed).collect();
     records.extend(tiers::growth(image, topic, requested.total));
+    let mut change = ManualChange::default();
+    if requested.assignments.is_some() {
+        change.partitions.extend((first..requested.total).map(PartitionIndex));
+    }
+    records.extend(wanted::record_of_manual(image, topic, change));
     draft.write(&records)?;
     *placement = placed;
     Ok(())

@@ -63,6 +63,8 @@ pub enum Subject {
     AwaitingUpgrade,
     Leaderless,
     ShortInternalTopic,
+    ShortTopic,
+    SharedRacks,
     HaltedMirror,
     OverruledRetention,
 }
@@ -84,6 +86,8 @@ impl Subject {
             Subject::AwaitingUpgrade
             | Subject::Leaderless
             | Subject::ShortInternalTopic
+            | Subject::ShortTopic
+            | Subject::SharedRacks
             | Subject::HaltedMirror => Visibility::Cluster,
             // The command finds the fenced brokers in the metadata.
             Subject::Fenced(_) => Visibility::HttpOnly,

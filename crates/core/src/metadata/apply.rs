@@ -77,6 +77,7 @@ impl Image {
             Record::ReplicaDirectory { topic, index, node, directory } => {
                 self.topics.move_replica(*topic, *index, *node, *directory)
             }
+            Record::TopicPlacement { id, placement } => self.topics.set_placement(*id, placement),
             Record::RemoveTopic { id } => self.topics.remove(*id),
 
             Record::Tier { topic, index, tier } if self.is_only_in_store(*topic) => {

@@ -125,8 +125,18 @@ impl Image {
         self.departure(node) == Some(Departure::Stopping)
     }
 
-    /// Returns the ongoing reassignments that a node removal or balancing has started, and whose target has not been changed
-    /// since.
+    /// Whether the broker is drained for maintenance, and leads only where no other in-sync replica can.
+    pub fn is_drained(&self, node: NodeId) -> bool {
+        self.node_changes.drained.contains(&node)
+    }
+
+    /// Whether replicas are being moved without an operator's request, to restore replication factors or racks.
+    pub fn is_repairing(&self) -> bool {
+        !self.node_changes.is_under_way() && self.planned_moves().next().is_some()
+    }
+
+    /// Returns the ongoing reassignments that a node removal, a balance or a repair has started, and whose target has not been
+    /// changed since.
     pub(crate) fn planned_moves(&self) -> impl Iterator<Item = (PartitionId, &Partition)> {
         self.node_changes.moves.iter().filter_map(|(id, target)| Some((*id, self.moving_to(*id, target)?)))
     }

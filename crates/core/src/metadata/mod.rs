@@ -7,6 +7,7 @@
 mod apply;
 mod broker;
 mod config_def;
+mod config_formats;
 mod config_layers;
 mod configs;
 mod copied_settings;
@@ -20,6 +21,7 @@ mod mirrors;
 mod node_changes;
 mod partition;
 mod partition_summary;
+mod placement;
 mod reach;
 mod reassignment;
 mod record;
@@ -45,6 +47,7 @@ pub use config_def::{
     Allowed, ConfigDef, ConfigError, ConfigMap, ConfigTable, ConfigType, Synonym, UpdateMode, list,
     mentions_secret,
 };
+pub use config_formats::{CLEANUP_POLICY, Format};
 pub use config_layers::{ConfigLayers, ConfigSource, SetAt};
 pub use copied_settings::CopiedSettings;
 pub use delta::{ImageDelta, TopicDelta};
@@ -61,6 +64,7 @@ pub use node_changes::{Balance, Departure, NodeChanges};
 pub(crate) use partition::KNOWN_MEMBER;
 pub use partition::{Partition, PartitionChange, PartitionEpoch};
 pub use partition_summary::{PartitionTotals, ReplicaCount};
+pub use placement::WantedPlacement;
 pub use reach::{ReachReport, StoreReach};
 pub use reassignment::{MoveWait, Reassignment};
 pub(crate) use record::put_record;

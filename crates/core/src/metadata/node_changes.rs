@@ -1,7 +1,7 @@
-//! The node removals and the replica balancing that the operator has requested. They are stored in the metadata, so that a new
-//! controller continues them. They are separate from registrations, which a restart replaces.
+//! The node removals, the drains and the replica balancing that the operator has requested. They are stored in the metadata, so that
+//! a new controller continues them. They are separate from registrations, which a restart replaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
@@ -37,8 +37,10 @@ pub struct NodeChanges {
     pub balance: Balance,
     /// The number of requested balancing runs. It prevents a late completion of one run from ending the next.
     pub balances: u64,
-    /// The targets of the moves that were last begun for these changes. All other reassignments are the operator's own.
+    /// The targets of the moves that were last begun for these changes, or for a repair. All other reassignments are the operator's own.
     pub moves: BTreeMap<PartitionId, Vec<NodeId>>,
+    /// The brokers that lead only where no other in-sync replica can. Needs feature level 9.
+    pub drained: BTreeSet<NodeId>,
 }
 
 impl NodeChanges {
@@ -48,7 +50,7 @@ impl NodeChanges {
         all.filter(|(_, departure)| *departure != Departure::Removed)
     }
 
-    /// Whether the controller has anything to continue.
+    /// Whether a removal or a balance is in progress.
     pub fn is_under_way(&self) -> bool {
         self.balance == Balance::Running || self.leaving().next().is_some()
     }

@@ -70,8 +70,16 @@ impl Image {
         self.store_reach(node) != StoreReach::Lacking
     }
 
-    /// Whether `node` would serve the topic's tiered records worse than `other`. A mere restart makes no difference.
+    /// Whether `node` is less suitable than `other` to lead the topic: it would serve tiered records worse, or else it is drained.
     pub fn is_worse_leader(&self, topic: TopicId, node: NodeId, other: NodeId) -> bool {
+        if self.serves_tier_worse(topic, node, other) {
+            return true;
+        }
+        self.is_drained(node) && !self.is_drained(other) && !self.serves_tier_worse(topic, other, node)
+    }
+
+    /// A mere restart makes no difference.
+    fn serves_tier_worse(&self, topic: TopicId, node: NodeId, other: NodeId) -> bool {
         self.store_reach(node) < self.store_reach(other).min(StoreReach::Earlier)
             && self.is_tiered_topic(topic)
     }

@@ -136,6 +136,9 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
         topic.origin().map(|origin| Record::Mirror(MirrorRecord::Topic { id, origin: Some(origin.clone()) }));
     let copied = Some(topic.copied_settings()).filter(|copied| !copied.is_empty());
     let copied = copied.map(|copied| Record::Mirror(MirrorRecord::Settings { id, copied: copied.clone() }));
+    let placement = topic
+        .wanted_placement()
+        .map(|placement| Record::TopicPlacement { id, placement: (**placement).clone() });
     let head = Record::Topic { id, name: topic.name.clone() };
     let partitions = topic.partitions.clone().into_iter().map(move |(index, partition)| Record::Partition {
         topic: id,
@@ -152,7 +155,13 @@ fn records_of_topic(topic: Arc<Topic>) -> impl Iterator<Item = Record> + Send {
         index,
         tier: *tier,
     });
-    std::iter::once(head).chain(partitions).chain(tiers).chain(configs).chain(origin).chain(copied)
+    std::iter::once(head)
+        .chain(partitions)
+        .chain(placement)
+        .chain(tiers)
+        .chain(configs)
+        .chain(origin)
+        .chain(copied)
 }
 
 /// The settings in a shared map, one copied at a time.

@@ -15,6 +15,7 @@ use super::copied_settings::CopiedSettings;
 use super::mirrors::Mirrored;
 use super::partition::{Partition, PartitionChange};
 use super::partition_summary::PartitionSummary;
+use super::placement::WantedPlacement;
 use super::size::{self, Resize};
 use super::tier_config::is_tiered;
 use super::tiers::{TIER_BYTES, Tier};
@@ -33,6 +34,7 @@ pub struct Topic {
     pub(super) origin: Option<Arc<Mirrored>>,
     /// Records where the settings of a mirrored topic come from. Empty if the topic has no origin.
     copied_settings: Arc<CopiedSettings>,
+    placement: Option<Arc<WantedPlacement>>,
 }
 
 impl Topic {
@@ -62,6 +64,11 @@ impl Topic {
     /// How many replicas the first partition has. Moves can give others another number.
     pub fn replication_factor(&self) -> usize {
         self.partition(PartitionIndex(0)).map_or(0, |partition| partition.replication_factor())
+    }
+
+    /// The placement that the topic should have; `None` for a topic from before feature level 9.
+    pub fn wanted_placement(&self) -> Option<&Arc<WantedPlacement>> {
+        self.placement.as_ref()
     }
 
     /// The settings that the topic's mirror may remove again.
@@ -159,6 +166,7 @@ impl TopicsImage {
             configs: ConfigMap::new(),
             origin: None,
             copied_settings: Arc::default(),
+            placement: None,
         };
         let bytes = size::topic(&topic);
         self.ids.insert(name.clone(), id);
@@ -199,6 +207,13 @@ impl TopicsImage {
         let topic = topic.ok_or("no mirror has such a topic")?;
         let former = std::mem::replace(&mut topic.copied_settings, Arc::new(copied.clone()));
         Ok(Resize { before: former.bytes(), after: copied.bytes() })
+    }
+
+    /// The size stays the same, since that of each partition allows for its index among the manual ones.
+    pub fn set_placement(&mut self, id: TopicId, placement: &WantedPlacement) -> Applied {
+        let topic = self.topic_mut(id).ok_or("there is no such topic")?;
+        topic.placement = Some(Arc::new(placement.clone()));
+        Ok(Resize::default())
     }
 
     pub fn set_tier(&mut self, id: TopicId, index: PartitionIndex, tier: Tier) -> Applied {

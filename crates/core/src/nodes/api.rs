@@ -40,6 +40,18 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         dry_run: bool,
     },
+    /// Moves the node's leaders away. Returns the leader changes that are still to come.
+    Drain {
+        node: NodeId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
+    },
+    /// Lets the node lead again. A dry run returns the leader changes that would follow.
+    Undrain {
+        node: NodeId,
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        dry_run: bool,
+    },
 }
 
 impl Command {
@@ -51,6 +63,8 @@ impl Command {
             Command::Add { dry_run, .. }
             | Command::Remove { dry_run, .. }
             | Command::CancelRemoval { dry_run, .. }
+            | Command::Drain { dry_run, .. }
+            | Command::Undrain { dry_run, .. }
             | Command::CancelBalance { dry_run } => dry_run,
         }
     }
@@ -93,6 +107,9 @@ pub struct NodeStatus {
     pub rack: Option<String>,
     pub state: NodeState,
     pub departure: Option<Departure>,
+    /// Whether the node leads only where no other in-sync replica can.
+    #[serde(default)]
+    pub drained: bool,
     pub voter: bool,
     pub replicas: usize,
     pub leaders: usize,

@@ -8,11 +8,12 @@ use super::{
     Roster,
     layout::Layout,
     listed,
-    planner::{Objective, plan},
+    planner::{Objective, PlannedMove, plan},
     status::obstacles,
     usage::Usage,
 };
 use crate::controller::{NodeError, NodeRequest, check_remaining_brokers, check_store_remains};
+use crate::health::Partitions;
 use crate::metadata::{Departure, Image};
 
 /// The next step of one node's removal. Each may be repeated.
@@ -57,7 +58,7 @@ pub fn check_removal(
     if image.broker(node).is_none() && !roster.members.contains(&node) {
         return Err(NodeError::Unknown { node });
     }
-    check_remaining_brokers(image, node)?;
+    check_remaining_brokers(image, &usage.internal_factors(image), node)?;
     check_store_remains(image, node)?;
     let staying = check_remaining_voters(image, roster, node)?;
     let mut plan = plan(&Layout::of(image, usage).without(node), Objective::Evacuate);
@@ -77,7 +78,20 @@ pub fn check_removal(
             listed(staying)
         )
     });
-    Ok(warning.into_iter().collect::<Vec<_>>())
+    Ok(warning.into_iter().chain(lowered_factors(image, &plan.moves)).collect())
+}
+
+/// The warning about the topics that lose replicas with these moves.
+fn lowered_factors(image: &Image, moves: &[PlannedMove]) -> Option<String> {
+    let lowering = || moves.iter().filter(|planned| planned.to.len() < planned.from.len());
+    let factor = lowering().next()?.to.len();
+    let topics: BTreeSet<&str> =
+        lowering().filter_map(|planned| Some(&*image.topic(planned.topic)?.name)).collect();
+    let mut names = Partitions::default();
+    for name in topics {
+        names.add(name);
+    }
+    Some(format!("the replication factor of {names} falls to {factor}, until another broker joins"))
 }
 
 /// Checks that the node exists, and that it is not too late to cancel its removal.

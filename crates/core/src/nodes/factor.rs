@@ -83,7 +83,7 @@ fn layout(brokers: &[BrokerLoad], partitions: &[ReplicaSet]) -> Layout {
     Layout {
         hosts: brokers.iter().map(|broker| (broker.node, host(broker))).collect(),
         partitions: partitions.iter().zip(0..).map(placed).collect(),
-        factors: BTreeMap::new(),
+        goals: BTreeMap::new(),
     }
 }
 

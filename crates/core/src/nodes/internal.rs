@@ -1,56 +1,115 @@
-//! How many replicas the internal topics should have. Nobody creates them by hand, so they grow with the cluster.
+//! The replication settings of the internal topics. Nobody creates these topics by hand, so they grow and shrink with the cluster.
 
+use norn_protocol::types::TopicId;
+
+use crate::controller::{
+    ConfigEdit, ConfigOp, ConfigTarget, MIN_INSYNC_REPLICAS, Request, ResourceEdits, Wanted,
+};
 use crate::metadata::{Image, Topic};
+use crate::share_state::SHARE_STATE_TOPIC;
+use crate::txn::TRANSACTION_STATE_TOPIC;
 
-/// The replication factor that each internal topic should have in a cluster with enough brokers.
+/// Kafka's default. A cluster with fewer brokers gets fewer replicas.
+pub(super) const FACTOR_UNLESS_STATED: usize = 3;
+
+/// What a broker's settings say about one internal topic.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InternalSettings {
+    pub topic: String,
+    /// The replication factor, if the settings state one.
+    pub factor: Option<usize>,
+    /// Whether the topic's `min.insync.replicas` follows its replication factor: 2 with three replicas, and otherwise 1.
+    pub adapts_min_isr: bool,
+}
+
+/// The settings of all internal topics. The list is empty if they are unknown.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct InternalFactors(pub Vec<(&'static str, usize)>);
+pub struct InternalFactors(pub Vec<InternalSettings>);
 
-/// An internal topic with fewer replicas than the cluster could give it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ShortTopic {
-    pub name: &'static str,
-    /// The partitions that lack replicas.
-    pub partitions: usize,
-    pub wanted: usize,
+/// The `min.insync.replicas` that an internal topic should have now.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MinIsrChange {
+    pub(super) id: TopicId,
+    pub topic: String,
+    pub replicas: usize,
+    /// Whether the topic has the value for the other size of cluster. Any further value is an operator's, and stays.
+    pub(super) is_needed: bool,
 }
 
 impl InternalFactors {
-    /// Returns the replication factor that the running, non-leaving brokers can give a topic; 0 unless it is internal.
-    pub fn wanted(&self, image: &Image, topic: &str) -> usize {
-        let brokers =
-            image.brokers().filter(|broker| broker.is_active() && !image.is_leaving(broker.node)).count();
-        self.0.iter().find(|(name, _)| *name == topic).map_or(0, |(_, factor)| brokers.min(*factor))
+    /// The settings of a broker that states none.
+    pub fn unstated() -> InternalFactors {
+        let unstated = |topic: &str, adapts_min_isr| InternalSettings {
+            topic: topic.to_owned(),
+            factor: None,
+            adapts_min_isr,
+        };
+        InternalFactors(vec![
+            unstated("__consumer_offsets", false),
+            unstated(TRANSACTION_STATE_TOPIC, true),
+            unstated(SHARE_STATE_TOPIC, true),
+        ])
     }
 
-    /// The internal topics that exist, each with its name and the replicas that it should have.
-    pub(super) fn existing<'a>(
-        &'a self,
-        image: &'a Image,
-    ) -> impl Iterator<Item = (&'static str, &'a Topic, usize)> {
-        self.0.iter().filter_map(move |(name, _)| {
-            let topic: &Topic = image.topic_by_name(name)?;
-            Some((*name, topic, self.wanted(image, name)))
-        })
+    pub(super) fn of(&self, topic: &str) -> Option<&InternalSettings> {
+        self.0.iter().find(|settings| settings.topic == topic)
     }
 
-    /// The internal topics with too few replicas. A replica that a move adds counts only once the move is complete.
-    pub fn short_topics(&self, image: &Image) -> Vec<ShortTopic> {
-        let short = self.existing(image).map(|(name, topic, wanted)| {
-            let partitions =
-                topic.partitions().filter(|(_, partition)| partition.replication_factor() < wanted).count();
-            ShortTopic { name, partitions, wanted }
-        });
-        short.filter(|topic| topic.partitions > 0).collect()
+    /// Adds the settings of another broker. What any broker states applies, and of several factors the lowest.
+    pub(super) fn merge(&mut self, other: &InternalFactors) {
+        for added in &other.0 {
+            match self.0.iter_mut().find(|settings| settings.topic == added.topic) {
+                Some(settings) => {
+                    settings.factor = settings.factor.into_iter().chain(added.factor).min();
+                    settings.adapts_min_isr &= added.adapts_min_isr;
+                }
+                None => self.0.push(added.clone()),
+            }
+        }
+    }
+
+    /// The minimums that the topics should have. A topic that is growing has no entry.
+    pub(super) fn min_isrs(&self, image: &Image) -> Vec<MinIsrChange> {
+        let mut changes = vec![];
+        for settings in self.0.iter().filter(|settings| settings.adapts_min_isr) {
+            let Some(topic) = image.topic_by_name(&settings.topic) else { continue };
+            let (former, replicas) = if shrinks(image, settings) {
+                ("2", 1)
+            } else if has_grown(image, topic) {
+                ("1", 2)
+            } else {
+                continue;
+            };
+            let is_needed = topic.configs.get(MIN_INSYNC_REPLICAS).is_some_and(|value| value == former);
+            changes.push(MinIsrChange { id: topic.id, topic: settings.topic.clone(), replicas, is_needed });
+        }
+        changes
     }
 }
 
-impl std::fmt::Display for ShortTopic {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let ShortTopic { name, wanted, .. } = self;
-        write!(
-            f,
-            "{name} has fewer replicas than the {wanted} that the cluster could give it: `norn cluster balance` adds them"
-        )
+/// Whether a removal takes the topic's third replica. The minimum falls first, so that one failure never stops the writes.
+fn shrinks(image: &Image, settings: &InternalSettings) -> bool {
+    let staying = image.brokers().filter(|broker| !image.is_leaving(broker.node)).count();
+    settings.factor.is_none()
+        && staying < FACTOR_UNLESS_STATED
+        && image.node_changes().leaving().next().is_some()
+}
+
+/// Whether each partition has three replicas in sync. A higher minimum would fail commits while the new replicas catch up.
+fn has_grown(image: &Image, topic: &Topic) -> bool {
+    image.node_changes().leaving().next().is_none()
+        && topic.partitions().all(|(_, partition)| {
+            partition.reassignment.is_none() && partition.isr.len() >= FACTOR_UNLESS_STATED
+        })
+}
+
+impl MinIsrChange {
+    /// The controller request that makes the change.
+    pub fn request(&self) -> Request {
+        let value = Some(self.replicas.to_string());
+        let edit = ConfigEdit { name: MIN_INSYNC_REPLICAS.to_owned(), op: ConfigOp::Set, value };
+        let target = ConfigTarget::Topic(self.topic.clone());
+        let resources = vec![ResourceEdits { target, wanted: Wanted::Edited(vec![edit]) }];
+        Request::AlterConfigs { resources, validate_only: false }
     }
 }

@@ -52,14 +52,23 @@ fn check_move(layout: &Layout, objective: Objective, placed: &Placed, planned: &
         assert!(can_serve, "a replica goes to a broker that can serve it: node {node} of {planned:?}");
     }
 
-    let wanted = layout.factors.get(&placed.topic).copied();
-    let is_included = objective == Objective::Balance || (objective == Objective::Repair && wanted.is_some());
+    let goal = layout.goals.get(&placed.topic);
+    let is_repairable = goal.is_some_and(|goal| goal.may_grow(placed.index));
+    let is_included = objective == Objective::Balance || (objective == Objective::Repair && is_repairable);
     let is_free = is_included && placed.mobility == Mobility::Free;
-    let factor_max = if is_free { wanted.unwrap_or(0).max(from.len()) } else { from.len() };
+    let factor_max = if is_free { goal.map_or(0, |goal| goal.factor) } else { 0 };
     assert!(
-        (from.len()..=factor_max).contains(&to.len()),
+        to.len() <= factor_max.max(from.len()),
         "only a topic with a wanted replication factor may gain replicas: {planned:?}"
     );
+    if to.len() < from.len() {
+        let mut staying = layout.hosts.iter().filter(|(_, host)| host.role != Role::Leaving);
+        assert!(
+            goal.is_some_and(|goal| goal.may_shrink_to(to.len()))
+                && staying.all(|(node, _)| to.contains(node)),
+            "a topic loses replicas only if its goal permits that, and no broker is left for them: {planned:?}"
+        );
+    }
 
     let mut evacuates = false;
     for node in from.iter().filter(|node| !to.contains(node)) {

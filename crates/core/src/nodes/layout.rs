@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 
-use super::InternalFactors;
+use super::Goal;
 use super::disk::Disk;
 use super::planner::PlannedMove;
 use super::usage::{Space, Usage};
@@ -65,8 +65,8 @@ impl Placed {
 pub struct Layout {
     pub(super) hosts: BTreeMap<NodeId, Host>,
     pub(super) partitions: Vec<Placed>,
-    /// The replication factor to which a repair or a balance raises each of these topics.
-    pub(super) factors: BTreeMap<TopicId, usize>,
+    /// The goals of the topics whose wanted replication factor is known.
+    pub(super) goals: BTreeMap<TopicId, Goal>,
 }
 
 impl Layout {
@@ -95,8 +95,13 @@ impl Layout {
             }
         }
 
+        let internal = usage.internal_factors(image);
+        let mut goals = BTreeMap::new();
         let mut partitions = vec![];
         for topic in image.topics() {
+            if let Some(goal) = Goal::of(topic, &internal) {
+                goals.insert(topic.id, goal);
+            }
             let min_isr = image.min_insync_replicas_of(topic.id);
             let is_tiered = topic.is_tiered();
             for (index, partition) in topic.partitions() {
@@ -111,15 +116,12 @@ impl Layout {
                 partitions.push(Placed { topic: topic.id, index, replicas, bytes, mobility, is_tiered });
             }
         }
-        Layout { hosts, partitions, factors: BTreeMap::new() }
+        Layout { hosts, partitions, goals }
     }
 
-    /// Lets a repair or a balance add the replicas that internal topics lack.
-    pub fn growing(self, image: &Image, factors: &InternalFactors) -> Layout {
-        Layout {
-            factors: factors.existing(image).map(|(_, topic, wanted)| (topic.id, wanted)).collect(),
-            ..self
-        }
+    /// Whether each broker that stays has a rack. Until then, a move to another rack may be in vain.
+    pub(super) fn has_racks(&self) -> bool {
+        self.hosts.values().all(|host| host.role == Role::Leaving || host.rack.is_some())
     }
 
     pub(super) fn role(&self, node: NodeId) -> Role {
@@ -159,6 +161,17 @@ impl Layout {
         for placed in &mut self.partitions {
             if placed.mobility == Mobility::Free && targets.get(&placed.id()) == Some(&placed.replicas) {
                 placed.mobility = Mobility::Moved;
+            }
+        }
+    }
+
+    /// Keeps the partitions in place that an operator has taken from these targets.
+    pub(super) fn keep_overruled(&mut self, targets: &BTreeMap<PartitionId, Vec<NodeId>>) {
+        for placed in &mut self.partitions {
+            if placed.mobility == Mobility::Free
+                && targets.get(&placed.id()).is_some_and(|target| *target != placed.replicas)
+            {
+                placed.mobility = Mobility::Pinned;
             }
         }
     }

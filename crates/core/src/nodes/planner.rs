@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use norn_protocol::types::{NodeId, PartitionId, PartitionIndex, TopicId};
 use serde::{Deserialize, Serialize};
 
+use super::Goal;
 use super::layout::{Layout, Mobility, Role};
 use super::loads::{Loads, Step};
 use super::spread::{Freedom, spread};
@@ -77,19 +78,21 @@ pub struct Plan {
 pub enum Objective {
     /// Empties the leaving brokers.
     Evacuate,
-    /// Restores the replication factor and the racks of the topics for which the layout has a wanted factor.
+    /// Restores the replication factor and the racks of the partitions whose topic's goal permits that.
     Repair,
     /// Pursues all goals for all topics.
     Balance,
 }
 
 impl Objective {
-    /// The objective that the operator has set.
+    /// The objective that the operator has set. Repairs run while there is none.
     pub fn of(image: &Image) -> Objective {
         if image.node_changes().balance == Balance::Running {
             Objective::Balance
-        } else {
+        } else if image.node_changes().is_under_way() {
             Objective::Evacuate
+        } else {
+            Objective::Repair
         }
     }
 }
@@ -101,27 +104,33 @@ pub fn plan(layout: &Layout, objective: Objective) -> Plan {
     let mut partitions: Vec<usize> = (0..layout.partitions.len()).collect();
     partitions.sort_by_key(|partition| Reverse(loads.bytes(*partition)));
 
+    let goal = |partition: usize| layout.goals.get(&layout.partitions[partition].topic);
     let mut stranded = vec![];
     for &partition in &partitions {
-        stranded.extend(evacuate(&mut loads, partition));
+        stranded.extend(evacuate(&mut loads, partition, goal(partition)));
     }
 
-    let wanted_factor = |partition: usize| layout.factors.get(&layout.partitions[partition].topic).copied();
+    let index = |partition: usize| layout.partitions[partition].index;
     partitions.retain(|partition| {
         let is_included = match objective {
             Objective::Evacuate => false,
-            Objective::Repair => wanted_factor(*partition).is_some(),
+            Objective::Repair => goal(*partition).is_some_and(|goal| goal.may_grow(index(*partition))),
             Objective::Balance => true,
         };
         is_included && loads.mobility(*partition) == Mobility::Free
     });
+    let has_racks = layout.has_racks();
+    let may_move = |partition: usize| {
+        objective == Objective::Balance
+            || (has_racks && goal(partition).is_some_and(|goal| goal.may_move(index(partition))))
+    };
     let freedom = if objective == Objective::Balance { Freedom::All } else { Freedom::Undecided };
     let rounds_max = (VISITS_MAX / layout.partitions.len().max(1)).max(ROUNDS_MIN);
     for _ in 0..rounds_max {
         let mut has_changed = false;
         for &partition in &partitions {
-            has_changed |= grow(&mut loads, partition, wanted_factor(partition).unwrap_or(0));
-            has_changed |= repair(&mut loads, partition, freedom);
+            has_changed |= grow(&mut loads, partition, goal(partition).map_or(0, |goal| goal.factor));
+            has_changed |= may_move(partition) && repair(&mut loads, partition, freedom);
         }
         loads.update_mean();
         has_changed |= spread(&mut loads, freedom);
@@ -161,8 +170,8 @@ fn moves(layout: &Layout, loads: &Loads<'_>) -> Vec<PlannedMove> {
     moves
 }
 
-/// Replaces the partition's replicas on leaving brokers. Returns those that have to stay.
-fn evacuate(loads: &mut Loads<'_>, partition: usize) -> Vec<Stranded> {
+/// Replaces or drops the partition's replicas on leaving brokers. Returns those that have to stay.
+fn evacuate(loads: &mut Loads<'_>, partition: usize, goal: Option<&Goal>) -> Vec<Stranded> {
     let placed = loads.partitions[partition].placed;
     let mut leaving = loads.holders(partition).to_vec();
     leaving.retain(|broker| loads.brokers[*broker].role == Role::Leaving);
@@ -171,6 +180,9 @@ fn evacuate(loads: &mut Loads<'_>, partition: usize) -> Vec<Stranded> {
     for from in leaving {
         match best_broker(loads, partition) {
             Ok(to) => loads.apply(Step { partition, from, to }),
+            Err(Obstacle::NoBroker) if may_shrink(loads, partition, goal) => {
+                loads.remove_replica(partition, from)
+            }
             Err(obstacle) => {
                 let node = loads.brokers[from].node;
                 stranded.push(Stranded { topic: placed.topic, index: placed.index, node, obstacle });
@@ -178,6 +190,13 @@ fn evacuate(loads: &mut Loads<'_>, partition: usize) -> Vec<Stranded> {
         }
     }
     stranded
+}
+
+/// Whether the partition may do with fewer replicas: each broker that stays has one, and is running.
+fn may_shrink(loads: &Loads<'_>, partition: usize, goal: Option<&Goal>) -> bool {
+    goal.is_some_and(|goal| goal.may_shrink_to(loads.available.len()))
+        && loads.brokers.iter().all(|load| load.role != Role::Down)
+        && loads.available.iter().all(|broker| loads.holders(partition).contains(broker))
 }
 
 /// Adds replicas up to `factor`, as far as brokers can take them. Returns whether it has added any.
@@ -215,8 +234,11 @@ fn repair(loads: &mut Loads<'_>, partition: usize, freedom: Freedom) -> bool {
         let shares_rack = loads.rack_mates(partition, from, from) > 0;
         if load.role == Role::Available && (needs_space || shares_rack) {
             let possible = loads.available.iter().map(|to| Step { partition, from, to: *to });
-            let helps =
-                |step: &Step| loads.rack_pairs(*step) < 0 || (needs_space && loads.frees_space(*step));
+            let helps = |step: &Step| match freedom {
+                Freedom::All => loads.rack_pairs(*step) < 0 || (needs_space && loads.frees_space(*step)),
+                // Without a balance, only a further rack is worth a copy.
+                Freedom::Undecided => loads.rack_mates(partition, step.to, from) == 0,
+            };
             steps.extend(possible.filter(helps).filter(|step| loads.permits(*step)));
         }
     }

@@ -88,6 +88,7 @@ fn nodes(image: &Image, roster: &Roster, usage: &Usage, listener: &str) -> Vec<N
                 None => NodeState::Unregistered,
             },
             departure: image.departure(id),
+            drained: image.is_drained(id),
             voter: roster.voters.contains(&id),
             replicas: image.replicas_on(id).all,
             leaders: leaders.get(&id).copied().unwrap_or(0),

@@ -10,12 +10,17 @@ use uuid::Uuid;
 
 use super::layout::{Host, Mobility, Placed, Role};
 use super::planner::Obstacle;
-use super::{Command, Layout, Objective, Plan, Space, plan};
+use super::{Command, Goal, Layout, Objective, Plan, Space, plan};
+use crate::metadata::WantedPlacement;
 
 const DISK: u64 = 10_000_000;
 
 fn host(role: Role) -> Host {
     Host { role, rack: None, space: None, spare_logs: None, has_store: true }
+}
+
+fn goal(factor: usize) -> Goal {
+    std::sync::Arc::new(WantedPlacement::with_factor(factor)).into()
 }
 
 /// Brokers from 1 on, and topics as (partitions, bytes of each) with three replicas on the first three.
@@ -31,7 +36,7 @@ fn bootstrapped(roles: &[Role], topics: &[(i32, u64)]) -> Layout {
             is_tiered: false,
         })
     });
-    Layout { hosts, partitions: partitions.collect(), factors: BTreeMap::new() }
+    Layout { hosts, partitions: partitions.collect(), goals: BTreeMap::new() }
 }
 
 /// The layout once the moves are complete. Panics if one would overfill a broker, whatever their order.
@@ -47,7 +52,7 @@ fn after(layout: &Layout, plan: &Plan) -> Layout {
         assert_eq!(partition.replicas, planned.from);
         assert_eq!(planned.to.iter().collect::<BTreeSet<_>>().len(), planned.to.len(), "{planned:?}");
 
-        let factor = layout.factors.get(&planned.topic).copied().unwrap_or(0).max(planned.from.len());
+        let factor = layout.goals.get(&planned.topic).map_or(0, |goal| goal.factor).max(planned.from.len());
         assert!((planned.from.len()..=factor).contains(&planned.to.len()), "{planned:?}");
         for node in planned.added() {
             let host = next.hosts.get_mut(&node).unwrap();
@@ -146,7 +151,7 @@ fn layouts() -> impl Strategy<Value = Layout> {
                 (node, Host { role, rack: rack.map(|rack| rack.to_string()), space, spare_logs, has_store: true })
             });
             let hosts = hosts.collect();
-            Layout { hosts, partitions, factors: BTreeMap::new() }
+            Layout { hosts, partitions, goals: BTreeMap::new() }
         })
     })
 }
@@ -296,7 +301,7 @@ proptest! {
     #[test]
     fn only_a_balance_adds_replicas_and_it_adds_all_that_brokers_can_take(mut layout in layouts()) {
         let internal = TopicId(Uuid::from_u128(1));
-        layout.factors.insert(internal, 3);
+        layout.goals.insert(internal, goal(3));
         prop_assert!(plan(&layout, Objective::Evacuate).moves.iter().all(|step| step.to.len() == step.from.len()));
         let next = after(&layout, &plan(&layout, Objective::Balance));
         let is_unlimited = |host: &&Host| host.role == Role::Available && host.space.is_none() && host.spare_logs.is_none();
@@ -312,7 +317,7 @@ fn a_repair_adds_replicas_on_running_brokers_and_changes_nothing_else() {
     let mut layout = bootstrapped(&[Role::Available; 4], &[(3, 0), (3, 0)]);
     layout.hosts.insert(NodeId(5), host(Role::Down));
     let topic = layout.partitions[0].topic;
-    layout.factors.insert(topic, 5);
+    layout.goals.insert(topic, goal(5));
     layout.partitions[0].mobility = Mobility::Pinned;
 
     let moves = plan(&layout, Objective::Repair).moves;
@@ -330,7 +335,7 @@ fn a_repair_restores_the_racks_of_the_topics_with_a_wanted_factor_only() {
         host.rack = Some(if node.0 < 4 { "a" } else { "b" }.to_owned());
     }
     let topic = layout.partitions[0].topic;
-    layout.factors.insert(topic, 3);
+    layout.goals.insert(topic, goal(3));
 
     let moves = plan(&layout, Objective::Repair).moves;
     assert_eq!(moves.len(), 3);

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use norn_protocol::types::{NodeId, PartitionId};
 
-use crate::metadata::Partition;
+use super::InternalFactors;
+use crate::metadata::{Image, Partition};
 
 /// The disks of one broker together, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -30,6 +31,8 @@ pub struct UsageReport {
     pub logs: BTreeMap<PartitionId, u64>,
     /// Whether its settings name no other node, so that it would bootstrap a new cluster on an empty disk.
     pub bootstraps_alone: bool,
+    /// Its settings of the internal topics, which a dedicated controller lacks. Norn 0.6 reports none.
+    pub internal: InternalFactors,
 }
 
 /// The reports of the nodes that have answered.
@@ -37,6 +40,21 @@ pub struct UsageReport {
 pub struct Usage(pub BTreeMap<NodeId, UsageReport>);
 
 impl Usage {
+    /// The settings of the internal topics, from all brokers that have reported them.
+    pub(super) fn internal_factors(&self, image: &Image) -> InternalFactors {
+        let mut merged = InternalFactors::default();
+        for report in image.brokers().filter_map(|broker| self.0.get(&broker.node)) {
+            merged.merge(&report.internal);
+        }
+        merged
+    }
+
+    /// Whether each running broker has reported its settings.
+    pub(super) fn is_complete(&self, image: &Image) -> bool {
+        let mut running = image.brokers().filter(|broker| broker.is_active());
+        running.all(|broker| self.0.get(&broker.node).is_some_and(|report| !report.internal.0.is_empty()))
+    }
+
     fn log(&self, node: NodeId, id: PartitionId) -> Option<u64> {
         self.0.get(&node)?.logs.get(&id).copied()
     }

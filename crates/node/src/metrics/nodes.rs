@@ -96,6 +96,7 @@ impl RegisteredNode {
             Broker { fenced: true, .. } => "fenced",
             Broker { shutting_down: true, .. } => "stopping",
             _ if image.is_leaving(node.node) => "leaving",
+            _ if image.is_drained(node.node) => "drained",
             _ => "active",
         };
         let votes = u64::try_from(node.node.0).is_ok_and(|id| voters.contains(&id));

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, fmt::Debug};
 
 use bytes::Bytes;
 use norn_core::{
-    nodes::{Space, UsageReport},
+    nodes::{InternalFactors, InternalSettings, Space, UsageReport},
     share_state::{
         DeliveryState, Fence, Progress, Request, ShareKey, Snapshot, StateBatch, StateError, Version,
     },
@@ -101,9 +101,14 @@ fn add_cluster_calls(samples: &mut Samples) {
         space: Some(Space { total: 4, free: 3 }),
         logs: [(PartitionId::new(TOPIC, PartitionIndex(1)), 2)].into(),
         bootstraps_alone: true,
+        internal: InternalFactors::default(),
     };
-    assert_eq!(UsageResponse::new(usage.clone()).into_report(), usage);
-    samples.add([UsageRequest {}], [UsageResponse::new(usage)]);
+    let settings = InternalSettings { topic: "t".to_owned(), factor: Some(2), adapts_min_isr: true };
+    let with_settings = UsageReport { internal: InternalFactors(vec![settings]), ..UsageReport::default() };
+    for report in [&usage, &with_settings] {
+        assert_eq!(UsageResponse::new(report.clone()).into_report(), *report);
+    }
+    samples.add([UsageRequest {}], [UsageResponse::new(usage), UsageResponse::new(with_settings)]);
 }
 
 fn add_inspection_calls(samples: &mut Samples) {

@@ -1,6 +1,8 @@
 //! `norn node` and `norn cluster balance`. The cluster does the work. A command starts the operation, and reports progress until
 //! it finishes.
 
+mod drain;
+pub(crate) mod moves;
 mod plan;
 mod refusal;
 mod report;
@@ -11,7 +13,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use norn_core::metadata::{Balance, Departure};
-use norn_core::nodes::{Command, NodesResponse};
+use norn_core::nodes::Command;
 use norn_env::clock::{self, Duration};
 use norn_protocol::{ErrorCode, NodeId};
 
@@ -19,16 +21,13 @@ use crate::client::ClientError;
 use crate::columns::Format;
 use crate::preview::Preview;
 use crate::target::Bootstrap;
+use moves::Polling;
 use plan::PlanFlags;
 use report::Progress;
 use session::Session;
 
 /// How long `add` waits for a node that was started a moment ago.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The bounds of the polling interval. The interval grows, so that a short operation returns quickly and a long one causes little
-/// load.
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
-const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
@@ -64,6 +63,27 @@ pub(crate) enum NodeCommand {
         cancel: bool,
         #[command(flatten)]
         flags: PlanFlags,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Move the leadership of all partitions off a broker, for maintenance
+    #[command(after_help = drain::HELP)]
+    Drain {
+        /// The broker's node.id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
+        #[command(flatten)]
+        preview: Preview,
+        #[command(flatten)]
+        at: Bootstrap,
+    },
+    /// Let a drained broker lead again, and elect it where it is the preferred leader
+    Undrain {
+        /// The broker's node.id
+        #[arg(value_parser = clap::value_parser!(i32).range(0..))]
+        id: i32,
+        #[command(flatten)]
+        preview: Preview,
         #[command(flatten)]
         at: Bootstrap,
     },
@@ -133,6 +153,8 @@ pub(crate) async fn run(command: NodeCommand) -> Result<String, NodeError> {
         NodeCommand::Remove { id, cancel: true, flags, at } => {
             cancel_removal(&at, NodeId(id), flags.preview).await
         }
+        NodeCommand::Drain { id, preview, at } => drain::drain(&at, NodeId(id), preview).await,
+        NodeCommand::Undrain { id, preview, at } => drain::undrain(&at, NodeId(id), preview).await,
         NodeCommand::ClearRefusal { dirs } => refusal::clear(dirs).await,
     }
 }
@@ -141,13 +163,14 @@ async fn add(at: &Bootstrap, node: NodeId, preview: Preview) -> Result<String, N
     let (mut session, _) = Session::open(at).await?;
     let mut progress = Progress::new(preview.format);
     let deadline = clock::now() + JOIN_TIMEOUT;
+    let mut polling = Polling::start();
     loop {
         match session.ask(Command::Add { node, dry_run: preview.dry_run }, &mut progress).await {
             Err(NodeError::Refused { code: ErrorCode::BrokerIdNotRegistered, .. })
                 if clock::now() < deadline =>
             {
                 progress.show(format!("waiting for node {node} to join"));
-                clock::sleep(POLL_PAUSE_MIN).await;
+                polling.pause().await;
             }
             Err(error) => return Err(error),
             Ok(response) => {
@@ -170,7 +193,7 @@ async fn remove(at: &Bootstrap, node: NodeId, flags: PlanFlags) -> Result<String
         return Ok(flags.show(&response));
     }
 
-    let mut pause = POLL_PAUSE_MIN;
+    let mut polling = Polling::start();
     let mut was_stopping = false;
     while let Some(status) = response.nodes.iter().find(|status| status.id == node) {
         match status.departure {
@@ -180,7 +203,8 @@ async fn remove(at: &Bootstrap, node: NodeId, flags: PlanFlags) -> Result<String
             None => return Err(NodeError::Cancelled(format!("the removal of node {node}"))),
         }
         progress.show(report::removal(status, &response));
-        response = poll(&mut session, &mut pause, &mut progress).await?;
+        polling.pause().await;
+        response = session.ask(Command::List {}, &mut progress).await?;
     }
     let text = format!("node {node} is removed; {}\n", report::voters(&response));
     Ok(report::outcome(preview, &response, text))
@@ -221,24 +245,15 @@ pub(crate) async fn balance(args: BalanceArgs) -> Result<String, NodeError> {
     progress.show(plan::totals(&planned));
 
     let mut response = session.ask(Command::Balance {}, &mut progress).await?;
-    let mut pause = POLL_PAUSE_MIN;
+    let mut polling = Polling::start();
     while response.balance == Balance::Running {
         progress.show(report::balance(&response));
-        response = poll(&mut session, &mut pause, &mut progress).await?;
+        polling.pause().await;
+        response = session.ask(Command::List {}, &mut progress).await?;
     }
     if response.balance == Balance::Cancelled {
         return Err(NodeError::Cancelled("the balance".to_owned()));
     }
     let text = format!("{}the balance is done\n", report::nodes(&response));
     Ok(report::outcome(preview, &response, text))
-}
-
-async fn poll(
-    session: &mut Session,
-    pause: &mut Duration,
-    progress: &mut Progress,
-) -> Result<NodesResponse, NodeError> {
-    clock::sleep(*pause).await;
-    *pause = POLL_PAUSE_MAX.min(*pause + *pause / 10);
-    session.ask(Command::List {}, progress).await
 }

@@ -1,4 +1,4 @@
-//! Formats the dry runs of removals and balances, and of their cancellations.
+//! Formats the dry runs of removals, drains and balances, and of their cancellations.
 
 use clap::Args;
 use norn_core::nodes::{MoveStatus, NodesResponse, ShareChange};
@@ -43,6 +43,21 @@ pub(super) fn reverted(format: Format, response: &NodesResponse) -> String {
     format.either(|| moves_json(&response.moves), text)
 }
 
+/// Formats moves that change only leaders.
+pub(super) fn leader_changes(format: Format, plan: &NodesResponse) -> String {
+    let text = || {
+        if plan.moves.is_empty() {
+            return "no leader would change\n".to_owned();
+        }
+        let mut columns = Columns::new(&["TOPIC", "PARTITION", "LEADER"]);
+        for status in &plan.moves {
+            columns.row([status.topic.clone(), status.partition.to_string(), leader_cell(status)]);
+        }
+        format!("{columns}would change {}\n", count(plan.moves.len(), "leader"))
+    };
+    format.either(|| moves_json(&plan.moves), text)
+}
+
 pub(super) fn totals(plan: &NodesResponse) -> String {
     if plan.moves.is_empty() {
         return "nothing to move".to_owned();
@@ -63,11 +78,14 @@ fn changed_leader(status: &MoveStatus) -> Option<(NodeId, NodeId)> {
     status.leader.zip(status.new_leader).filter(|(leader, new_leader)| leader != new_leader)
 }
 
+fn leader_cell(status: &MoveStatus) -> String {
+    changed_leader(status).map(|(leader, new_leader)| format!("{leader}->{new_leader}")).unwrap_or_default()
+}
+
 fn planned_moves(plan: &NodesResponse) -> Columns {
     let mut columns = Columns::new(&[&MOVE_HEADINGS[..], &["COPIES", "LEADER"]].concat());
     for status in &plan.moves {
-        let leader = changed_leader(status).map(|(leader, new_leader)| format!("{leader}->{new_leader}"));
-        columns.row(move_cells(status).into_iter().chain([leader.unwrap_or_default()]));
+        columns.row(move_cells(status).into_iter().chain([leader_cell(status)]));
     }
     columns
 }

@@ -7,6 +7,7 @@ use norn_core::nodes::{MoveStatus, NodeState, NodeStatus, NodesResponse, listed}
 use norn_protocol::NodeId;
 use serde_json::{Value, json};
 
+use super::moves::total_size;
 use crate::columns::{Columns, Format, count};
 use crate::output::{note, print, size};
 use crate::preview::Preview;
@@ -57,11 +58,13 @@ pub(super) fn nodes(response: &NodesResponse) -> String {
             NodeState::Fenced => "fenced",
             NodeState::Unregistered => "unregistered",
         };
+        let drained = if node.drained { ",drained" } else { "" };
+        let leaving = if node.departure.is_some() { ",leaving" } else { "" };
         columns.row([
             node.id.to_string(),
             plain(node.address.as_deref().unwrap_or_default()),
             plain(node.rack.as_deref().unwrap_or_default()),
-            format!("{state}{}", if node.departure.is_some() { ",leaving" } else { "" }),
+            format!("{state}{drained}{leaving}"),
             if node.voter { "voter" } else { "observer" }.to_owned(),
             node.leaders.to_string(),
             node.replicas.to_string(),
@@ -83,6 +86,7 @@ pub(super) fn nodes_json(response: &NodesResponse) -> Value {
             "rack": node.rack,
             "state": node.state,
             "leaving": node.departure.is_some(),
+            "drained": node.drained,
             "voter": node.voter,
             "leaders": node.leaders,
             "replicas": node.replicas,
@@ -171,8 +175,7 @@ fn waits(response: &NodesResponse) -> String {
 }
 
 pub(super) fn bytes_left(moves: &[MoveStatus]) -> String {
-    let known = size(moves.iter().filter_map(|status| status.bytes_left).sum());
-    if moves.iter().all(|status| status.bytes_left.is_some()) { known } else { format!("at least {known}") }
+    total_size(moves.iter().map(|status| status.bytes_left))
 }
 
 /// Replaces control characters in text from the cluster, so that the text cannot control the terminal.

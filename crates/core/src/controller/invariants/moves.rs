@@ -90,7 +90,8 @@ fn check_planned(images: Images<'_>, planned: &PlannedMove, is_ok: bool) {
     let before = images.before;
     let evacuates = former.target().iter().any(|node| before.is_leaving(*node) && !planned.to.contains(node));
     let balances = before.node_changes().balance == Balance::Running && former.reassignment.is_none();
-    let begins = is_ok && former.target() == planned.from && (evacuates || balances);
+    let begins =
+        is_ok && former.target() == planned.from && (evacuates || balances || planned.is_repair(before));
     check_target(former, next, begins.then_some(planned.to.as_slice()));
     if begins && next.reassignment.is_some() {
         assert!(

@@ -58,7 +58,11 @@ pub fn check_cause(image: &Image, record: &Record) {
 fn check_new_partition(image: &Image, topic: TopicId, partition: &Partition) {
     let is_active = |node: &NodeId| image.broker(*node).is_some_and(Broker::is_active);
     let active: Vec<NodeId> = partition.replicas.iter().copied().filter(is_active).collect();
-    assert_eq!(partition.leader, active.first().copied(), "the first active replica leads a new partition");
+    let leader = active.iter().copied().min_by_key(|node| image.is_drained(*node));
+    assert_eq!(
+        partition.leader, leader,
+        "the first active replica leads a new partition, unless it is drained"
+    );
     assert_eq!(
         partition.isr,
         active.into_iter().collect::<BTreeSet<_>>(),
@@ -160,6 +164,9 @@ fn shows_change(image: &Image, record: &Record) -> Option<bool> {
         Record::NodeChanges(changes) => image.node_changes() == changes,
         Record::Acl { acl, is_removed } => image.acls().contains(acl) != *is_removed,
         Record::Topic { id, name } => image.topic_by_name(name).is_some_and(|topic| topic.id == *id),
+        Record::TopicPlacement { id, placement } => {
+            image.topic(*id)?.wanted_placement().is_some_and(|stored| **stored == *placement)
+        }
         Record::ReplicaDirectory { topic, index, node, directory } => {
             image.partition(PartitionId::new(*topic, *index))?.directory_on(*node) == Some(*directory)
         }

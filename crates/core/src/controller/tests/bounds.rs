@@ -8,7 +8,11 @@ use crate::metadata::ConfigResource;
 fn set(bytes: usize) -> Request {
     alter_topic(
         "t",
-        &[edit("follower.replication.throttled.replicas", ConfigOp::Set, Some(&"1".repeat(bytes)))],
+        &[edit(
+            "follower.replication.throttled.replicas",
+            ConfigOp::Set,
+            Some(&format!("0:{}", "1".repeat(bytes - 2))),
+        )],
     )
 }
 

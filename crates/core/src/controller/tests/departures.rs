@@ -65,7 +65,7 @@ impl World {
         self.now += Duration::from_secs(1);
         let image = self.cluster.image().clone();
         if self.mover.needs_plan(&image, self.now) {
-            self.mover.update_plan(Layout::of(&image, &self.usage), &image, self.now);
+            self.mover.update_plan(&image, &self.usage, self.now);
         }
         if let Some(request) = self.mover.next_request(&image, self.now) {
             self.cluster.ask(change(request));

@@ -26,6 +26,7 @@ mod quotas;
 mod random_requests;
 mod reach;
 mod reassignment;
+mod repairs;
 mod replication;
 mod responses;
 mod retries;

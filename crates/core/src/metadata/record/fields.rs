@@ -16,6 +16,7 @@ use super::mirror_fields::{
 };
 use super::node_fields::{NodeChangesFields, RetentionFields, UnregisterBrokerFields};
 use super::partition_fields::{PartitionFields, PartitionReplicasFields};
+use super::placement_fields::TopicPlacementFields;
 use super::quota_fields::ClientQuotaFields;
 use super::reach_fields::TierReachFields;
 use super::tier_fields::{DeletedTierFields, TierFields, TierOwnerFields, TierPurgeFields, TierStoreFields};
@@ -71,6 +72,7 @@ kinds! {
     22, 1, "ReplicaDirectoryRecord" => ReplicaDirectoryFields for Record::ReplicaDirectory { .. },
     23, 1, "PartitionReplicasRecord" => PartitionReplicasFields for Record::PartitionReplicas { .. },
     24, 1, "BrokerSettingsRecord" => BrokerSettingsFields for Record::BrokerSettings { .. },
+    25, 1, "TopicPlacementRecord" => TopicPlacementFields for Record::TopicPlacement { .. },
     40, 1, "NodeChangesRecord" => NodeChangesFields for Record::NodeChanges(_),
     41, 1, "UnregisterBrokerRecord" => UnregisterBrokerFields for Record::UnregisterBroker { .. },
     42, 1, "AccessControlEntryRecord" => AclFields for Record::Acl { .. },

@@ -11,6 +11,7 @@ mod fields;
 mod mirror_fields;
 mod node_fields;
 mod partition_fields;
+mod placement_fields;
 mod quota_fields;
 mod reach_fields;
 mod tier_fields;
@@ -27,6 +28,7 @@ use super::broker::Broker;
 use super::mirrors::MirrorRecord;
 use super::node_changes::NodeChanges;
 use super::partition::{Partition, PartitionChange};
+use super::placement::WantedPlacement;
 use super::reach::ReachReport;
 use super::retention_defaults::RetentionDefaults;
 use super::tiers::{Tier, TierOwner, TierStore};
@@ -62,7 +64,7 @@ pub enum Record {
     },
     /// The registration of a broker without replicas has ended.
     UnregisterBroker { node: NodeId },
-    /// Replaces the state of all node removals and of replica balancing.
+    /// Replaces the state of all node removals and drains, and of replica balancing.
     NodeChanges(NodeChanges),
     /// An ACL exists from here on, or no longer.
     Acl { acl: Acl, is_removed: bool },
@@ -74,6 +76,8 @@ pub enum Record {
     PartitionChange { topic: TopicId, index: PartitionIndex, change: PartitionChange },
     /// A partition has different replicas or a different reassignment. The record contains the partition's whole state.
     PartitionReplicas { topic: TopicId, index: PartitionIndex, partition: Partition },
+    /// Replaces the placement that a topic should have. Needs feature level 9.
+    TopicPlacement { id: TopicId, placement: WantedPlacement },
     /// A replica is in this data directory of its broker.
     ReplicaDirectory { topic: TopicId, index: PartitionIndex, node: NodeId, directory: Uuid },
     /// A topic and its partitions and settings are gone.

@@ -22,6 +22,9 @@ pub(super) struct NodeChangesFields {
     balances: u64,
     #[prost(message, repeated, tag = "4")]
     moves: Vec<MoveFields>,
+    /// Empty below feature level 9.
+    #[prost(int32, repeated, tag = "5")]
+    drained: Vec<i32>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -66,6 +69,7 @@ impl From<&Record> for NodeChangesFields {
             balance: number_of(&BALANCES, &changes.balance),
             balances: changes.balances,
             moves: moves.collect(),
+            drained: changes.drained.iter().map(|node| node.0).collect(),
         }
     }
 }
@@ -74,15 +78,17 @@ impl TryFrom<NodeChangesFields> for Record {
     type Error = Invalid;
 
     fn try_from(fields: NodeChangesFields) -> Result<Record, Invalid> {
-        let NodeChangesFields { departures, balance, balances, moves } = fields;
+        let NodeChangesFields { departures, balance, balances, moves, drained } = fields;
         let is_in_order = departures.is_sorted_by(|one, next| one.node < next.node)
+            && drained.is_sorted_by(|one, next| one < next)
             && moves.is_sorted_by(|one, next| (&one.topic, one.index) < (&next.topic, next.index));
         if !is_in_order {
             return Err(Invalid("its nodes or partitions are not in order".to_owned()));
         }
 
         let balance = value_of(&BALANCES, balance)?;
-        let mut changes = NodeChanges { balance, balances, ..NodeChanges::default() };
+        let drained = drained.into_iter().map(NodeId).collect();
+        let mut changes = NodeChanges { balance, balances, drained, ..NodeChanges::default() };
         for DepartureFields { node, stage } in departures {
             changes.departures.insert(NodeId(node), value_of(&DEPARTURES, stage)?);
         }

@@ -182,6 +182,7 @@ pub(super) fn any_record() -> impl Strategy<Value = Record> {
         9 => any_partition(),
         6 => change,
         2 => topic_id().prop_map(|id| Record::RemoveTopic { id }),
+        2 => any_placement(),
         5 => any_config(),
         1 => ids,
         4 => any_outcome(),
@@ -192,6 +193,14 @@ pub(super) fn any_record() -> impl Strategy<Value = Record> {
         1 => header,
         1 => any::<u64>().prop_map(|records| Record::SnapshotFooter { records }),
     ]
+}
+
+fn any_placement() -> impl Strategy<Value = Record> {
+    let manual = prop::collection::btree_set((0..4_i32).prop_map(PartitionIndex), 0..3);
+    (topic_id(), 1..4_usize, manual).prop_map(|(id, factor_min, manual)| Record::TopicPlacement {
+        id,
+        placement: WantedPlacement { factor: 3, factor_min, manual },
+    })
 }
 
 fn any_acl() -> impl Strategy<Value = Record> {

@@ -6,6 +6,7 @@ mod golden;
 mod golden_level_6;
 mod golden_level_7;
 mod golden_level_8;
+mod golden_level_9;
 mod histories;
 mod stories;
 

@@ -3,19 +3,15 @@
 use std::collections::BTreeMap;
 
 use norn_core::nodes::listed;
-use norn_env::clock::{self, Duration};
 use norn_env::task::Shutdown;
 use norn_protocol::NodeId;
 
 use super::plan::{Plan, PlannedMove};
 use crate::client::{Client, ClientError, Disks, Leaders, Partition, through_failover};
 use crate::columns::count;
-use crate::output::{Meter, size};
+use crate::node::moves::{Polling, total_size};
+use crate::output::Meter;
 use crate::replicas;
-
-/// The bounds of the polling interval. The interval grows, so that a short move returns quickly and a long one causes little load.
-const POLL_PAUSE_MIN: Duration = Duration::from_millis(50);
-const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 pub enum Ended {
     Done,
@@ -30,7 +26,7 @@ pub async fn wait(
 ) -> Result<Ended, ClientError> {
     let mut unfinished = plan.clone();
     let mut meter = Meter::start();
-    let mut pause = POLL_PAUSE_MIN;
+    let mut polling = Polling::start();
     loop {
         let moves = through_failover(async || replicas::moves(client).await).await?;
         unfinished.retain(|partition, _| moves.contains_key(partition));
@@ -46,9 +42,8 @@ pub async fn wait(
         }
         norn_env::select! {
             () = interrupted.signaled() => return Ok(Ended::Interrupted),
-            () = clock::sleep(pause) => {}
+            () = polling.pause() => {}
         }
-        pause = POLL_PAUSE_MAX.min(pause * 2);
     }
 }
 
@@ -106,6 +101,5 @@ async fn sizes(
 }
 
 pub fn total(left: &BTreeMap<Partition, u64>, plan: &Plan) -> String {
-    let known = size(left.values().sum());
-    if left.len() == plan.len() { known } else { format!("at least {known}") }
+    total_size(plan.keys().map(|partition| left.get(partition).copied()))
 }

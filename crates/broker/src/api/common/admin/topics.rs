@@ -29,10 +29,7 @@ use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::change::word;
-use crate::{
-    api::{Change, Client},
-    nodes::Growth,
-};
+use crate::api::{Change, Client};
 
 /// The name of this module's logger, which operators' filters may contain.
 const LOG_TARGET: &str = "norn_broker::api::topics";
@@ -59,7 +56,6 @@ pub(crate) struct TopicCreator {
     transactions: Transactions,
     share_state: ShareStateTopic,
     internal: InternalTopics,
-    growth: Growth,
     /// The partition count and replication factor of auto-created topics.
     auto_created: (i32, i16),
     shared_status: Arc<SharedStatus>,
@@ -80,7 +76,6 @@ impl TopicCreator {
             transactions: config.transactions.clone(),
             share_state: config.group_protocols.share_state.clone(),
             internal: config.internal_topics(),
-            growth: Growth::default(),
             auto_created: config.auto_created(),
             shared_status,
             started: clock::now(),
@@ -222,9 +217,6 @@ impl TopicCreator {
         if let Some(min_isr) = replicas.min_isr(factor) {
             configs.push(("min.insync.replicas".to_owned(), Some(min_isr.to_string())));
         }
-        // Start the task that raises the replication factor first, because the topic may be created even if the request times
-        // out.
-        self.growth.begin(&self.controller, replicas, factor);
 
         let name = replicas.topic;
         let topic =
