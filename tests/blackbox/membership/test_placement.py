@@ -78,7 +78,7 @@ def test_leaders_return_after_a_restart_of_all_nodes(nodes):
     wait_for(lambda: all(replicas[0] == leader for replicas, leader in placement(cli, "large").values()))
 
 
-def test_new_replicas_are_created_in_the_requested_directory(nodes):
+def test_new_replicas_are_created_in_the_requested_directory_or_else_in_their_former_one(nodes):
     added, partitions = nodes[3], list(range(4))
     wanted = added.directory.parent / "second"
     with Connection(added.port) as client:
@@ -87,13 +87,21 @@ def test_new_replicas_are_created_in_the_requested_directory(nodes):
             dirs = [{"path": str(wanted), "topics": [{"name": "moved", "partitions": partitions}]}]
             return {each["error_code"] for each in client.ask("AlterReplicaLogDirs", 2, dirs=dirs)["results"][0]["partitions"]}
 
+        def reassign(*replicas):
+            moves = [{"partition_index": index, "replicas": list(replicas)} for index in partitions]
+            client.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=[{"name": "moved", "partitions": moves}])
+            wait_for(lambda: len(list(wanted.parent.glob("*/moved-?"))) == len(partitions) * (4 in replicas))
+
         assignments = [{"partition_index": index, "broker_ids": [1]} for index in partitions]
         topic = {"name": "moved", "num_partitions": -1, "replication_factor": -1, "assignments": assignments}
         client.ask("CreateTopics", 5, timeout_ms=30_000, topics=[topic])
         wait_for(lambda: client.ask("Metadata", 12, topics=[{"name": "moved"}])["topics"][0]["partitions"])
         assert place() == {REPLICA_NOT_AVAILABLE}
-
-        moves = [{"partition_index": index, "replicas": [1, 4]} for index in partitions]
-        client.ask("AlterPartitionReassignments", 0, timeout_ms=30_000, topics=[{"name": "moved", "partitions": moves}])
+        reassign(1, 4)
         assert wait_for(place, lambda codes: REPLICA_NOT_AVAILABLE not in codes) == {0}
-    assert len(list(wanted.glob("moved-*"))) == len(partitions)
+
+        # Kafka's tool names the directories of a rollback only after the reassignment.
+        reassign(1)
+        reassign(1, 4)
+        assert wait_for(place, lambda codes: REPLICA_NOT_AVAILABLE not in codes) == {0}
+    assert len(list(wanted.glob("moved-?"))) == len(partitions)

@@ -1,6 +1,5 @@
-//! AlterReplicaLogDirs (key 34). Chooses the data directory of a replica that a reassignment is about to add, as the rollback plans
-//! of Kafka's reassignment tool do. Replicas cannot move between the disks of a broker, so an existing one accepts only its current
-//! directory.
+//! AlterReplicaLogDirs (key 34). Chooses the data directory of a replica that a reassignment is about to add. Replicas cannot move
+//! between the disks of a broker, so an existing one accepts only its current directory.
 
 use std::{path::Path, sync::Arc};
 
@@ -26,7 +25,6 @@ pub(super) async fn handle(
     let table = replicas.table();
     let image = replicas.controller.image();
     let requested_dirs = &replicas.shared_status.requested_dirs;
-    requested_dirs.retain(|id| image.partition(id).is_some() && table.find(id).is_none());
 
     let mut results = vec![];
     let mut yielder = Yielder::default();

@@ -1,12 +1,16 @@
-//! The data directories that AlterReplicaLogDirs has requested for replicas that this broker does not have yet.
+//! The data directories for replicas that this broker does not have at present.
+//!
+//! AlterReplicaLogDirs requests one, as in Kafka. But Kafka's reassignment tool sends that request only after the reassignment, when
+//! the log already exists, and logs cannot move. So a replica that leaves also requests its own directory, which is the one that the
+//! tool's rollback plan names.
 
 use std::collections::BTreeMap;
 
 use norn_env::sync::Mutex;
 use norn_protocol::types::PartitionId;
 
-/// For each such partition, the index of an open data directory. The request's handler keeps only partitions that exist, which bounds
-/// the entries. As in Kafka, a restart forgets them.
+/// For each such partition, the index of an open data directory. An entry ends when its log opens, or when its topic is deleted. As in
+/// Kafka, a restart forgets all.
 #[derive(Debug, Default)]
 pub struct RequestedDirs(Mutex<BTreeMap<PartitionId, usize>>);
 
@@ -19,7 +23,7 @@ impl RequestedDirs {
         self.0.lock().insert(id, dir);
     }
 
-    pub fn retain(&self, is_pending: impl Fn(PartitionId) -> bool) {
-        self.0.lock().retain(|id, _| is_pending(*id));
+    pub fn remove(&self, id: PartitionId) {
+        self.0.lock().remove(&id);
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn dirs_to_open(
     dirs
 }
 
-/// The data directories where a log may be created, best first: the one that an operator has requested or else the one in the
+/// The data directories where a log may be created, best first: the requested one or else the one in the
 /// image, then those with the fewest logs.
 ///
 /// Returns none if the directory in the image is missing and may contain the only replica: an empty log would hide the loss

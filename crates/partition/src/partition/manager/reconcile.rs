@@ -45,6 +45,7 @@ impl PartitionManager {
                 let id = PartitionId::new(topic.id, index);
                 let log = log_id(topic, index);
                 self.table.edit().remove(&log);
+                self.setup.shared_status.requested_dirs.remove(id);
                 let was_opened = !self.opener.queue.contains(id);
                 self.reconcile(id);
                 // A log is normally deleted when its task ends. A log that was never opened has no task.
@@ -102,7 +103,10 @@ impl PartitionManager {
         if !is_on_disk && !is_known {
             return;
         }
-        if is_on_disk && self.open.get(id).is_none_or(|open| !open.is_deleted) {
+        if let Some(dir) = self.logs.dir_of(&log)
+            && self.open.get(id).is_none_or(|open| !open.is_deleted)
+        {
+            self.setup.shared_status.requested_dirs.insert(id, dir);
             norn_env::sometimes!("replica that has left is deleted");
             info!(%log, "the partition has moved to other brokers: deleting its replica here");
         }
@@ -225,6 +229,7 @@ impl PartitionManager {
             }
         };
         self.logs.opened(&log, dir);
+        self.setup.shared_status.requested_dirs.remove(id);
         self.report_directory(&log, dir);
 
         let image = self.image.clone();
