@@ -28,6 +28,7 @@ mod growth;
 mod invariants;
 mod job;
 mod join;
+mod lag;
 mod load;
 mod member;
 mod members;
@@ -76,6 +77,7 @@ pub use event::{
 };
 pub use group_type::GroupType;
 pub use job::{Job, JobKind};
+pub use lag::{Backlog, Position};
 pub use load::Loader;
 pub use partition::partition_for;
 pub use read::{

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use norn_core::group::Position;
+use norn_protocol::types::Offset;
+
 use super::read::{Group, Member};
 use crate::client::Partition;
 use crate::client::offsets::{Bounds, LogBounds};
@@ -66,21 +69,21 @@ pub fn progress<'a>(group: &'a Group, logs: &LogBounds) -> Vec<Progress<'a>> {
 fn measure(progress: &mut Progress<'_>, group: &Group) {
     let Some(Bounds { start, end, .. }) = progress.bounds else { return };
     assert!(start <= end, "a log starts at or before its end");
-    progress.lost = progress.committed.map(|committed| start.saturating_sub(committed).max(0));
-    if group.is_share() {
-        // Deleted records count as consumed, but a leader stores the new start offset only while the group has members.
-        progress.committed = progress.committed.map(|committed| committed.max(start));
-    }
-
-    let position = match progress.committed {
-        Some(committed) => committed,
+    let position = match progress.committed.map(Offset) {
+        Some(offset) if group.is_share() => Position::ShareStart(offset),
+        Some(offset) => Position::Committed(offset),
         // A share group gets its start offset with its first fetch.
         None if group.is_share() || !group.has_offsets => return,
-        // The member may be anywhere. A consumer that hangs before its first commit must not look up to date.
-        None => start,
+        None => Position::NoCommit,
     };
-    progress.lag = Some(end.saturating_sub(position).max(0));
-    progress.next = Some(position.clamp(start, end));
+
+    let backlog = position.backlog(&(Offset(start)..Offset(end)));
+    progress.lag = i64::try_from(backlog.lag).ok();
+    progress.next = Some(backlog.from.0.clamp(start, end));
+    if progress.committed.is_some() {
+        progress.committed = Some(backlog.from.0);
+        progress.lost = i64::try_from(backlog.lost).ok();
+    }
 }
 
 /// The sums over a group's partitions.

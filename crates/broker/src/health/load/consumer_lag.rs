@@ -10,7 +10,7 @@ use norn_coordinators::{
     coordinator::{CoordinatorHandle, Coordinators, await_response},
     share::start_offsets,
 };
-use norn_core::group::{Committed, CommittedKey, Coordinator, Topics};
+use norn_core::group::{Committed, CommittedKey, Coordinator, Position, Topics};
 use norn_env::{
     clock::{self, Duration, Instant},
     sync::Mutex,
@@ -24,7 +24,7 @@ use norn_protocol::{
 };
 use tokio::sync::watch;
 
-use super::group_lags::{GroupLags, LagSums, Position};
+use super::group_lags::{GroupLags, LagSums};
 
 /// The timeout for one query of a coordinator, and for one round of requests to other nodes.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);

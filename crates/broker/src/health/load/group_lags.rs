@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::Range, sync::Arc};
 
-use norn_core::group::CommittedKey;
+use norn_core::group::{CommittedKey, Position};
 use norn_protocol::types::Offset;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -48,16 +48,6 @@ impl GroupLags {
     }
 }
 
-/// How far a group has read a partition.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Position {
-    Committed(Offset),
-    /// Members subscribe to the partition, but have committed no offset.
-    NoCommit,
-    /// The start offset of a share group.
-    ShareStart(Offset),
-}
-
 #[derive(Default)]
 struct Behind {
     lag: u64,
@@ -77,17 +67,11 @@ pub(super) struct LagSums {
 impl LagSums {
     /// Adds a partition, whose `log` reaches from the log start offset to the high watermark.
     pub fn add(&mut self, key: CommittedKey, position: Position, log: &Range<Offset>) {
-        let (next, lost) = match position {
-            // As in Kafka's tools, the lag includes deleted records.
-            Position::Committed(offset) => (offset, distance(offset, log.start)),
-            Position::NoCommit => (log.start, 0),
-            // Deleted records do not count as lag for a share group, although its start offset only advances with its next fetch.
-            Position::ShareStart(offset) => (offset.max(log.start), distance(offset, log.start)),
-        };
+        let backlog = position.backlog(log);
         let group = self.label(key.group);
         let behind = self.sums.entry([group, key.topic]).or_default();
-        behind.lag = behind.lag.saturating_add(distance(next, log.end));
-        behind.lost = behind.lost.saturating_add(lost);
+        behind.lag = behind.lag.saturating_add(backlog.lag);
+        behind.lost = behind.lost.saturating_add(backlog.lost);
     }
 
     fn label(&mut self, group: Arc<str>) -> Arc<str> {
@@ -126,10 +110,6 @@ impl LagSums {
     }
 }
 
-fn distance(from: Offset, to: Offset) -> u64 {
-    u64::try_from(to.0.saturating_sub(from.0)).unwrap_or(0)
-}
-
 #[cfg(test)]
 mod tests {
     use norn_protocol::types::PartitionIndex;
@@ -142,22 +122,13 @@ mod tests {
     }
 
     #[test]
-    fn lag_and_lost_records_follow_from_the_position() {
-        let cases = [
-            (Position::Committed(Offset(110)), 20, None),
-            (Position::Committed(Offset(140)), 0, None),
-            (Position::Committed(Offset(60)), 70, Some(40)),
-            (Position::NoCommit, 30, None),
-            (Position::ShareStart(Offset(110)), 20, None),
-            (Position::ShareStart(Offset(60)), 30, Some(40)),
-        ];
-        for (position, lag, lost) in cases {
-            let mut sums = LagSums::default();
-            add(&mut sums, "g", position);
-            let lags = sums.finish(1);
-            assert_eq!(lags.records.named.into_values().next(), Some(lag), "{position:?}");
-            assert_eq!(lags.lost.named.into_values().next(), lost, "{position:?}");
-        }
+    fn only_a_group_with_lost_records_has_a_series_of_them() {
+        let mut sums = LagSums::default();
+        add(&mut sums, "current", Position::Committed(Offset(110)));
+        add(&mut sums, "overtaken", Position::Committed(Offset(60)));
+        let lags = sums.finish(2);
+        assert_eq!(lags.records.named.into_values().collect::<Vec<_>>(), [20, 70]);
+        assert_eq!(lags.lost.named, [(["overtaken".to_owned(), "t".to_owned()], 40)].into());
     }
 
     #[test]
