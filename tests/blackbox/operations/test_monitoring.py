@@ -146,7 +146,7 @@ def test_failed_requests_count_for_their_topic_and_in_the_total(node):
 
 
 def test_the_space_of_each_data_directory_is_that_of_its_volume(node):
-    page = node.metrics_page()
+    page = wait_for(node.metrics_page, lambda page: series(page, "norn_log_directory_total_bytes"))
     [(labels, total)] = series(page, "norn_log_directory_total_bytes").items()
     assert total == shutil.disk_usage(labels.split('"')[1]).total
     assert 0 < series(page, "norn_log_directory_free_bytes")[labels] < total

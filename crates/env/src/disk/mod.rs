@@ -378,10 +378,15 @@ impl Disk {
 
     /// Returns the free bytes of the file system, or `u64::MAX` if it reports no size, as some FUSE mounts do.
     pub async fn free_space(&self) -> io::Result<u64> {
+        Ok(self.volume().await?.map_or(u64::MAX, |volume| volume.usable))
+    }
+
+    /// Like [`Disk::space`], but `None` for a file system that reports no size.
+    pub async fn volume(&self) -> io::Result<Option<Space>> {
         match self.space().await {
-            Ok(Space { total: 0, .. }) => Ok(u64::MAX),
-            Ok(space) => Ok(space.usable),
-            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(u64::MAX),
+            Ok(Space { total: 0, .. }) => Ok(None),
+            Ok(space) => Ok(Some(space)),
+            Err(error) if error.kind() == io::ErrorKind::Unsupported => Ok(None),
             Err(error) => Err(error),
         }
     }

@@ -12,7 +12,8 @@ use norn_config::Config;
 use norn_core::replica::Headroom;
 use norn_env::{
     clock::{self, Duration},
-    disk::Disk,
+    disk::{Disk, Space},
+    sync::Mutex,
     watched_task::WatchedTask,
 };
 use norn_log::{dir::LogDir, reserve};
@@ -45,6 +46,8 @@ struct Shared {
     bytes: AtomicU64,
     /// The last measured value, or the first one below `min` that appends have left since.
     reported: AtomicU64,
+    /// The last measurement itself. `None` if it has failed, or if the file system reports no size.
+    volume: Mutex<Option<Space>>,
     /// Notified when appends take `bytes` below `min`.
     ran_low: Notify,
     /// `log.dir.min.free.bytes`.
@@ -57,9 +60,14 @@ impl FreeSpace {
         FreeSpace(Arc::new(Shared {
             bytes: AtomicU64::new(u64::MAX),
             reported: AtomicU64::new(u64::MAX),
+            volume: Mutex::default(),
             ran_low: Notify::new(),
             min,
         }))
+    }
+
+    pub fn volume(&self) -> Option<Space> {
+        *self.0.volume.lock()
     }
 
     /// Whether clients may produce.
@@ -135,8 +143,11 @@ impl FreeSpace {
         loop {
             watched_task.due_in(MEASURE_PAUSE);
             dir.take_offline_if_deleted().await;
-            // After an error the last value remains valid. The directory's logs will report the broken disk.
-            if let Ok(free) = disk.free_space().await {
+            let measured = disk.volume().await;
+            *self.0.volume.lock() = measured.as_ref().ok().copied().flatten();
+            // After an error the last free space remains valid. The directory's logs will report the broken disk.
+            if let Ok(volume) = measured {
+                let free = volume.map_or(u64::MAX, |volume| volume.usable);
                 self.0.bytes.store(free, Relaxed);
                 report(free);
                 if free < min && free < reserve_bytes / 4 {

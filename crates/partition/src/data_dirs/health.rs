@@ -7,7 +7,7 @@ use norn_core::{
     health::{DirState, DirStatus, LogCondition, LogIssue},
     replica::Headroom,
 };
-use norn_env::{clock::Instant, sync::Mutex};
+use norn_env::{clock::Instant, disk::Space, sync::Mutex};
 use norn_node::metrics::Metrics;
 use tokio::sync::watch;
 
@@ -83,6 +83,11 @@ impl DirHealth {
 
     pub fn watch_status(&self) -> watch::Receiver<DirStatus> {
         self.0.status.subscribe()
+    }
+
+    /// The size and the free space of the directory's volume, as last measured.
+    pub fn volume(&self) -> Option<Space> {
+        self.0.space.volume()
     }
 
     pub fn is_low_on_space(&self) -> bool {

@@ -63,7 +63,7 @@ impl DataDir {
         let (_, dir) = self.open.as_ref()?;
         let space = async {
             let _permit = self.query.acquire(1).await;
-            dir.disk().space().await.ok().filter(|space| space.total > 0)
+            dir.disk().volume().await.ok().flatten()
         };
         let what = || format!("the space of the volume of {}", self.path);
         task::wait(what, clock::timeout_at(deadline, space)).await.ok().flatten()

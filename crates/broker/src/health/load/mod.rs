@@ -19,7 +19,10 @@ use norn_config::Config;
 use norn_coordinators::coordinator::Coordinators;
 use norn_log::dir::LogDir;
 use norn_node::{controller::Controller, metrics::Metrics};
-use norn_partition::partition::{PartitionTable, Traffic};
+use norn_partition::{
+    data_dirs::DirHealth,
+    partition::{PartitionTable, Traffic},
+};
 use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use tokio::sync::watch;
 
@@ -63,6 +66,7 @@ impl Load {
         tables: watch::Receiver<Arc<PartitionTable>>,
         groups: Arc<Coordinators>,
         dirs: &[LogDir],
+        dir_health: &[DirHealth],
     ) -> Arc<Load> {
         let series_max = config.values().value("metrics.series.max").and_then(|max| max.trim().parse().ok());
         let series_max: usize = series_max.unwrap_or_default();
@@ -72,7 +76,7 @@ impl Load {
             topics,
             lag,
             files: OpenFileMetrics::new(dirs),
-            space: SpaceMetrics::new(dirs),
+            space: SpaceMetrics::new(dirs, dir_health),
             groups: GroupCounts::new(groups),
         });
         metrics.register_collector(LoadCollector(Arc::downgrade(&load)));

@@ -6,36 +6,36 @@ use futures::future::join_all;
 use norn_env::{
     clock::{self, Duration},
     disk::Space,
-    sync::Mutex,
     task,
 };
 use norn_log::dir::LogDir;
+use norn_partition::data_dirs::DirHealth;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, gauge::ConstGauge},
 };
 
-/// How long a request for the metrics waits for the disks. A disk that takes longer keeps its previous values.
+/// How long a request for the metrics waits for the sizes of stray directories. A slower disk keeps its previous value.
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(super) struct SpaceMetrics(Vec<DirSpace>);
 
 struct DirSpace {
     dir: LogDir,
-    /// `None` before the first measurement and after a failed one. The series are absent then, since 0 would mean a full disk.
-    volume: Mutex<Option<Space>>,
+    health: DirHealth,
 }
 
 impl SpaceMetrics {
-    pub fn new(dirs: &[LogDir]) -> SpaceMetrics {
-        let of_dir = |dir: &LogDir| DirSpace { dir: dir.clone(), volume: Mutex::default() };
-        SpaceMetrics(dirs.iter().map(of_dir).collect())
+    pub fn new(dirs: &[LogDir], health: &[DirHealth]) -> SpaceMetrics {
+        let of_dir =
+            |(dir, health): (&LogDir, &DirHealth)| DirSpace { dir: dir.clone(), health: health.clone() };
+        SpaceMetrics(dirs.iter().zip(health).map(of_dir).collect())
     }
 
     pub async fn measure(&self) {
-        let measured = join_all(self.0.iter().map(DirSpace::measure));
+        let measured = join_all(self.0.iter().map(DirSpace::measure_strays));
         let measured = clock::timeout_at(clock::now() + MEASURE_TIMEOUT, measured);
-        let _may_time_out = task::wait(|| "the space of the data directories".into(), measured).await;
+        let _may_time_out = task::wait(|| "the sizes of stray directories".into(), measured).await;
     }
 
     pub fn encode(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
@@ -43,8 +43,7 @@ impl SpaceMetrics {
             let mut family = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
             for space in &self.0 {
                 let Some(bytes) = value(space) else { continue };
-                let path = space.dir.disk().root().display().to_string();
-                let labels = [("log_directory", path.as_str())];
+                let labels = [("log_directory", space.health.root())];
                 ConstGauge::new(i64::try_from(bytes).unwrap_or(i64::MAX))
                     .encode(family.encode_family(&labels)?)?;
             }
@@ -60,13 +59,12 @@ impl SpaceMetrics {
 }
 
 impl DirSpace {
+    /// Without a measurement the series are absent, since 0 would mean a full disk.
     fn volume(&self) -> Option<Space> {
-        *self.volume.lock()
+        self.health.volume()
     }
 
-    async fn measure(&self) {
-        let volume = self.dir.disk().space().await;
-        *self.volume.lock() = volume.ok();
+    async fn measure_strays(&self) {
         self.dir.measure_strays().await;
     }
 }
