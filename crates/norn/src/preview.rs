@@ -1,12 +1,15 @@
 //! The flags of every command that changes a cluster: `--dry-run` and `--json`.
 //!
 //! A dry run takes the same path as the change, and fails where the change would fail. It sets `validate_only` where Kafka's request
-//! has that field. Otherwise it skips the request, and asks the broker whether the client has the permission for it.
+//! has that field. Otherwise it sends the request with an invalid value, if brokers check that value after all else (see [`probed`]).
+//! If neither is possible, it skips the request, and asks the broker whether the client has the permission for it.
+
+use std::collections::BTreeSet;
 
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::metadata_response::MetadataResponseTopic;
 use kafka_protocol::messages::{DescribeClusterRequest, MetadataRequest};
 use norn_core::acl::Operation;
+use norn_protocol::ErrorCode;
 use norn_protocol::client::topic_name;
 use serde_json::Value;
 
@@ -51,31 +54,33 @@ pub fn is_authorized(operations: i32, operation: Operation) -> bool {
     operations & (1 << operation.code()) != 0
 }
 
-/// Returns the metadata of these topics, with the operations that the client may perform on each.
-pub async fn with_operations(
+/// Interprets the outcome of a request with an invalid value, which changes nothing. If its error is the one `for_value`, it has
+/// passed all the other checks of the change.
+pub fn probed(outcome: Result<(), ClientError>, for_value: ErrorCode) -> Result<(), ClientError> {
+    match outcome {
+        Err(error) if error.code() == Some(for_value) => Ok(()),
+        other => other,
+    }
+}
+
+/// Returns for each topic the error that a change would get, if the topic does not exist or the client may not perform the operation.
+/// `what` is the beginning of the error, before the topic's name.
+pub async fn permitted_topics(
     client: &mut Client,
     names: impl IntoIterator<Item = &str>,
-) -> Result<Vec<MetadataResponseTopic>, ClientError> {
+    operation: Operation,
+    what: &str,
+) -> Result<Outcomes, ClientError> {
     let topic = |name| MetadataRequestTopic::default().with_name(Some(topic_name(name)));
     let request = MetadataRequest::default()
         .with_topics(Some(names.into_iter().map(topic).collect()))
         .with_allow_auto_topic_creation(false)
         .with_include_topic_authorized_operations(true);
-    Ok(client.metadata(&request).await?.topics)
-}
 
-/// Returns for each topic the error that a change would get, if the topic does not exist or the client may not perform the operation.
-/// `verb` names the change in the error.
-pub async fn permitted_topics(
-    client: &mut Client,
-    names: &[&str],
-    operation: Operation,
-    verb: &str,
-) -> Result<Outcomes, ClientError> {
     let mut outcomes = Vec::new();
-    for topic in with_operations(client, names.iter().copied()).await? {
+    for topic in client.metadata(&request).await?.topics {
         let name = name_of(&topic).to_owned();
-        let what = || format!("could not {verb} topic {name}");
+        let what = || format!("{what} topic {name}");
         let grant = Grant::topic(operation, &name);
         let mut outcome = grant.check(what, topic.error_code, None);
         if outcome.is_ok() && !is_authorized(topic.topic_authorized_operations, operation) {
@@ -84,6 +89,17 @@ pub async fn permitted_topics(
         outcomes.push((name, outcome));
     }
     Ok(outcomes)
+}
+
+/// Fails as a change of a group's offsets would, unless each topic exists and the client may read it.
+pub async fn check_readable(
+    client: &mut Client,
+    names: &BTreeSet<&str>,
+    what: &str,
+) -> Result<(), ClientError> {
+    let outcomes =
+        permitted_topics(client, names.iter().copied(), Operation::Read, &format!("{what} in")).await?;
+    outcomes.into_iter().try_for_each(|(_, outcome)| outcome)
 }
 
 /// Fails as the change would if the client may not perform this operation on the cluster.

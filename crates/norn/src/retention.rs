@@ -25,7 +25,6 @@ pub struct Retention {
     pub ms: Option<i64>,
     /// The size of a partition above which records are deleted.
     bytes: Option<u64>,
-    deletes: bool,
     compacts: bool,
     is_tiered: bool,
 }
@@ -34,11 +33,6 @@ impl Retention {
     /// Reads a topic's settings.
     pub fn of(settings: &[Setting]) -> Retention {
         Retention::from_values(settings, |setting| setting.value.as_deref())
-    }
-
-    /// Returns whether the broker rejects DeleteRecords.
-    pub fn only_compacts(self) -> bool {
-        self.compacts && !self.deletes
     }
 
     fn from_values<'a>(
@@ -55,7 +49,6 @@ impl Retention {
         Retention {
             ms: limit(TIME),
             bytes: limit(BYTES).map(i64::unsigned_abs),
-            deletes,
             compacts: policy.contains(&"compact"),
             is_tiered: value(TIERED_SETTING).is_some_and(|flag| flag.eq_ignore_ascii_case("true")),
         }

@@ -21,7 +21,7 @@ use crate::client::{Client, ClientError, Grant, scram, str_bytes};
 use crate::columns::{Columns, Format};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
-use crate::preview::{Preview, check_cluster_grant};
+use crate::preview::{Preview, probed};
 use crate::target::Bootstrap;
 
 const SALT_BYTES: usize = 32;
@@ -153,8 +153,11 @@ async fn store(client: &mut Client, args: &SetArgs, mechanisms: &[ScramMechanism
     Ok(alter(client, name, &upsertions, AlterUserScramCredentialsRequest::with_upsertions).await?)
 }
 
+/// Fails as a change of this user would if the client lacks the permission. No user has an empty name.
 async fn check_grant(client: &mut Client, name: &str) -> Result<(), ClientError> {
-    check_cluster_grant(client, Operation::Alter, &format!("could not change user {name}")).await
+    let nameless = ScramCredentialDeletion::default().with_mechanism(ScramMechanism::ALL[0].code());
+    let request = AlterUserScramCredentialsRequest::default().with_deletions(vec![nameless]);
+    probed(send(client, name, &request).await, ErrorCode::UnacceptableCredential)
 }
 
 async fn delete(

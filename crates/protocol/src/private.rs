@@ -10,6 +10,10 @@ use crate::wire::{Reader, WireError};
 pub const KEY: i16 = 30_000;
 const VERSION: i16 = 0;
 
+/// A tagged field of an entry of DeleteTopics, with the name of a topic whose deletion is only to be validated. It makes the whole
+/// request a dry run. The entry has neither a name nor an id, so a broker that does not know the field rejects it, and deletes nothing.
+pub const VALIDATE_DELETION_TAG: i32 = 0x4E4F_5251;
+
 /// Returns whether a request frame belongs to this API.
 pub fn is_request(frame: &[u8]) -> bool {
     frame.starts_with(&KEY.to_be_bytes())

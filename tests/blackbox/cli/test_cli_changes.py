@@ -86,6 +86,13 @@ def test_a_topic_is_trimmed_by_offset_or_time(cli):
     assert "cleanup.policy" in cli.failed("topic", "trim", "table", "--before", "end")
 
 
+def test_the_dry_run_of_a_deletion_fails_if_deletions_are_disabled(tmp_path):
+    with Broker(tmp_path, delete__topic__enable="false") as broker:
+        cli = Commands(broker.bootstrap)
+        cli.create("kept")
+        assert "delete.topic.enable" in cli.failed("topic", "delete", "kept", "--dry-run")
+
+
 def test_offsets_are_reset(cli):
     cli.create("events", 2, retention__ms=-1)
     for partition in (0, 1):

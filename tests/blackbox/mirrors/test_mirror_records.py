@@ -170,6 +170,7 @@ def test_clients_cannot_write_until_the_promotion(it):
     copied(it, "readonly")
     assert "norn mirror promote" in it.target.failed("topic", "produce", "readonly", input="x\n")
     assert delete_before(it.node.port, "readonly", 1) == {POLICY_VIOLATION}
+    assert "the topic is mirrored" in it.target.failed("topic", "trim", "readonly", "--before", 1, "--dry-run")
     with Connection(it.node.port) as connection:
         added = connection.ask("AddPartitionsToTxn", 3, v3_and_below_transactional_id="t", v3_and_below_producer_id=1,
                                v3_and_below_producer_epoch=0, v3_and_below_topics=[{"name": "readonly", "partitions": [0]}])

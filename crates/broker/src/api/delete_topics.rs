@@ -6,17 +6,19 @@ use std::{
 };
 
 use kafka_protocol::messages::{
-    DeleteTopicsRequest, DeleteTopicsResponse, TopicName, delete_topics_response::DeletableTopicResult,
+    DeleteTopicsRequest, DeleteTopicsResponse, TopicName, delete_topics_request::DeleteTopicState,
+    delete_topics_response::DeletableTopicResult,
 };
+use kafka_protocol::protocol::StrBytes;
 use norn_config::Config;
 use norn_core::{
     acl::{Operation, Resource},
-    controller::{Failure, Request},
+    controller::{Failure, Request, protect_from_deletion},
     metadata::{Image, Topic},
 };
 use norn_env::clock;
 use norn_node::{controller::Controller, security::quotas::mutate};
-use norn_protocol::{ErrorCode, types::TopicId};
+use norn_protocol::{ErrorCode, private::VALIDATE_DELETION_TAG, types::TopicId};
 use norn_tier::flush_tiers;
 
 use super::{
@@ -41,8 +43,12 @@ pub(super) async fn handle(
     controller: &Controller,
     config: &Config,
 ) -> Reply {
+    let validate_only = request.topics.iter().any(|topic| name_to_validate(topic).is_some());
     let keys: Vec<TopicKey> = if call.version >= 6 {
-        request.topics.iter().map(|topic| (topic.name.clone(), TopicId(topic.topic_id))).collect()
+        let key = |topic: &DeleteTopicState| {
+            (name_to_validate(topic).or(topic.name.clone()), TopicId(topic.topic_id))
+        };
+        request.topics.iter().map(key).collect()
     } else {
         request.topic_names.iter().map(|name| (Some(name.clone()), TopicId::NONE)).collect()
     };
@@ -61,10 +67,21 @@ pub(super) async fn handle(
             None => image.topic(*id).cloned(),
         })
         .collect();
-    let ids: Vec<TopicId> = topics.iter().flatten().map(|topic| topic.id).collect();
-    let change = |topic: &Arc<Topic>| Change::new(&call.client, format_args!("delete topic {}", topic.name));
-    let mut changes = topics.iter().flatten().map(change).collect::<Vec<_>>().into_iter();
-    let mut deleted = delete(&call, controller, config, ids, request.timeout_ms).await;
+    let existing = || topics.iter().flatten();
+    let mut changes = vec![];
+    let mut deleted = if !config.topics.delete_enable {
+        ItemResults::AllFailed(disabled(call.version))
+    } else if validate_only {
+        let results: Vec<_> = existing().map(|topic| check(topic, config)).collect();
+        ItemResults::Each(results.into_iter())
+    } else {
+        let change =
+            |topic: &Arc<Topic>| Change::new(&call.client, format_args!("delete topic {}", topic.name));
+        changes.extend(existing().map(change));
+        let ids = existing().map(|topic| topic.id).collect();
+        delete(&call, controller, config, ids, request.timeout_ms).await
+    };
+    let mut changes = changes.into_iter();
     for ((name, id), topic) in keys.into_iter().zip(topics) {
         let response = DeletableTopicResult::default();
         responses.push(match topic {
@@ -87,6 +104,11 @@ pub(super) async fn handle(
         });
     }
     call.ready(&DeleteTopicsResponse::default().with_responses(responses))
+}
+
+fn name_to_validate(topic: &DeleteTopicState) -> Option<TopicName> {
+    let name = topic.unknown_tagged_fields.get(&VALIDATE_DELETION_TAG)?;
+    Some(TopicName(StrBytes::from_utf8(name.clone()).unwrap_or_default()))
 }
 
 /// Returns the authorized keys, and an error response for each other key. As in Kafka, only a client that may describe a topic
@@ -194,6 +216,21 @@ fn validate(
     (keys.iter().filter(|key| is_valid(key)).cloned().collect(), responses)
 }
 
+fn disabled(version: i16) -> Failure {
+    let message = "Topic deletion is disabled (delete.topic.enable).".to_owned();
+    let is_known = version >= DELETION_DISABLED_SINCE;
+    let code = if is_known { ErrorCode::TopicDeletionDisabled } else { ErrorCode::InvalidRequest };
+    Failure { code, message }
+}
+
+/// Returns the result that the controller would give for the deletion.
+fn check(topic: &Topic, config: &Config) -> Result<(), Failure> {
+    if !config.topics.change_internal {
+        protect_from_deletion(topic)?;
+    }
+    Ok(())
+}
+
 /// Deletes the topics. One result for each.
 async fn delete(
     call: &Call,
@@ -202,12 +239,6 @@ async fn delete(
     ids: Vec<TopicId>,
     timeout_ms: i32,
 ) -> ItemResults<()> {
-    if !config.topics.delete_enable {
-        let message = "Topic deletion is disabled (delete.topic.enable).".to_owned();
-        let is_known = call.version >= DELETION_DISABLED_SINCE;
-        let code = if is_known { ErrorCode::TopicDeletionDisabled } else { ErrorCode::InvalidRequest };
-        return ItemResults::AllFailed(Failure { code, message });
-    }
     if ids.is_empty() {
         return ItemResults::Each(vec![].into_iter());
     }

@@ -5,12 +5,12 @@ mod requests;
 mod selection;
 
 use clap::Subcommand;
-use norn_core::acl::{Acl, Operation};
+use norn_core::acl::Acl;
 use serde_json::json;
 
 use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
-use crate::preview::{Preview, check_cluster_grant};
+use crate::preview::Preview;
 use crate::target::Bootstrap;
 use check::CheckArgs;
 pub(crate) use requests::ANY;
@@ -82,8 +82,7 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
             let acls = selection.acls().map_err(Failed::because)?;
             let mut client = at.connect().await?;
             if preview.dry_run {
-                check_cluster_grant(&mut client, Operation::Alter, "could not add the ACLs").await?;
-                requests::check_authorizer(&mut client).await?;
+                requests::check_change(&mut client, "could not add the ACLs").await?;
             } else {
                 requests::create(&mut client, &acls).await?;
             }
@@ -93,7 +92,7 @@ pub(crate) async fn run(command: AclCommand) -> Result<String, Failed> {
             let filters = selection.filters().map_err(Failed::because)?;
             let mut client = at.connect().await?;
             let acls = if preview.dry_run {
-                check_cluster_grant(&mut client, Operation::Alter, "could not remove the ACLs").await?;
+                requests::check_change(&mut client, "could not remove the ACLs").await?;
                 requests::describe(&mut client, &filters).await?
             } else {
                 requests::delete(&mut client, &filters).await?

@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use kafka_protocol::messages::create_acls_request::AclCreation;
 use kafka_protocol::messages::delete_acls_request::DeleteAclsFilter;
 use kafka_protocol::messages::{CreateAclsRequest, DeleteAclsRequest, DescribeAclsRequest};
-use norn_core::acl::{Acl, CLUSTER_NAME, Operation, PatternType, Permission, ResourceType};
+use norn_core::acl::{Acl, Operation, PatternType, Permission, ResourceType};
+use norn_protocol::ErrorCode;
 
 use super::selection::Filter;
 use crate::client::{Client, ClientError, Grant, str_bytes};
+use crate::preview::probed;
 
 /// The code that matches any type in a filter.
 pub const ANY: i8 = 1;
@@ -43,10 +45,21 @@ pub(super) async fn create(client: &mut Client, acls: &[Acl]) -> Result<(), Clie
     Ok(())
 }
 
-/// Fails as a change would if the broker has no authorizer.
-pub(super) async fn check_authorizer(client: &mut Client) -> Result<(), ClientError> {
-    let resource = Some((ResourceType::Cluster, CLUSTER_NAME.to_owned(), Some(PatternType::Literal)));
-    describe(client, &[Filter { resource, ..Filter::default() }]).await.map(drop)
+/// Fails as a change of ACLs would if the broker has no authorizer, or the client lacks the permission. No resource has an empty name.
+pub(super) async fn check_change(client: &mut Client, what: &str) -> Result<(), ClientError> {
+    let nameless = AclCreation::default()
+        .with_resource_type(ResourceType::Topic.code())
+        .with_resource_pattern_type(PatternType::Literal.code())
+        .with_principal(str_bytes("User:*"))
+        .with_host(str_bytes("*"))
+        .with_operation(Operation::Describe.code())
+        .with_permission_type(Permission::Allow.code());
+    for result in client.call(&CreateAclsRequest::default().with_creations(vec![nameless])).await?.results {
+        let message = result.error_message.as_deref();
+        let outcome = Grant::cluster(Operation::Alter).check(|| what.to_owned(), result.error_code, message);
+        probed(outcome, ErrorCode::InvalidRequest)?;
+    }
+    Ok(())
 }
 
 /// Returns the ACLs that match any of the filters, sorted.

@@ -16,11 +16,11 @@ use serde_json::json;
 use super::read::{self, Group};
 use super::topic_with_partitions;
 use crate::client::offsets::Offsets;
-use crate::client::{Client, ClientError, Grant, by_topic, name_of, str_bytes, until_ready};
+use crate::client::{Client, ClientError, Grant, by_topic, str_bytes, until_ready};
 use crate::columns::{Columns, count};
 use crate::failed::Failed;
 use crate::output::printable;
-use crate::preview::{Preview, is_authorized, with_operations};
+use crate::preview::{Preview, check_readable};
 use crate::target::Bootstrap;
 
 const SUBSCRIBED: &str = "a member subscribes to the topic: stop it, or change its subscription";
@@ -48,7 +48,7 @@ pub(super) async fn run(args: &DeleteOffsetsArgs) -> Result<String, Failed> {
 
     // The coordinator treats each topic on its own. These checks keep a request from succeeding only in part.
     let topics: BTreeSet<&str> = args.topic.iter().map(|(topic, _)| topic.as_str()).collect();
-    check_topic_grants(&mut client, &topics, &what).await?;
+    check_readable(&mut client, &topics, &what).await?;
     check_unread(&group, &topics, &what)?;
     let offsets = select(args, &group)?;
 
@@ -73,22 +73,6 @@ pub(super) async fn run(args: &DeleteOffsetsArgs) -> Result<String, Failed> {
         || json!({ "group": name, "deleted": columns.to_json() }),
         || format!("{columns}{verb} {deleted} of group {}\n", printable(name)),
     ))
-}
-
-/// Fails unless each topic exists, and the client may read it.
-async fn check_topic_grants(
-    client: &mut Client,
-    topics: &BTreeSet<&str>,
-    what: &str,
-) -> Result<(), ClientError> {
-    for topic in &with_operations(client, topics.iter().copied()).await? {
-        let grant = Grant::topic(Operation::Read, name_of(topic));
-        grant.check(|| format!("topic {}", name_of(topic)), topic.error_code, None)?;
-        if !is_authorized(topic.topic_authorized_operations, Operation::Read) {
-            return Err(grant.denied(what.to_owned()));
-        }
-    }
-    Ok(())
 }
 
 /// Fails if a member reads one of the topics. A share group must have no members at all.

@@ -13,6 +13,7 @@ use crate::columns::{Columns, Format, count};
 use crate::failed::Failed;
 use crate::output::{printable, warn};
 use crate::position::Position;
+use crate::preview::check_readable;
 use crate::target::Bootstrap;
 
 #[derive(Debug, Args)]
@@ -47,8 +48,11 @@ pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
     let group = read::one(&mut client, name, Operation::Read).await?;
     let what = format!("could not reset the offsets of group {name}");
     group.check_empty(&what)?;
-    if args.dry_run {
-        group.check_grant(name, Operation::Read, &what)?;
+    if args.share && group.exists() && !group.is_share() {
+        return Err(Failed::because(format!(
+            "group {} is not a share group: leave out --share",
+            printable(name)
+        )));
     }
 
     let partitions = partitions(&mut client, args, &group.committed).await?;
@@ -57,6 +61,12 @@ pub(super) async fn run(args: &ResetArgs) -> Result<String, Failed> {
             "group {} has no committed offsets: name its topics with --topic",
             printable(name)
         )));
+    }
+
+    if args.dry_run {
+        group.check_grant(name, Operation::Read, &what)?;
+        let topics = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
+        check_readable(&mut client, &topics, &what).await?;
     }
 
     let position = args.to.unwrap_or(Position::Start);

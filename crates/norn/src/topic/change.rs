@@ -6,13 +6,14 @@ use clap::Args;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
+use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreatePartitionsRequest, CreateTopicsRequest, DeleteTopicsRequest, TopicName,
 };
 use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
-use norn_core::metadata::is_internal;
 use norn_protocol::ErrorCode;
+use norn_protocol::private::VALIDATE_DELETION_TAG;
 use serde_json::json;
 
 use super::describe::size;
@@ -28,6 +29,8 @@ const ADMIN_TIMEOUT_MS: i32 = 15_000;
 const THROTTLED_ATTEMPTS_MAX: usize = 20;
 /// THROTTLING_QUOTA_EXCEEDED.
 const THROTTLED: i16 = 89;
+/// From this version on, DeleteTopics has an entry for each topic, and not only its name.
+const ENTRIES_SINCE: i16 = 6;
 
 /// A topic to create.
 #[derive(Debug, Args)]
@@ -143,17 +146,33 @@ pub async fn delete(
     ClientError::partial(preview.report(|| json!({ "topics": topics }), || out), errors)
 }
 
-/// Predicts the deletions, because DeleteTopics has no `validate_only`.
+/// Asks the broker to validate the deletions. Only Norn can, so for other brokers this checks the permissions on the topics.
 async fn check_deletions(client: &mut Client, names: &[String]) -> Result<Outcomes, ClientError> {
-    let names: Vec<&str> = names.iter().map(String::as_str).collect();
-    let mut outcomes = preview::permitted_topics(client, &names, Operation::Delete, "delete").await?;
-    for (name, outcome) in &mut outcomes {
-        if outcome.is_ok() && is_internal(name) {
-            let what = || format!("could not delete topic {name}");
-            *outcome = ClientError::check(what, ErrorCode::InvalidTopicException.code(), None);
+    let connection = client.any().await?;
+    if connection.version_of::<DeleteTopicsRequest>()? >= ENTRIES_SINCE {
+        let entry = |name: &String| {
+            DeleteTopicState::default().with_unknown_tagged_field(VALIDATE_DELETION_TAG, name.clone().into())
+        };
+        let request = DeleteTopicsRequest::default()
+            .with_topics(names.iter().map(entry).collect())
+            .with_timeout_ms(ADMIN_TIMEOUT_MS);
+        let results = connection.call(&request).await?.responses;
+        if results.iter().any(|result| result.name.is_some()) {
+            return Ok(results.iter().map(outcome_of).collect());
         }
     }
-    Ok(outcomes)
+    let names = names.iter().map(String::as_str);
+    preview::permitted_topics(client, names, Operation::Delete, "could not delete").await
+}
+
+fn outcome_of(result: &DeletableTopicResult) -> (String, Result<(), ClientError>) {
+    let name = result.name.as_ref().map(|name| name.0.to_string()).unwrap_or_default();
+    let what = || format!("could not delete topic {name}");
+    // Kafka's message for a missing topic speaks of partitions on a server.
+    let is_missing = result.error_code == ErrorCode::UnknownTopicOrPartition.code();
+    let message = if is_missing { None } else { result.error_message.as_deref() };
+    let outcome = Grant::topic(Operation::Delete, &name).check(what, result.error_code, message);
+    (name, outcome)
 }
 
 /// Describes what each deletion would remove.
@@ -167,6 +186,11 @@ async fn describe_contents(
 
     let content = |name: &str| {
         let partitions = leaders.count(name);
+        // A permission on the cluster lets a client delete a topic that it may not describe.
+        if partitions == 0 {
+            return " with all records, and the offsets that groups have committed".to_owned();
+        }
+
         let length = |index: i32| {
             let bounds = bounds.get(&(name.to_owned(), index))?.as_ref()?;
             Some((bounds.end - bounds.start).max(0))
@@ -191,16 +215,12 @@ async fn send_deletions(client: &mut Client, names: &[String]) -> Result<Outcome
         let request = deletion(std::mem::take(&mut left), connection.version_of::<DeleteTopicsRequest>()?);
         let response = connection.call(&request).await?;
         for result in response.responses {
-            let name = result.name.map(|name| name.0.to_string()).unwrap_or_default();
+            let (name, outcome) = outcome_of(&result);
             if result.error_code == THROTTLED && attempt < THROTTLED_ATTEMPTS_MAX {
                 left.push(name);
-                continue;
+            } else {
+                outcomes.push((name, outcome));
             }
-
-            let what = || format!("could not delete topic {name}");
-            let grant = Grant::topic(Operation::Delete, &name);
-            let outcome = grant.check(what, result.error_code, result.error_message.as_deref());
-            outcomes.push((name, outcome));
         }
         if left.is_empty() {
             break;
@@ -213,7 +233,7 @@ async fn send_deletions(client: &mut Client, names: &[String]) -> Result<Outcome
 fn deletion(names: Vec<String>, version: i16) -> DeleteTopicsRequest {
     let request = DeleteTopicsRequest::default().with_timeout_ms(ADMIN_TIMEOUT_MS);
     let names = names.iter().map(|name| TopicName(str_bytes(name)));
-    if version >= 6 {
+    if version >= ENTRIES_SINCE {
         request.with_topics(names.map(|name| DeleteTopicState::default().with_name(Some(name))).collect())
     } else {
         request.with_topic_names(names.collect())

@@ -10,17 +10,17 @@ use serde_json::json;
 use crate::client::offsets::{self, Isolation, Offsets};
 use crate::client::{ByTopic, Client, ClientError, Grant, Leaders, through_failover};
 use crate::columns::{Columns, count};
-use crate::configs::Resource;
 use crate::failed::Failed;
 use crate::output::printable;
 use crate::position::Position;
-use crate::preview::{self, Preview};
-use crate::retention::Retention;
+use crate::preview::{Preview, probed};
 use crate::target::Bootstrap;
 use crate::tier;
 
 /// The timeout for the replicas to advance their log start offsets.
 const TIMEOUT_MS: i32 = 15_000;
+/// The offset that a dry run requests. -1 would delete all records.
+const INVALID_OFFSET: i64 = -2;
 
 #[derive(Debug, Args)]
 pub(crate) struct TrimArgs {
@@ -66,20 +66,18 @@ pub(super) async fn run(args: &TrimArgs) -> Result<String, Failed> {
             left.insert(partition, start);
         }
     }
-    if args.preview.dry_run {
-        check(&mut client, topic).await?;
-    } else {
-        let partitions = left.len();
-        let deleted = through_failover(async || delete(&mut client, topic, &mut left).await).await;
+
+    let is_dry_run = args.preview.dry_run;
+    let partitions = left.len();
+    let deleted = through_failover(async || delete(&mut client, topic, &mut left, is_dry_run).await).await;
+    if let Err(error) = deleted {
         let done = partitions - left.len();
-        let output = if done == 0 || args.preview.format.json {
+        let output = if done == 0 || is_dry_run || args.preview.format.json {
             String::new()
         } else {
             format!("trimmed {done} of {partitions} partitions\n")
         };
-        if let Err(error) = deleted {
-            return Err(Failed { output, error: explain(&mut client, topic, &error).await });
-        }
+        return Err(Failed { output, error: explain(&mut client, topic, &error).await });
     }
 
     let verb = args.preview.verb("trim", "trimmed");
@@ -88,22 +86,6 @@ pub(super) async fn run(args: &TrimArgs) -> Result<String, Failed> {
         .preview
         .format
         .either(|| columns.to_json(), || format!("{columns}{verb} {total} of topic {topic}\n")))
-}
-
-/// Predicts the errors of a trim, because DeleteRecords has no `validate_only`.
-async fn check(client: &mut Client, topic: &str) -> Result<(), ClientError> {
-    for (_, outcome) in preview::permitted_topics(client, &[topic], Operation::Delete, "trim").await? {
-        outcome?;
-    }
-
-    // A trim needs no permission to read the settings.
-    let settings = Resource::Topic(topic).settings(client).await.unwrap_or_default();
-    if Retention::of(&settings).only_compacts() {
-        let what = format!("could not trim topic {topic}");
-        let message = Some("its cleanup.policy lacks delete".to_owned());
-        return Err(ClientError::Rejected { what, code: ErrorCode::PolicyViolation, message });
-    }
-    Ok(())
 }
 
 /// Adds the leader's tiered storage error, if any, to the message. DeleteRecords has no error message field, so its response
@@ -120,11 +102,17 @@ async fn explain(client: &mut Client, topic: &str, error: &ClientError) -> Strin
 }
 
 /// Asks the leaders to delete the records before these offsets, and removes the partitions that are done.
-async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<(), ClientError> {
+async fn delete(
+    client: &mut Client,
+    topic: &str,
+    left: &mut Offsets,
+    is_dry_run: bool,
+) -> Result<(), ClientError> {
     let leaders = Leaders::read(client, [topic], Operation::Delete).await?;
     let mut worst = None;
     let items = left.iter().map(|(partition, offset)| {
-        (partition, DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(*offset))
+        let offset = if is_dry_run { INVALID_OFFSET } else { *offset };
+        (partition, DeleteRecordsPartition::default().with_partition_index(partition.1).with_offset(offset))
     });
     let request = |topics: ByTopic<DeleteRecordsPartition>| {
         let topics = topics.into_iter().map(|(name, requested)| {
@@ -137,7 +125,11 @@ async fn delete(client: &mut Client, topic: &str, left: &mut Offsets) -> Result<
     for (_, response) in client.call_each(requests.collect(), &mut worst).await {
         for result in response.topics.iter().flat_map(|topic| &topic.partitions) {
             let what = || format!("could not trim {topic}-{}", result.partition_index);
-            match Grant::topic(Operation::Delete, topic).check(what, result.error_code, None) {
+            let mut outcome = Grant::topic(Operation::Delete, topic).check(what, result.error_code, None);
+            if is_dry_run {
+                outcome = probed(outcome, ErrorCode::OffsetOutOfRange);
+            }
+            match outcome {
                 Ok(()) => {
                     left.remove(&(topic.to_owned(), result.partition_index));
                 }

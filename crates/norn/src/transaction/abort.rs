@@ -5,6 +5,7 @@ use kafka_protocol::messages::write_txn_markers_request::{WritableTxnMarker, Wri
 use kafka_protocol::messages::{InitProducerIdRequest, TransactionalId, WriteTxnMarkersRequest};
 use norn_core::acl::Operation;
 use norn_env::clock;
+use norn_protocol::ErrorCode;
 use norn_protocol::client::topic_name;
 
 use super::open::{self, OpenTransaction};
@@ -13,8 +14,11 @@ use super::{as_json, description, hanging};
 use crate::client::{Client, ClientError, Grant, Leaders, str_bytes, through_failover};
 use crate::failed::Failed;
 use crate::output::printable;
-use crate::preview::{Preview, check_cluster_grant};
+use crate::preview::{Preview, check_cluster_grant, probed};
 use crate::target::Bootstrap;
+
+/// The transaction timeout that a dry run requests.
+const INVALID_TIMEOUT_MS: i32 = -1;
 
 pub const HELP: &str = "\
 With a transactional id, the coordinator aborts the transaction in all its
@@ -75,19 +79,22 @@ async fn abort_by_id(client: &mut Client, id: &str, preview: Preview) -> Result<
         )));
     }
 
-    if !preview.dry_run {
-        let request = InitProducerIdRequest::default()
-            .with_transactional_id(Some(TransactionalId(str_bytes(id))))
-            .with_transaction_timeout_ms(state.transaction_timeout_ms);
-        // The coordinator responds with CONCURRENT_TRANSACTIONS until the abort is complete.
-        through_failover(async || {
-            let coordinator = client.transaction_coordinator(id, Operation::Write).await?;
-            let response = client.broker(coordinator).await?.call(&request).await?;
-            let what = || format!("could not abort the transaction of {id}");
-            Grant::transactional_id(Operation::Write, id).check(what, response.error_code, None)
-        })
-        .await?;
+    let timeout_ms = if preview.dry_run { INVALID_TIMEOUT_MS } else { state.transaction_timeout_ms };
+    let request = InitProducerIdRequest::default()
+        .with_transactional_id(Some(TransactionalId(str_bytes(id))))
+        .with_transaction_timeout_ms(timeout_ms);
+    // The coordinator responds with CONCURRENT_TRANSACTIONS until the abort is complete.
+    let mut outcome = through_failover(async || {
+        let coordinator = client.transaction_coordinator(id, Operation::Write).await?;
+        let response = client.broker(coordinator).await?.call(&request).await?;
+        let what = || format!("could not abort the transaction of {id}");
+        Grant::transactional_id(Operation::Write, id).check(what, response.error_code, None)
+    })
+    .await;
+    if preview.dry_run {
+        outcome = probed(outcome, ErrorCode::InvalidTransactionTimeout);
     }
+    outcome?;
 
     let now_ms = clock::wall_ms();
     let text = || {
