@@ -36,6 +36,14 @@ def member_without_commits(cli, group, topic):
         yield
 
 
+def user(node, cli, name, *grants):
+    """The commands of a new user. Each grant is the rest of an `acl add`, from the operation on."""
+    cli.done("user", "set", name, "--password-stdin", input="secret\n")
+    for grant in grants:
+        cli.done("acl", "add", "--allow", name, "--operation", *grant.split())
+    return Commands(node.bootstrap, "--command-config", node.security.login(name, "secret").write(node.directory / name))
+
+
 def open_transaction(cli, name):
     """Opens a transaction at offset 2 of a new topic, both with this name."""
     cli.create(name)
@@ -114,12 +122,12 @@ def test_the_transaction_that_holds_a_group_up_is_named_and_aborted(node, cli):
     assert (blocking["transactionalId"], blocking["startOffset"]) == ("held", 2)
     assert cli.json("transaction", "find-hanging", "-t", "held") == []
     assert "does not hang" in cli.failed("transaction", "abort", "-t", "held", "-p", 0, "--start-offset", 2)
-    cli.done("user", "set", "operator", "--password-stdin", input="secret\n")
-    cli.done("acl", "add", "--allow", "operator", "--operation", "all", "--cluster", "--topic", "held", "--transactional-id", "*")
+    operator = user(node, cli, "operator", "all --cluster --topic held --transactional-id *")
     cli.done("acl", "add", "--deny", "operator", "--operation", "describe", "--transactional-id", "held")
-    operator = Commands(node.bootstrap, "--command-config", node.security.login("operator", "secret").write(node.directory / "operator"))
     assert "could not list all transactions" in operator.failed("transaction", "abort", "-t", "held", "-p", 0, "--start-offset", 2)
     assert "does not exist" in cli.failed("transaction", "abort", "typo")
+    observer = user(node, cli, "observer", "describe --transactional-id held")
+    assert "--operation write --transactional-id held" in observer.failed("transaction", "abort", "held", "--dry-run")
     cli.done("transaction", "abort", "held", "--dry-run")
     assert cli.consumed("held", "--read-committed") == numbers(2)
 
@@ -130,26 +138,57 @@ def test_the_transaction_that_holds_a_group_up_is_named_and_aborted(node, cli):
         producer.commit_transaction(TIMEOUT_S)
 
 
-def test_a_transaction_that_its_coordinator_has_forgotten_is_found_and_aborted(cli):
+def test_a_transaction_that_its_coordinator_has_forgotten_is_found_and_aborted(node, cli):
     _producer = open_transaction(cli, "hung")
-    cli.done("topic", "delete", "__transaction_state")
+    for flags in (["--dry-run"], []):
+        cli.done("topic", "delete", "__transaction_state", *flags)
     (hanging,) = wait_for(lambda: cli.json("transaction", "find-hanging", "-t", "hung"))
     assert (hanging["partition"], hanging["startOffset"], hanging["transactionalId"]) == (0, 2, None)
     abort = ("transaction", "abort", "-t", "hung", "-p", 0, "--start-offset")
     assert "try 2" in cli.failed(*abort, 3)
+    # This user could not tell whether a coordinator is offline.
+    repairer = user(node, cli, "repairer", "all --cluster --topic hung --transactional-id *")
+    assert "--operation describe --topic __transaction_state" in repairer.failed(*abort, 2)
     cli.done(*abort, 2, "--dry-run")
     assert cli.consumed("hung", "--read-committed") == numbers(2)
     cli.done(*abort, 2)
     assert cli.consumed("hung", "--read-committed") == [*numbers(2), "later"]
 
 
+def test_force_aborts_in_one_partition_although_the_coordinator_has_the_transaction(cli):
+    _producer = open_transaction(cli, "forced")
+    abort = ("transaction", "abort", "--force", "-t", "forced", "-p", 0, "--start-offset")
+    assert "try 2" in cli.failed(*abort, 3)
+    cli.done(*abort, 2, "--dry-run")
+    assert cli.consumed("forced", "--read-committed") == numbers(2)
+    cli.done(*abort, 2)
+    assert cli.consumed("forced", "--read-committed") == [*numbers(2), "later"]
+
+
+def test_a_permission_on_the_cluster_deletes_a_topic_in_the_dry_run_too(node, cli):
+    cli.create("unseen")
+    janitor = user(node, cli, "janitor", "all --cluster")
+    assert "would delete topic unseen with all records" in janitor.done("topic", "delete", "unseen", "--dry-run")
+    assert "does not exist" in janitor.failed("topic", "delete", "typo", "--dry-run")
+    assert janitor.done("topic", "delete", "unseen") == "deleted topic unseen\n"
+
+
+def test_a_dry_run_is_denied_in_audit_mode_if_its_change_is(node, cli):
+    guest = user(node, cli, "guest")
+    cli.done("cluster", "config", "authorizer.mode=audit")
+    try:
+        for command in ("acl add --allow guest -o read -t t", "acl remove --allow guest", "user delete guest"):
+            for flags in (["--dry-run"], []):
+                assert "--operation alter --cluster" in guest.failed(*command.split(), *flags)
+    finally:
+        cli.done("cluster", "config", "--unset", "authorizer.mode")
+
+
 def test_a_user_who_may_only_describe_sees_the_lag_and_previews_no_change(node, cli):
     cli.create("watched")
     cli.write("watched", numbers(3))
     place(cli, "watched", "watched", 1)
-    cli.done("user", "set", "viewer", "--password-stdin", input="secret\n")
-    cli.done("acl", "add", "--allow", "viewer", "--operation", "describe", "--topic", "watched", "--group", "watched")
-    viewer = Commands(node.bootstrap, "--command-config", node.security.login("viewer", "secret").write(node.directory / "viewer"))
+    viewer = user(node, cli, "viewer", "describe --topic watched --group watched")
 
     listed = viewer.run("group", "list")
     assert listed.returncode == 0 and listed.stdout.splitlines()[1].split()[-3:] == ["2", "0", "-"]
@@ -157,3 +196,6 @@ def test_a_user_who_may_only_describe_sees_the_lag_and_previews_no_change(node, 
     assert [(topic["name"], topic["bytes"]) for topic in viewer.json("topic", "list")] == [("watched", None)]
     for words in [("delete", "watched"), ("delete-offsets", "watched", "-t", "watched")]:
         assert "--operation delete --group watched" in viewer.failed("group", *words, "--dry-run")
+    cli.done("acl", "add", "--allow", "viewer", "--operation", "read", "--group", "watched")
+    assert "--operation read --topic watched" in viewer.failed("group", "reset-offsets", "watched", "--to", "end", "--dry-run")
+    assert "not a share group" in cli.failed("group", "reset-offsets", "watched", "--to", "end", "--share", "--dry-run")

@@ -65,23 +65,32 @@ impl Coordinated {
         Ok(coordinators)
     }
 
-    /// Fails if a partition of the coordinators' topic has no leader. No broker lists the names in such a partition, and none
-    /// reports an error for them.
-    pub async fn check_all_available(self, client: &mut Client) -> Result<(), ClientError> {
+    /// Returns the leaders of the coordinators' topic, which has no partitions before its first use. Fails if a partition has no
+    /// leader: no broker lists the names in such a partition, and none reports an error for them. Also fails if the client may not
+    /// describe the topic.
+    pub async fn all_coordinators(self, client: &mut Client) -> Result<Leaders, ClientError> {
         let topic = match self {
             Coordinated::Group => "__consumer_offsets",
             Coordinated::Transaction => TRANSACTION_STATE_TOPIC,
         };
-        let leaders = Leaders::of_existing(client, [topic]).await?;
-        let offline = leaders.leaderless();
-        if offline == 0 {
-            return Ok(());
+        let leaders = match Leaders::read(client, [topic], Operation::Describe).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => Leaders::default(),
+            read => read?,
+        };
+        match leaders.leaderless() {
+            0 => Ok(leaders),
+            offline => Err(self
+                .some_missing(format!("{offline} of {} partitions of {topic} are offline", leaders.total()))),
         }
-        Err(ClientError::Rejected {
+    }
+
+    /// Returns the error of a listing that may lack names for this reason.
+    pub fn some_missing(self, reason: String) -> ClientError {
+        ClientError::Rejected {
             what: format!("some {}s may be missing", self.noun()),
             code: ErrorCode::CoordinatorNotAvailable,
-            message: Some(format!("{offline} of {} partitions of {topic} are offline", leaders.total())),
-        })
+            message: Some(reason),
+        }
     }
 
     fn noun(self) -> &'static str {

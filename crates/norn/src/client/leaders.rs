@@ -12,7 +12,7 @@ use norn_protocol::client::topic_name;
 use super::{ByTopic, Client, ClientError, Grant, Partition, by_topic};
 
 /// The leader of each partition; -1 where there is none.
-#[derive(Default)]
+#[derive(Default, PartialEq, Eq)]
 pub struct Leaders(BTreeMap<Partition, i32>);
 
 impl Leaders {

@@ -30,7 +30,9 @@ pub async fn run(client: &mut Client, format: Format) -> Result<String, ClientEr
     .await?;
 
     let mut gaps = Vec::new();
-    gaps.extend(Coordinated::Group.check_all_available(client).await.err());
+    gaps.extend(Coordinated::Group.all_coordinators(client).await.err());
+    // An application's user may not describe the coordinators' topic, and would always get this warning.
+    gaps.retain(|gap| !matches!(gap, ClientError::Denied { .. }));
     read::complete(client, &mut groups, &mut gaps).await;
     let (leaders, logs) = read_logs(client, &groups, &mut gaps).await?;
     let progress: Vec<Vec<Progress<'_>>> = groups.values().map(|group| lag::progress(group, &logs)).collect();

@@ -44,16 +44,17 @@ pub async fn ask_coordinators(
     transactions: &mut OpenTransactions,
     errors: &mut Vec<ClientError>,
 ) -> Result<(), ClientError> {
-    if !transactions.is_empty() {
-        let ((), failures) = until_complete(async |failures: &mut Vec<ClientError>| {
-            let ids = client.brokers().await?;
-            open::add_owners(client, &ids, transactions, failures).await;
-            Ok(())
-        })
-        .await?;
-        errors.extend(failures);
-        errors.extend(Coordinated::Transaction.check_all_available(client).await.err());
+    if transactions.is_empty() {
+        return Ok(());
     }
+    let coordinators = Coordinated::Transaction.all_coordinators(client).await;
+    let ((), failures) = until_complete(async |failures: &mut Vec<ClientError>| {
+        let ids = client.brokers().await?;
+        open::add_owners(client, &ids, transactions, failures).await;
+        Ok(())
+    })
+    .await?;
+    errors.extend(failures);
 
     let without_owner = transactions.values().flatten().filter(|open| open.owner.is_none());
     let suspects: BTreeSet<Partition> = without_owner.map(|open| open.partition.clone()).collect();
@@ -61,6 +62,7 @@ pub async fn ask_coordinators(
         return Ok(());
     }
     errors.extend(check_all_ids_visible(client).await.err());
+    errors.extend(check_unchanged(client, coordinators).await.err());
 
     // A transaction may have ended between the two questions. A coordinator forgets a partition only after writing its marker, so a
     // transaction that is still open now does hang.
@@ -71,6 +73,17 @@ pub async fn ask_coordinators(
         of_partition.retain(|open| open.owner.is_some() || is_still_open(open.start_offset));
     }
     Ok(())
+}
+
+/// Fails unless all coordinators are where they were before the listing. One that was offline or has moved may have listed nothing.
+async fn check_unchanged(
+    client: &mut Client,
+    before: Result<Leaders, ClientError>,
+) -> Result<(), ClientError> {
+    if before? == Coordinated::Transaction.all_coordinators(client).await? {
+        return Ok(());
+    }
+    Err(Coordinated::Transaction.some_missing("a coordinator has just moved, so try again".to_owned()))
 }
 
 /// A coordinator silently omits the ids that the client may not describe. Each id has the permissions of a name or prefix in
