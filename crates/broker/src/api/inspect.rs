@@ -55,11 +55,7 @@ impl Handler<InspectRequest> for Context {
 async fn respond(frame: Bytes, ctx: &Context) -> Result<Bytes, String> {
     let memory = FrameMemory::Call { _permit: ctx.budgets.requests().acquire_beyond(frame.len()) };
     let head = RequestHead::parse(frame).map_err(|error| error.to_string())?;
-    let key = head.api().map_err(|error| error.to_string())?.key;
-    if inspected_version(key).is_none() {
-        return Err(format!("nodes do not serve {key:?} to each other"));
-    }
-
+    let key = served_api(&head)?;
     let size = large::admit(key, &head)?;
     let peer = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
     let client = Arc::new(Client::new(peer, Arc::from(""), ctx.audit.clone()));
@@ -82,4 +78,64 @@ async fn respond(frame: Bytes, ctx: &Context) -> Result<Bytes, String> {
         Reply::Close(reason) => return Err(reason),
     };
     response.into_frame()
+}
+
+fn served_api(head: &RequestHead) -> Result<ApiKey, String> {
+    let key = head.api().map_err(|error| error.to_string())?.key;
+    if inspected_version(key).is_none() {
+        return Err(format!("nodes do not serve {key:?} to each other"));
+    }
+    Ok(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BufMut;
+    use norn_protocol::versions;
+
+    use super::*;
+
+    /// Returns the head of a request without a client id, tagged fields or a body.
+    fn head(key: ApiKey, version: i16) -> RequestHead {
+        let mut frame = Vec::new();
+        frame.put_i16(key as i16);
+        frame.put_i16(version);
+        frame.put_i32(7);
+        frame.put_i16(-1);
+        frame.put_u8(0);
+        RequestHead::parse(frame.into()).unwrap()
+    }
+
+    #[test]
+    fn each_served_api_has_a_version_that_the_broker_serves() {
+        for (key, version) in VERSIONS {
+            assert_eq!(served_api(&head(key, version)), Ok(key));
+        }
+    }
+
+    #[test]
+    fn each_api_that_changes_something_or_returns_records_settings_or_credentials_is_refused() {
+        let secret = [
+            ApiKey::DescribeConfigs,
+            ApiKey::DescribeAcls,
+            ApiKey::DescribeClientQuotas,
+            ApiKey::DescribeUserScramCredentials,
+            ApiKey::DescribeDelegationToken,
+        ];
+        let mut refused = 0;
+        for key in (0..200).filter_map(|code: i16| ApiKey::try_from(code).ok()) {
+            let Some(range) = versions::range(key) else { continue };
+            let name = format!("{key:?}");
+            let only_reads =
+                name.contains("Describe") || name.starts_with("List") || key == ApiKey::OffsetFetch;
+            if !only_reads || secret.contains(&key) {
+                assert_eq!(
+                    served_api(&head(key, range.max)),
+                    Err(format!("nodes do not serve {name} to each other"))
+                );
+                refused += 1;
+            }
+        }
+        assert!(refused > 40, "{refused} APIs");
+    }
 }
