@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use norn_broker::HEALTH_ISSUES_TAG;
 use norn_core::acl::Operation;
-use norn_core::nodes::{self, BrokerLoad, Command, NodesResponse, ReplicaSet, listed};
+use norn_core::nodes::{self, BrokerLoad, Command, NodeStatus, NodesResponse, ReplicaSet, listed};
 use norn_env::clock::{self, Duration};
 use norn_protocol::NodeId;
 
@@ -16,7 +16,7 @@ use crate::output::warn;
 use crate::replicas::{self, Assignments, Replicas};
 use crate::{configs, health_issues};
 
-/// The timeout for the list of the nodes that are being removed.
+/// The timeout for the list of the nodes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(15);
 const MIN_ISR: &str = "min.insync.replicas";
 
@@ -34,6 +34,8 @@ struct Broker {
     rack: Option<String>,
     /// The reason why the broker can take no new replica.
     obstacle: Option<&'static str>,
+    /// The number of its replicas, which only breaks ties. It is 0 for Kafka's brokers, which do not report it.
+    replicas: usize,
 }
 
 impl PlannedMove {
@@ -94,18 +96,18 @@ pub async fn to_brokers(client: &mut Client, selected: &Assignments, target: &[i
 pub async fn with_factor(client: &mut Client, selected: &Assignments, factor: usize) -> Result<Plan, Failed> {
     let mut brokers = brokers(client).await?;
     brokers.retain(|_, broker| broker.obstacle.is_none());
-    let all = replicas::read(client, &[], &[]).await?;
-    let mut loads: BTreeMap<i32, usize> = BTreeMap::new();
-    for node in all.values().flat_map(Replicas::target) {
-        *loads.entry(node).or_default() += 1;
-    }
+    let topics: BTreeSet<String> = selected.keys().map(|(topic, _)| topic.clone()).collect();
+    let topics: Vec<String> = topics.into_iter().collect();
+    let all = replicas::read(client, &topics, &[]).await?;
+    let mut loads: BTreeMap<i32, usize> =
+        brokers.iter().map(|(node, broker)| (*node, broker.replicas)).collect();
 
     let mut plan = Plan::new();
-    let topics: BTreeSet<&String> = selected.keys().map(|(topic, _)| topic).collect();
-    for topic in topics {
+    for topic in &topics {
         let partitions: Vec<_> = all.range((topic.clone(), 0)..=(topic.clone(), i32::MAX)).collect();
-        for node in partitions.iter().flat_map(|(_, present)| present.target()) {
-            *loads.entry(node).or_default() -= 1;
+        for node in partitions.iter().flat_map(|(_, present)| &present.nodes) {
+            let load = loads.entry(*node).or_default();
+            *load = load.saturating_sub(1);
         }
 
         let load = |(node, broker): (&i32, &Broker)| BrokerLoad {
@@ -171,26 +173,28 @@ async fn brokers(client: &mut Client) -> Result<BTreeMap<i32, Broker>, ClientErr
         response.error_message.as_deref(),
     )?;
     let is_norn = response.unknown_tagged_fields.contains_key(&HEALTH_ISSUES_TAG);
-    let leaving = if is_norn { leaving_nodes(client).await.unwrap_or_default() } else { Vec::new() };
+    let statuses = if is_norn { node_statuses(client).await.unwrap_or_default() } else { Vec::new() };
 
     let mut brokers = BTreeMap::new();
     for broker in &response.brokers {
         let id = broker.broker_id.0;
-        let obstacle = if leaving.contains(&id) {
+        let status = statuses.iter().find(|status| status.id.0 == id);
+        let obstacle = if status.is_some_and(|status| status.departure.is_some()) {
             Some("is being removed")
         } else {
             broker.is_fenced.then_some("is down")
         };
-        brokers.insert(id, Broker { rack: broker.rack.as_deref().map(str::to_owned), obstacle });
+        let replicas = status.map_or(0, |status| status.replicas);
+        brokers.insert(id, Broker { rack: broker.rack.as_deref().map(str::to_owned), obstacle, replicas });
     }
     Ok(brokers)
 }
 
-/// Returns the nodes that `norn node remove` is emptying. Kafka's protocol does not show them.
-async fn leaving_nodes(client: &mut Client) -> Option<Vec<i32>> {
+/// Returns what `norn node list` shows. Kafka's protocol shows no removals, and replica counts only with all partitions.
+async fn node_statuses(client: &mut Client) -> Option<Vec<NodeStatus>> {
     let request = serde_json::to_vec(&Command::List {}).ok()?;
     let call = client.any().await.ok()?.call_private(&request);
     let response = clock::timeout_at(clock::now() + LIST_TIMEOUT, call).await.ok()?.ok()?;
     let response: NodesResponse = serde_json::from_slice(&response).ok()?;
-    Some(response.nodes.iter().filter(|node| node.departure.is_some()).map(|node| node.id.0).collect())
+    Some(response.nodes)
 }
