@@ -118,7 +118,7 @@ async fn admit(
         pattern: nullable_shared_str(&request.subscribed_topic_regex),
         assignor,
         owned: request.topic_partitions.is_some().then_some(owned),
-        describer: Describer::new(move |topic: &str| {
+        describer: Describer::new(call.client.principal().clone(), move |topic: &str| {
             access.permits(Operation::Describe, Resource::topic(topic))
         }),
     })

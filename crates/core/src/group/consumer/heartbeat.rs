@@ -139,8 +139,10 @@ impl ConsumerGroup {
             Err(refusal) => return ctx.reply(slot, Response::ConsumerHeartbeat(Err(refusal))),
         };
         let is_new = pattern != old.pattern;
-        let needs_match = pattern
-            .is_some_and(|pattern| self.planner.patterns.seen(&pattern, request.describer, is_new, ctx.now));
+        let needs_match = pattern.is_some_and(|pattern| {
+            let session_timeout = ctx.settings(&self.id).consumer_session_timeout;
+            self.planner.patterns.seen(&pattern, request.describer, is_new, ctx.now, session_timeout)
+        });
         let claimed = if joins { Some(Default::default()) } else { request.owned };
         let respond = if joins || needs_target { Respond::WithTarget } else { Respond::AtOnce };
         self.respond_or_hold(&id, AssignmentRequest { slot, api, claimed }, respond, ctx);

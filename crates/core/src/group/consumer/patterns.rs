@@ -1,8 +1,8 @@
 //! Decides when the patterns of a group are matched against the topics, and with whose permissions.
 //!
-//! As in Kafka, a pattern resolves to the same topics for all its subscribers: the matching topics that the member with the
-//! latest heartbeat may describe. Permissions are not stored, so after a load a pattern keeps its topics until a member's
-//! heartbeat.
+//! As in Kafka, a pattern resolves to the same topics for all its subscribers: the matching topics that any of their principals
+//! may describe. Kafka uses only the latest heartbeat's permissions, with which one member could take topics from all others.
+//! Permissions are not stored, so after a load a pattern keeps its topics until a member's heartbeat.
 //!
 //! After a change of a few topics, a pattern is matched only against those and against its current topics. `screening` decides
 //! which groups learn of the change.
@@ -18,6 +18,7 @@ use imbl::OrdMap;
 
 use super::request::{Computed, Describer, Slice};
 use super::screening::{KEPT_BYTES_MAX, Matcher};
+use crate::acl::Principal;
 use crate::assignor::Pattern;
 use crate::group::affected::AffectedTopics;
 use crate::group::job::{IsOver, JobKind};
@@ -25,7 +26,7 @@ use crate::group::records::ResolvedPattern;
 use crate::group::subscribed::Counted;
 use crate::group::topics::Topics;
 
-/// The interval at which a pattern is matched again even without changes, since the member whose permissions were used may have
+/// The interval at which a pattern is matched again even without changes, since a principal whose permissions were used may have
 /// left (Kafka's `group.consumer.regex.refresh.interval.ms`).
 const REFRESH: Duration = Duration::from_secs(10 * 60);
 
@@ -41,13 +42,27 @@ pub(super) struct Patterns {
 /// A pattern for which a member has sent a heartbeat.
 #[derive(Debug)]
 struct Used {
-    /// The permissions to match the pattern with.
-    describer: Describer,
+    /// The permissions to match the pattern with. Never empty.
+    subscribers: BTreeMap<Option<Principal>, Subscriber>,
     /// The time of the next pass over all topics.
     refresh_at: Instant,
     matcher: Arc<Matcher>,
     /// Whether the group has left out matching topics. Only a pass over all topics finds them again.
     is_truncated: bool,
+}
+
+/// The latest heartbeat of a principal.
+#[derive(Debug)]
+struct Subscriber {
+    describer: Describer,
+    /// When the sessions of all the principal's members have ended, unless they send further heartbeats.
+    expires_at: Instant,
+}
+
+impl Used {
+    fn describers(&self) -> Vec<Describer> {
+        self.subscribers.values().map(|subscriber| subscriber.describer.clone()).collect()
+    }
 }
 
 /// The progress of matching one pattern against the topics.
@@ -64,7 +79,7 @@ struct Pass {
 /// A pattern in the input of [`match_slice`].
 pub(super) struct Due {
     pattern: Arc<str>,
-    describer: Describer,
+    describers: Vec<Describer>,
     names: Names,
 }
 
@@ -86,17 +101,21 @@ impl Patterns {
         describer: Describer,
         is_new: bool,
         now: Instant,
+        session_timeout: Duration,
     ) -> bool {
         let used = self.used.entry(pattern.clone()).or_insert_with(|| Used {
-            describer: Describer::default(),
+            subscribers: BTreeMap::new(),
             refresh_at: now,
             matcher: Arc::new(Matcher::new(pattern.clone())),
             is_truncated: false,
         });
-        used.describer = describer;
+        let principal = describer.principal();
+        let subscriber = Subscriber { describer, expires_at: now + session_timeout };
+        let is_new_principal = used.subscribers.insert(principal, subscriber).is_none();
 
-        let is_stale = is_new || now >= used.refresh_at;
+        let is_stale = is_new || is_new_principal || now >= used.refresh_at;
         if is_stale {
+            used.subscribers.retain(|_, subscriber| subscriber.expires_at >= now);
             used.refresh_at = now + REFRESH;
             self.stale.insert(pattern.clone(), AffectedTopics::All);
         }
@@ -172,7 +191,7 @@ impl Patterns {
                 }
                 _ => Names::All,
             };
-            due.push(Due { pattern, describer: used.describer.clone(), names });
+            due.push(Due { pattern, describers: used.describers(), names });
         }
 
         let mut passes: Vec<_> = self.unfinished.iter().collect();
@@ -180,7 +199,7 @@ impl Patterns {
         for (pattern, pass) in passes {
             let Some(used) = self.used.get(pattern) else { continue };
             let names = Names::Rest { names: pass.names.clone(), next: pass.next };
-            due.push(Due { pattern: pattern.clone(), describer: used.describer.clone(), names });
+            due.push(Due { pattern: pattern.clone(), describers: used.describers(), names });
         }
         (kind, due)
     }
@@ -211,7 +230,7 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
     let mut existing: Option<Arc<[Arc<str>]>> = None;
     let mut slices = Vec::with_capacity(due.len());
     let mut has_begun = false;
-    for Due { pattern, describer, names } in due {
+    for Due { pattern, describers, names } in due {
         let (names, first) = match names {
             Names::All => (existing.get_or_insert_with(|| topics.names().into()).clone(), 0),
             Names::Changed { changed, current } => {
@@ -229,7 +248,7 @@ pub(super) fn match_slice(due: &[Due], topics: &dyn Topics, is_over: IsOver) -> 
                 break;
             }
             // Check the permission first, since that is far cheaper than a match can be.
-            if describer.permits(name) {
+            if describers.iter().any(|describer| describer.permits(name)) {
                 let matcher = compiled.get_or_insert_with(|| Pattern::compile(pattern).ok());
                 if matcher.as_ref().is_some_and(|matcher| matcher.matches(name)) {
                     matching.insert(name.clone());

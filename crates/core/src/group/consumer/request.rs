@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::allowance::PartitionCounts;
+use crate::acl::Principal;
 use crate::assignor::{Assignment, Assignor};
 
 /// The member epoch with which a member joins.
@@ -58,15 +59,19 @@ type Permits = dyn Fn(&str) -> bool + Send + Sync;
 
 /// Tells whether the sender of a heartbeat may describe a topic. The default permits all.
 #[derive(Clone, Default)]
-pub struct Describer(Option<Arc<Permits>>);
+pub struct Describer(Option<(Principal, Arc<Permits>)>);
 
 impl Describer {
-    pub fn new(permits: impl Fn(&str) -> bool + Send + Sync + 'static) -> Describer {
-        Describer(Some(Arc::new(permits)))
+    pub fn new(principal: Principal, permits: impl Fn(&str) -> bool + Send + Sync + 'static) -> Describer {
+        Describer(Some((principal, Arc::new(permits))))
+    }
+
+    pub(super) fn principal(&self) -> Option<Principal> {
+        self.0.as_ref().map(|(principal, _)| principal.clone())
     }
 
     pub(super) fn permits(&self, topic: &str) -> bool {
-        self.0.as_ref().is_none_or(|permits| permits(topic))
+        self.0.as_ref().is_none_or(|(_, permits)| permits(topic))
     }
 }
 
@@ -79,7 +84,7 @@ impl fmt::Debug for Describer {
 impl PartialEq for Describer {
     fn eq(&self, other: &Describer) -> bool {
         match (&self.0, &other.0) {
-            (Some(one), Some(other)) => Arc::ptr_eq(one, other),
+            (Some((_, one)), Some((_, other))) => Arc::ptr_eq(one, other),
             (one, other) => one.is_none() && other.is_none(),
         }
     }

@@ -112,7 +112,7 @@ fn subscribe(world: &mut World, group: &str, pattern: &str, examined: &Arc<Atomi
         member_id: "m".into(),
         rebalance_timeout_ms: 20_000,
         pattern: Some(pattern.into()),
-        describer: Describer::new(move |_| {
+        describer: Describer::new(crate::acl::Principal::anonymous(), move |_| {
             examined.fetch_add(1, Relaxed);
             true
         }),

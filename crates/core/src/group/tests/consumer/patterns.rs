@@ -1,7 +1,8 @@
-//! Patterns that need many slices.
+//! Patterns that need many slices, or whose subscribers have different permissions.
 
 use std::time::Duration;
 
+use crate::acl::Principal;
 use crate::group::tests::world::World;
 use crate::group::*;
 
@@ -109,4 +110,45 @@ fn new_topics_neither_starve_a_slow_pattern_nor_escape_it() {
     assert_eq!(targets(&world), [TOPICS]);
     world.drain();
     assert_eq!(targets(&world), [2 * TOPICS + 4]);
+}
+
+/// Lets a member subscribe to all topics. Its principal has the same name, and may describe only the topics with this prefix.
+fn join_with_prefix(world: &mut World, member: &str, prefix: &'static str) {
+    let describer = Describer::new(Principal::user(member), move |topic| topic.starts_with(prefix));
+    send(world, ConsumerHeartbeat { pattern: Some(".*".into()), describer, ..heartbeat(member, 0) });
+    world.drain();
+}
+
+fn total(world: &World) -> usize {
+    targets(world).into_iter().sum()
+}
+
+#[test]
+fn a_member_with_fewer_permissions_takes_no_topic_from_the_others() {
+    let mut world = world();
+    join_with_prefix(&mut world, "broad", "t");
+    join_with_prefix(&mut world, "narrow", "t1");
+    assert_eq!(total(&world), TOPICS);
+
+    for (name, id) in [("t-new", 100), ("denied-to-both", 101)] {
+        let created = world.set_topic(name, Some((id, 1)));
+        world.step(created);
+        world.drain();
+        assert_eq!(total(&world), TOPICS + 1);
+    }
+}
+
+#[test]
+fn the_permissions_of_a_principal_end_after_its_session() {
+    let mut world = world();
+    join_with_prefix(&mut world, "broad", "t");
+    world.advance(Duration::from_secs(30));
+    join_with_prefix(&mut world, "narrow", "t1");
+    world.advance(Duration::from_secs(15));
+    world.drain();
+    assert_eq!(targets(&world), [TOPICS]);
+
+    world.advance(Duration::from_secs(1));
+    join_with_prefix(&mut world, "later", "t19");
+    assert_eq!(total(&world), 10);
 }

@@ -66,7 +66,9 @@ fn heartbeat(args: &Args) -> ConsumerHeartbeat {
         pattern: args.get("pattern").map(Arc::from),
         assignor: args.get("assignor").and_then(Assignor::named),
         owned: args.get("owned").map(assignment),
-        describer: Describer::new(move |topic| denied.as_deref() != Some(topic)),
+        describer: Describer::new(crate::acl::Principal::anonymous(), move |topic| {
+            denied.as_deref() != Some(topic)
+        }),
         ..ConsumerHeartbeat::default()
     }
 }
