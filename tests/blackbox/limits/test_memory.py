@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from broker import Broker, admin_of
 from confluent_kafka.admin import NewTopic
-from raw_requests import FETCH, METADATA, PRODUCE, text
+from raw_requests import FETCH, METADATA, text
 from sasl_clients import TIMEOUT, Bare
 from waiting import wait_for
 
@@ -42,10 +42,6 @@ def list_offsets(partitions):
 
 def offset_fetch(partitions):
     return Bare.request(OFFSET_FETCH, 3, text("g") + topic("t", [struct.pack(">i", index) for index in range(partitions)]))
-
-
-def produce(partitions):
-    return Bare.request(PRODUCE, 7, struct.pack(">hhi", -1, 1, 1000) + topic("none", [struct.pack(">ii", index, -1) for index in range(partitions)]))
 
 
 def peak(node):
@@ -90,9 +86,9 @@ def test_a_long_poll_ends_early_only_when_another_request_needs_its_memory(node)
     wait_for(lambda: budget(node, "decoded_large_requests") == 0)
 
 
-def test_requests_behind_a_long_poll_end_it_when_they_have_used_up_their_memory(node):
+def test_fetches_behind_a_long_poll_end_it_when_they_have_used_up_their_memory(node):
     with Bare(node.port) as client:
-        client.send(fetch("t", 1, HOUR_MS), *[produce(900)] * 50)
+        client.send(fetch("t", 1, HOUR_MS), *[fetch("t", 900)] * 50)
         assert all(client.receive() for _ in range(51))
 
 

@@ -114,7 +114,8 @@ def changes(server):
 
 
 def test_each_api_logs_its_changes_or_makes_none(server, tmp_path):
-    spare = node(tmp_path, 2, {BOOTSTRAP_SERVERS: server.peer})
+    # Internal topics must not grow onto a broker that is to be unregistered.
+    spare = node(tmp_path, 2, {BOOTSTRAP_SERVERS: server.peer, "offsets.topic.replication.factor": 1})
     with_logins(spare)
     # It needs an older cluster, and has a test of its own.
     logged = {"UpdateFeatures"}
@@ -166,11 +167,8 @@ def test_a_name_cannot_forge_or_flood_a_line(server):
 
 def test_a_client_that_leaves_before_its_answer_is_logged(server):
     server.commit("left", "t")
-    changes(server)
     with Connection(server.port, "admin") as client:
-        # The answer waits behind a long poll.
-        client.send("Fetch", 11, replica_id=-1, max_wait_ms=30_000, min_bytes=1 << 20, max_bytes=1 << 20,
-                    topics=[{"topic": "t", "partitions": [{"partition": 0, "partition_max_bytes": 1 << 20}]}])
+        server.block_responses(client, "long")
         client.send("DeleteGroups", 1, groups_names=["left"])
         wait_for(lambda: "left" not in [group["group_id"] for group in server.admin.ask("ListGroups", 0)["groups"]])
     server.broker.wait_for_log('change="delete group left"')

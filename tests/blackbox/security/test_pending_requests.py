@@ -6,7 +6,7 @@ import time
 
 import pytest
 from acl_rows import fetch
-from acl_server import ALTER, GROUP, GROUP_DENIED, PASSWORD, READ, SETTINGS, TOPIC, WRITE, Acl, Connection, Server, batch, codes
+from acl_server import ALTER, GROUP, GROUP_DENIED, PASSWORD, READ, SETTINGS, TOPIC, Acl, Connection, Server, batch, codes
 from certificates import EC_KEY, openssl, write_private
 from cluster import free_port
 from oauth_provider import AUDIENCE, ISSUER, Key, jwks
@@ -250,22 +250,20 @@ def exists(server, user):
 
 
 @pytest.mark.parametrize("is_revoked", [False, True], ids=["other-acl", "own-acl"])
-def test_a_request_behind_a_long_poll_needs_its_acl_when_its_turn_comes(server, is_revoked):
+def test_a_request_behind_a_long_poll_or_an_unread_response_needs_its_acl_when_its_turn_comes(server, is_revoked):
     name = topic(server, f"behind-{is_revoked}")
-    server.grant("*", Acl(READ, TOPIC, name))
-    with server.new_user(Acl(ALTER), Acl(WRITE, TOPIC, name + "-sign")) as client, server.new_user(Acl(ALTER)) as other:
-        sign = topic(server, name + "-sign")
-        client.send("Fetch", 12, **fetch(12, None, name, 1, max_wait_ms=HOUR_MS))
-        begin_creation(client, name)
-        # A Produce acts on arrival, which shows that the requests before it have been read.
-        client.send("Produce", 9, acks=1, timeout_ms=30_000, topic_data=[{"name": sign, "partition_data": [{"index": 0, "records": batch(b"read")}]}])
-        server.admin.send("Fetch", 12, **fetch(12, None, sign, 1, max_wait_ms=60_000))
-        assert b"read" in server.admin.receive_frame()
-        server.revoke((client if is_revoked else other).user)
+    server.grant("*", Acl(READ, TOPIC, name), Acl(READ, TOPIC, "long"))
+    with server.new_user(Acl(ALTER)) as polling, Connection(server.port, polling.user) as slow, server.new_user(Acl(ALTER)) as other:
+        polling.send("Fetch", 12, **fetch(12, None, name, 1, max_wait_ms=HOUR_MS))
+        begin_creation(polling, "polling")
+        server.block_responses(slow, "long")
+        begin_creation(slow, "slow")
+        server.revoke((polling if is_revoked else other).user)
         append(server, name, b"late")
-        assert b"late" in client.receive_frame()
-        assert (client.receive("AlterUserScramCredentials", 0) is None) == is_revoked
-        assert exists(server, name) != is_revoked
+        for client, user in ((polling, "polling"), (slow, "slow")):
+            assert client.receive_frame()
+            client.receive_frame()
+            assert exists(server, user) != is_revoked
 
 
 @pytest.mark.timed

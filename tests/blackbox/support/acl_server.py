@@ -215,6 +215,16 @@ class Server:
     def exists(self, name):
         return not codes(self.admin.ask("Metadata", 12, topics=[{"name": name}], allow_auto_topic_creation=False))
 
+    def block_responses(self, client, topic):
+        """Makes the client's later responses wait behind a Fetch response that exceeds the buffers of its socket."""
+        self.topic(topic)
+        data = [{"name": topic, "partition_data": [{"index": 0, "records": batch(bytes(900_000))}]}]
+        for _ in range(8):
+            assert not codes(self.admin.ask("Produce", 9, acks=-1, timeout_ms=30_000, topic_data=data))
+        partitions = [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 24}]
+        client.send("Fetch", 12, replica_id=-1, max_bytes=1 << 24, topics=[{"topic": topic, "partitions": partitions}])
+        assert client.responses.peek(1)
+
     def until_done(self, api, version, **fields):
         """Repeats a request of the super user while its coordinator is missing or busy."""
         return wait_for(lambda: self.admin.ask(api, version, **fields), lambda response: not codes(response))

@@ -2,7 +2,7 @@
 //!
 //! It owns the socket, the order of the responses, and the idle deadline. It reads a request, waits until the request is queued
 //! for the tasks that execute it, and then reads the next one. So a full queue, or a topic that is being created, delays the
-//! following requests. Only the responses are awaited concurrently.
+//! following requests. Responses are awaited concurrently, as far as the [`Order`] of requests allows.
 //!
 //! The connection ends when
 //! - the peer closes it or sends a malformed request,
@@ -38,6 +38,7 @@ use super::{
     admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
     credential::{Awaits, Credential},
     login::{self, Admitted, Incoming},
+    order::Order,
     probe,
     replies::{QueuedReply, Reply, Response, SendEnd, may_poll_early, send_replies},
     requests::Requests,
@@ -45,7 +46,7 @@ use super::{
 use crate::api::{self, Client, Context, Dispatched, FrameMemory};
 
 /// How long pending responses may take to be sent after the last request was read.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The idle timeout if `connections.max.idle.ms` is -1: longer than any process runs.
 pub(super) const NEVER: Duration = Duration::from_secs(10 * 365 * 86_400);
@@ -228,6 +229,7 @@ async fn read_requests(
         used_at: clock::now(),
         last_sent,
         is_overdue: false,
+        order: Order::new(),
         shutdown,
         admission: &admission,
         client,
@@ -247,6 +249,7 @@ async fn read_requests(
             }
         }
 
+        let mut unfinished = Some(requests.order.start(&frame));
         let awaits = Awaits::from_frame(&frame);
         let may_poll_early = may_poll_early(&frame);
         let timer = ctx.metrics.request_started(frame.get(..2));
@@ -262,11 +265,19 @@ async fn read_requests(
                     response = Box::pin(response.admit(ctx.budgets.long_responses(), holdings)).await;
                 }
                 charge = None;
+                unfinished = None;
                 permits = Some(admission.admit_response(response.memory(), ctx.budgets.responses()).await);
                 reply = Reply::Ready(response);
             }
-            let queued =
-                QueuedReply { reply, may_poll_early, timer, _in_flight: permit, charge, response: permits };
+            let queued = QueuedReply {
+                reply,
+                may_poll_early,
+                timer,
+                _in_flight: permit,
+                charge,
+                unfinished,
+                response: permits,
+            };
             if queue.send(queued).await.is_err() {
                 return ReadEnd::SenderEnded;
             }

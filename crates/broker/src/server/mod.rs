@@ -3,7 +3,7 @@
 //!
 //! # Where a request can wait
 //!
-//! A connection reads its next request only after the current handler has returned.
+//! A connection reads its next request only after the current handler has returned, and starts it in its [`order`].
 //! docs/internals/request-paths.md lists the common waits. The others follow, each with its limit and with
 //! the result at that limit.
 //!
@@ -28,13 +28,13 @@
 //! - TxnOffsetCommit, for the transaction's coordinator: 5 s, then COORDINATOR_NOT_AVAILABLE.
 //! - Share groups, for the controller to create `__share_group_state`: 5 s, then COORDINATOR_NOT_AVAILABLE.
 //!
-//! These waits are in a response's future, so they block only later responses:
+//! These waits are in a response's future, so they block later responses, and later requests unless those are pipelined:
 //!
 //! - Transaction requests, for the same id's previous write or markers: 1 s, then CONCURRENT_TRANSACTIONS.
 //! - WriteTxnMarkers, for its markers to commit: 25 s, then REQUEST_TIMED_OUT.
 //! - Joining a consumer group, for the target assignment: 500 ms, then the assignment so far.
-//! - Fetch, for tiered records if it has no others: `max_wait_ms` but at least 500 ms, then an empty
-//!   response.
+//! - Fetch, for tiered records if it has no others: `max_wait_ms` but at least `remote.fetch.max.wait.ms`, then
+//!   an empty response.
 //! - Fetch 0 to 3, for conversion memory: 5 s for a message above 2 MiB, or 1 s for one above 64 KiB while
 //!   memory is short, then a response without it.
 //! - ShareFetch and ShareAcknowledge, for storing acknowledgements: 12 s, then REQUEST_TIMED_OUT.
@@ -57,6 +57,7 @@ mod admission;
 mod connection;
 mod credential;
 mod login;
+mod order;
 mod probe;
 mod replies;
 mod requests;

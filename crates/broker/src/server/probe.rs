@@ -24,6 +24,7 @@ pub(super) fn first_byte(in_flight: Permit) -> QueuedReply {
         timer: RequestTimer::none(),
         _in_flight: in_flight,
         charge: None,
+        unfinished: None,
         response: None,
     }
 }

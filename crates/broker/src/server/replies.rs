@@ -21,7 +21,13 @@ use tokio::sync::{mpsc, watch};
 use tracing::error;
 
 pub(crate) use super::response::Response;
-use super::{admission::ResponsePermits, response::Unsent, write_buffer::WriteBuffer, writer::Writer};
+use super::{
+    admission::ResponsePermits,
+    order::{Unfinished, api_key},
+    response::Unsent,
+    write_buffer::WriteBuffer,
+    writer::Writer,
+};
 
 /// A handler's reply to one request, which is already queued for the tasks that execute it.
 pub(crate) enum Reply {
@@ -43,6 +49,8 @@ pub(super) struct QueuedReply {
     pub _in_flight: Permit,
     /// The memory of the request, while its response is pending.
     pub charge: Option<Charge>,
+    /// Holds back later requests while the response is pending.
+    pub unfinished: Option<Unfinished>,
     /// The permits of the response, if it was ready when the reply was queued.
     pub response: Option<ResponsePermits>,
 }
@@ -53,8 +61,7 @@ pub(super) struct QueuedReply {
 /// is harmless only if the reply merely awaits the results of other tasks. A Fetch would stop in the middle of a read, keep its
 /// permits from other clients, and later mistake the delay for a hanging disk.
 pub(super) fn may_poll_early(frame: &[u8]) -> bool {
-    let Some(key) = frame.first_chunk() else { return false };
-    matches!(ApiKey::try_from(i16::from_be_bytes(*key)), Ok(ApiKey::Produce | ApiKey::OffsetCommit))
+    matches!(api_key(frame), Some(ApiKey::Produce | ApiKey::OffsetCommit))
 }
 
 /// The permits for the memory of a response until it is sent.
@@ -160,7 +167,7 @@ pub(super) async fn send_replies(
             },
         };
         let mut outgoing = vec![];
-        let QueuedReply { reply, timer, _in_flight, charge, response: permits, .. } = first;
+        let QueuedReply { reply, timer, _in_flight, charge, unfinished, response: permits, .. } = first;
         let was_pending = matches!(reply, Reply::Pending(_));
         let resolved = select! {
             resolved = task::unless_named(|| "the response to a request".into(), resolve(reply)) => resolved,
@@ -177,6 +184,7 @@ pub(super) async fn send_replies(
             }
         }
         drop(charge);
+        drop(unfinished);
         if was_pending {
             let_others_complete().await;
         }
@@ -348,6 +356,7 @@ mod tests {
             timer,
             _in_flight: in_flight,
             charge: None,
+            unfinished: None,
             response: None,
         }
     }

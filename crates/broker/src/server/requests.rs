@@ -1,4 +1,5 @@
-//! Receives the requests of one connection: waits for their bytes, for their turn within a quota, and for the memory of large ones.
+//! Receives the requests of one connection: waits for their bytes, for the earlier requests, for their turn within a quota,
+//! and for the memory of large ones.
 
 use std::{pin::pin, time::Duration};
 
@@ -18,7 +19,8 @@ use tokio::sync::watch;
 
 use super::{
     admission::{Admission, LargeRequest, REQUEST_TIMEOUT},
-    connection::{NEVER, ReadEnd},
+    connection::{DRAIN_TIMEOUT, NEVER, ReadEnd},
+    order::Order,
 };
 use crate::api::{self, Client, Context};
 
@@ -48,6 +50,7 @@ pub(super) struct Requests<'a> {
     pub last_sent: watch::Receiver<Instant>,
     /// Whether the last request is a Produce that its client may have abandoned during a long throttle pause.
     pub is_overdue: bool,
+    pub order: Order,
     pub shutdown: Shutdown,
     pub admission: &'a Admission,
     pub client: &'a Client,
@@ -157,10 +160,38 @@ impl Requests<'_> {
         }
     }
 
-    /// Waits for the turn of a request of `len` bytes within its quotas. Returns whether it [is overdue](Self::is_overdue) then.
+    /// Waits until the earlier requests have taken effect. Each of them has its own deadline.
+    async fn await_earlier(&self) -> Result<(), ReadEnd> {
+        norn_env::sometimes!("request waits for the earlier ones of its connection");
+        let mut effective = pin!(async {
+            task::idle(|| "the earlier requests of its connection".into(), self.order.until_finished()).await;
+            self.client.unacknowledged.until_readable(self.ctx).await;
+        });
+        let mut shutdown = self.shutdown.clone();
+        loop {
+            select! {
+                () = &mut effective => return Ok(()),
+                () = shutdown.signaled() => return Err(ReadEnd::Shutdown),
+                // Nothing reads the socket meanwhile, so a long poll would keep the connection of a peer that has left.
+                () = clock::idle_for(DRAIN_TIMEOUT) => {
+                    if self.rd.has_ended() {
+                        return Err(ReadEnd::Closed);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for the turn of a request of `len` bytes, in the connection's order and within its quotas. The request holds no shared
+    /// memory yet. Returns whether it [is overdue](Self::is_overdue) then.
     async fn pace(&self, frame_start: &[u8], len: usize) -> Result<bool, ReadEnd> {
+        if self.order.must_wait(frame_start) {
+            // Boxed, so that the futures of all connections stay small.
+            Box::pin(self.await_earlier()).await?;
+        }
+
         let client = self.client;
-        // This check comes first, so that an abandoned request is not charged.
+        // This check comes before the quota, so that an abandoned request is not charged.
         self.check_abandoned(frame_start)?;
         let mut paced =
             pin!(self.ctx.quotas.pace(&client.throttle, client.principal().name(), frame_start, len));

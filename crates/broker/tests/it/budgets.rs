@@ -198,26 +198,27 @@ fn a_produce_releases_its_memory_once_its_records_are_written() {
         let node = Node::start(&path, &[]).await;
         let label = path.display().to_string();
         let mut client = node.connect().await;
-        for topic in ["t", "idle"] {
-            client.create_topic(topic, 1, &[]).await;
+        client.create_topic("t", 1, &[]).await;
+        client.create_topic("long", 1, &[("retention.ms", "-1")]).await;
+        for _ in 0..8 {
+            assert_eq!(error_of(&client.ask(9, &large("long", 0, 900_000)).await), 0);
         }
+        wait_until(|| used(&node, "data", &label) == 0, "the memory of those requests is released").await;
 
-        // Responses are sent in the order of the requests, so that of the Produce waits for the long poll.
+        // The response to the Produce waits behind an unread one, which exceeds the buffers of the socket.
+        let mut everything = fetch_request("long", 0, 0).with_max_bytes(1 << 24);
+        everything.topics[0].partitions[0].partition_max_bytes = 1 << 24;
         let mut producer = node.connect().await;
-        producer.send(12, &fetch_request("idle", 0, 50_000)).await;
+        producer.send(12, &everything).await;
         let whole = encode_request(2, 9, Some("test"), &large("t", 0, 200_000)).unwrap();
         producer.send_bytes(whole.slice(..100_000)).await;
         wait_until(|| used(&node, "data", &label) >= 200_000, "the request is charged").await;
         producer.send_bytes(whole.slice(100_000..)).await;
         wait_until(|| used(&node, "data", &label) == 0, "the request's memory is released").await;
-        client.produce("idle", 0, batch(&["v"])).await;
 
-        let polled = producer.receive::<FetchRequest>(12).await.unwrap();
-        let records = polled.responses[0].partitions[0].records.as_ref();
-        assert!(
-            records.is_some_and(|records| !records.is_empty()),
-            "the memory was only released when the long poll ended"
-        );
+        let fetched = producer.receive::<FetchRequest>(12).await.unwrap();
+        let records = fetched.responses[0].partitions[0].records.as_ref();
+        assert!(records.is_some_and(|records| records.len() > 7_000_000));
         assert_eq!(error_of(&producer.receive::<ProduceRequest>(9).await.unwrap()), 0);
         node.stop().await;
     });

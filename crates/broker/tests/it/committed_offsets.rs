@@ -251,29 +251,19 @@ fn offsets_are_read_when_the_response_can_be_sent() {
         }
 
         // Responses are sent in the order of the requests. Offsets that are read before the long poll ends would stay in
-        // memory until then. The later commits show when they were read, since each request is submitted before the next one
-        // is read.
+        // memory until then. The later commits show when they were read.
         let mut waiting = node.connect().await;
         waiting.send(12, &fetch_request("idle", 0, 50_000)).await;
         waiting.send(8, &fetch_of_each(&groups)).await;
         for group in groups {
-            waiting.send(8, &commit_of_one(group)).await;
-        }
-
-        let deadline = clock::now() + TIMEOUT;
-        while offsets_in(&client.ask(8, &fetch_of_each(&groups)).await) != [0, 0] {
-            assert!(clock::now() < deadline, "the commits are never applied");
-            clock::sleep(Duration::from_millis(10)).await;
+            let response = client.ask(8, &commit_of_one(group)).await;
+            assert_eq!(response.topics[0].partitions[0].error_code, 0);
         }
         client.produce("idle", 0, batch(&["v"])).await;
         waiting.receive::<FetchRequest>(12).await.unwrap();
 
         let response = waiting.receive::<OffsetFetchRequest>(8).await.unwrap();
         assert_eq!(offsets_in(&response), [0, 0], "the offsets were read before the long poll ended");
-        for _ in groups {
-            let response = waiting.receive::<OffsetCommitRequest>(8).await.unwrap();
-            assert_eq!(response.topics[0].partitions[0].error_code, 0);
-        }
         node.stop().await;
     });
 }

@@ -5,3 +5,4 @@ pub(in crate::api) mod lookup;
 pub(in crate::api) mod new_leader;
 pub(in crate::api) mod replicas;
 pub(in crate::api) mod sessions;
+pub(in crate::api) mod unacknowledged;

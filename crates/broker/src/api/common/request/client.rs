@@ -17,6 +17,8 @@ use norn_node::{
     security::{audit::Audit, quotas::Throttle},
 };
 
+use crate::api::common::partitions::unacknowledged::Unacknowledged;
+
 /// How long a long poll may wait while other requests need the memory of its connection: the default `fetch.max.wait.ms`. A
 /// consumer with default settings therefore polls no more often while memory is short.
 const POLL_WAIT_MIN: Duration = Duration::from_millis(500);
@@ -36,6 +38,7 @@ pub(crate) struct Client {
     /// The ids of the fetch sessions that the client opened most recently, oldest first.
     pub fetch_sessions: Mutex<VecDeque<i32>>,
     pub produce_gaps: Mutex<Gaps>,
+    pub unacknowledged: Unacknowledged,
     pub memory: ConnectionMemory,
     closing: ShutdownTrigger,
     pub throttle: Arc<Throttle>,
@@ -56,6 +59,7 @@ impl Client {
             is_java: OnceLock::new(),
             fetch_sessions: Mutex::default(),
             produce_gaps: Mutex::default(),
+            unacknowledged: Unacknowledged::default(),
             memory: ConnectionMemory::default(),
             closing: task::shutdown().0,
             throttle: Arc::default(),
