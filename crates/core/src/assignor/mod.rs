@@ -7,6 +7,7 @@ mod input;
 mod invariants;
 mod pattern;
 mod range;
+pub mod re2;
 #[cfg(test)]
 mod tests;
 mod uniform;

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use regex_lite::{Regex, RegexBuilder};
 
+use super::re2::{self, Subject};
+
 /// The longest pattern, in bytes.
 const LEN_MAX: usize = 16 << 10;
 /// The most memory of a compiled pattern, which also bounds the time for a match. A list of 200 names of 30 characters fits.
@@ -37,8 +39,17 @@ impl Pattern {
         Pattern::compile_within(text, COMPILED_BYTES_MAX)
     }
 
+    /// Compiles a pattern that may also be matched against other names, such as the ids of groups.
+    pub(crate) fn compile_for_any_text(text: &str) -> Result<Pattern, PatternError> {
+        Pattern::build(text, Subject::AnyText, COMPILED_BYTES_MAX)
+    }
+
     /// Compiles a pattern whose compiled form takes at most `bytes_max`.
     pub(crate) fn compile_within(text: &str, bytes_max: usize) -> Result<Pattern, PatternError> {
+        Pattern::build(text, Subject::TopicNames, bytes_max)
+    }
+
+    fn build(text: &str, subject: Subject, bytes_max: usize) -> Result<Pattern, PatternError> {
         if text.len() > LEN_MAX {
             return Err(PatternError::TooLong { len: text.len() });
         }
@@ -47,7 +58,7 @@ impl Pattern {
             let regex = RegexBuilder::new(source).size_limit(bytes_max).build();
             regex.map_err(|error| PatternError::Invalid { text: text.to_owned(), reason: error.to_string() })
         };
-        let source = without_quotes(text);
+        let source = re2::translate(text, subject);
         // Compile the text without anchors first, since unbalanced text such as `a)|(b` would compile once it is wrapped in them.
         let groups = build(&source)?.captures_len().saturating_sub(1);
         if groups > GROUPS_MAX {
@@ -70,7 +81,7 @@ impl Pattern {
         &self.text
     }
 
-    /// The regular expression that `matches` evaluates, with anchors and without `\Q…\E`.
+    /// The regular expression that `matches` evaluates, with anchors and in the syntax of `regex_lite`.
     pub(crate) fn whole_name_regex(&self) -> &str {
         self.whole_name.as_str()
     }
@@ -83,26 +94,3 @@ impl PartialEq for Pattern {
 }
 
 impl Eq for Pattern {}
-
-/// Replaces each `\Q…\E` by its escaped content. Java's `Pattern.quote` writes these, and `regex_lite` lacks them.
-fn without_quotes(text: &str) -> String {
-    let mut source = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some((before, escaped)) = rest.split_once('\\') {
-        source.push_str(before);
-        let mut chars = escaped.chars();
-        rest = match chars.next() {
-            Some('Q') => {
-                let (quoted, after) = chars.as_str().split_once(r"\E").unwrap_or((chars.as_str(), ""));
-                source.push_str(&regex_lite::escape(quoted));
-                after
-            }
-            other => {
-                source.push('\\');
-                source.extend(other);
-                chars.as_str()
-            }
-        };
-    }
-    source + rest
-}

@@ -94,11 +94,14 @@ impl StepContext<'_> {
     }
 
     pub(super) fn validate_partition(&self, topic: &str, commit: &PartitionCommit) -> Result<(), ErrorCode> {
-        let metadata_len_max = self.config.offset_metadata_len_max.min(NAME_LEN_MAX);
         if topic.len() > NAME_LEN_MAX {
             return Err(ErrorCode::InvalidTopicException);
         }
-        if commit.metadata.as_ref().is_some_and(|metadata| metadata.len() > metadata_len_max) {
+        // Despite the setting's name, Kafka counts the characters of a Java string. The record limits the bytes.
+        let metadata = commit.metadata.as_deref().unwrap_or_default();
+        if metadata.len() > NAME_LEN_MAX
+            || metadata.encode_utf16().count() > self.config.offset_metadata_len_max
+        {
             return Err(ErrorCode::OffsetMetadataTooLarge);
         }
         Ok(())

@@ -236,7 +236,7 @@ pub(super) fn is_name_char(c: char) -> bool {
 
 fn compile(flag: &'static str, text: &str) -> Result<Pattern, MirrorError> {
     // The id of a group may contain a line end, which `.*` has to match too.
-    Pattern::compile(&format!("(?s){text}")).map_err(|error| {
+    Pattern::compile_for_any_text(&format!("(?s){text}")).map_err(|error| {
         let reason = match error {
             PatternError::Invalid { reason, .. } => reason,
             PatternError::TooLong { len } => format!("{len} bytes exceed the maximum length"),

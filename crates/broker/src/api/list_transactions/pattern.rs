@@ -3,6 +3,7 @@
 //! rejected after a time limit.
 
 use kafka_protocol::messages::list_transactions_response::TransactionState;
+use norn_core::assignor::re2::{self, Subject};
 use norn_env::{
     budget::Budget,
     clock::{self, Duration, Instant},
@@ -39,6 +40,7 @@ impl Pattern {
     pub fn compile(text: &str) -> Result<Pattern, ErrorCode> {
         let build = |source: &str, bytes_max| RegexBuilder::new(source).size_limit(bytes_max).build().ok();
         let compile = || {
+            let text = &re2::translate(text, Subject::AnyText);
             // Compile the pattern unwrapped first, because only that shows whether its own parentheses are balanced.
             let groups = build(text, COMPILED_BYTES_MAX)?.captures_len().saturating_sub(1);
             let whole_id = build(&format!(r"\A(?:{text})\z"), COMPILED_BYTES_MAX)?;
