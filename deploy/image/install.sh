@@ -12,6 +12,7 @@ for directory in usr/bin opt/kafka/bin opt/bitnami/kafka/bin; do
     ln -s "$here/kafka-tool.sh" $directory/$tool.sh
   done
 done
+ln -s "$here/kafka-tool.sh" usr/bin/cub
 
 for directory in etc/kafka/docker etc/confluent/docker; do
   mkdir -p $directory

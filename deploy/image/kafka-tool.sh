@@ -12,19 +12,30 @@ refuse() {
   exit 2
 }
 
-# Sorts the arguments into `connection`, `topic`, `creation` and `rest`. The first and the third are flags of Norn too.
+# Prints a list of addresses as Java reads it: `:9092` is on the local host, and a listener's name before `://` means nothing.
+with_hosts() {
+  sed -E 's#(^|,) *[[:alnum:]_.-]+://#\1#g; s#(^|,) *:#\1localhost:#g' <<< "$1"
+}
+
+# Sorts the arguments into `connection`, `creation` and `internal`, which are flags of Norn too, and `topic` and `rest`.
 read_arguments() {
   connection=()
   topic=()
   creation=()
+  internal=(--internal)
   rest=()
   while (($#)); do
     [[ $1 != --*=* ]] || set -- "${1%%=*}" "${1#*=}" "${@:2}"
     # A flag whose value is missing counts among the rest.
     case $tool:$1:${2+value} in
-      *:--bootstrap-server:value | kafka-cluster:-b:value) connection+=("--bootstrap-server=$2") && shift ;;
-      *:--command-config:value | kafka-cluster:--config:value | kafka-cluster:-c:value) connection+=("--command-config=$2") && shift ;;
+      *:--bootstrap-server:value | kafka-cluster:-b:value | cub:-b:value | cub:--bootstrap_broker_list:value)
+        connection+=("--bootstrap-server=$(with_hosts "$2")") && shift
+        ;;
+      *:--command-config:value | kafka-cluster:--config:value | kafka-cluster:-c:value | cub:--config:value | cub:-c:value)
+        connection+=("--command-config=$2") && shift
+        ;;
       kafka-topics:--topic:value) topic=("$2") && shift ;;
+      kafka-topics:--exclude-internal:*) internal=() ;;
       kafka-topics:--partitions:value | kafka-topics:--replication-factor:value | kafka-topics:--config:value) creation+=("$1=$2") && shift ;;
       kafka-topics:--if-not-exists:*) creation+=("$1") ;;
       *) rest+=("$1") ;;
@@ -46,15 +57,29 @@ run_topic() {
   return $status
 }
 
+# As in Kafka, the value of --topic is a Java pattern in which commas separate alternatives, and blanks and quotes mean nothing.
 list_topics() {
-  run_topic list "$@" | if ((${#topic[@]})); then grep -Ex -- "${topic[0]}" || (($? == 1)); else cat; fi
+  local pattern=${topic[0]:-.*}
+  pattern=${pattern//[ \"\']/}
+  run_topic list "${internal[@]}" | { grep -Px -- "(?:${pattern//,/|})" || (($? == 1)); }
+}
+
+describe_topics() {
+  local listed names
+  listed=$(list_topics)
+  if [[ $listed ]]; then
+    mapfile -t names <<< "$listed"
+    run_topic describe -- "${names[@]}"
+  elif ((${#topic[@]})) && [[ ${rest[*]} != *--if-exists* ]]; then
+    printf "error: Topic '%s' does not exist as expected\n" "${topic[0]}" >&2
+    return 1
+  fi
 }
 
 topics() {
   case ${rest[*]} in
-    --list) list_topics --internal ;;
-    '--list --exclude-internal' | '--exclude-internal --list') list_topics ;;
-    --describe) run_topic describe -- "${topic[@]}" ;;
+    --list) list_topics ;;
+    --describe | '--describe --if-exists' | '--if-exists --describe') describe_topics ;;
     --create) run_topic create "${creation[@]}" -- "${topic[@]}" ;;
     *--list*) refuse "${rest[*]}" 'topic list' ;;
     *--describe*) refuse "${rest[*]}" 'topic describe' ;;
@@ -67,7 +92,6 @@ topics() {
 
 # Prints the line with which Kafka's script begins each broker, since health checks count those.
 brokers() {
-  [[ -z ${rest[*]} ]] || refuse "${rest[*]}" 'cluster describe'
   local described
   if described=$(norn cluster describe "${connection[@]}" 2>&1); then
     awk '/^$/ { exit } / active / { printf "%s (id: %s rack: %s)\n", $2, $1, $3 == "-" ? "null" : $3 }' <<< "$described"
@@ -76,6 +100,19 @@ brokers() {
     # Kafka's script needs no permission, and a denial shows that the broker answers.
     [[ $described == *'not authorized'* ]]
   fi
+}
+
+# Confluent's `cub kafka-ready BROKERS SECONDS`. A broker that denies the description counts as the only one.
+await_brokers() {
+  [[ ${rest[*]} =~ ^kafka-ready\ ([0-9]+)\ ([0-9]+)$ ]] || refuse "${rest[*]}" 'cluster health'
+  local expected=$((10#${BASH_REMATCH[1]})) timeout=$((10#${BASH_REMATCH[2]})) listed
+  until listed=$(brokers 2>&1) && (($(wc -l <<< "$listed") >= expected)); do
+    if ((SECONDS >= timeout)); then
+      printf 'error: expected %s brokers within %s s, but found:\n%s\n' "$expected" "$timeout" "$listed" >&2
+      return 1
+    fi
+    sleep 0.5
+  done
 }
 
 cluster() {
@@ -99,7 +136,8 @@ storage() {
 read_arguments "$@"
 case $tool in
   kafka-topics) topics ;;
-  kafka-broker-api-versions) brokers ;;
+  kafka-broker-api-versions) if [[ ${rest[*]} ]]; then refuse "${rest[*]}" 'cluster describe'; else brokers; fi ;;
+  cub) await_brokers ;;
   kafka-cluster) cluster ;;
   kafka-storage) storage ;;
   zookeeper-server-start) echo 'Norn needs no ZooKeeper, so none is started.' ;;

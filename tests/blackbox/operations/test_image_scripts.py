@@ -45,6 +45,10 @@ def test_health_checks_get_the_answers_of_a_node(root):
         assert run(f"kafka-topics {at} --describe --topic missing").returncode == 1
         assert printed(f"{root}/opt/kafka/bin/kafka-topics.sh {at} --list --exclude-internal") == "orders\n"
         assert printed(f"kafka-topics {at} --list --topic order") == ""
+        local = "PLAINTEXT://:" + node.bootstrap.rpartition(":")[2]
+        assert "77777" in printed(rf"kafka-topics --bootstrap-server {local} --describe --topic 'missing, ord\w+'")
+        assert printed(f"kafka-topics {at} --describe --topic missing --if-exists") == ""
+        assert [run(f"cub kafka-ready -b {local} {count} 0").returncode for count in (1, 2)] == [0, 1]
         assert printed(f"kafka-broker-api-versions {at}") == f"{node.bootstrap} (id: 1 rack: null)\n"
         cluster = Commands(node.bootstrap).json("cluster", "describe")["cluster"]
         assert printed(f"kafka-cluster cluster-id {at}") == f"Cluster ID: {cluster}\n"
@@ -60,6 +64,7 @@ def test_any_other_use_names_the_command_of_norn():
         "kafka-topics --describe --under-replicated-partitions": "topic describe",
         "kafka-topics --list --bootstrap-server": "topic list",
         "kafka-topics.sh": "topic",
+        "cub sr-ready registry 8081 10": "cluster health",
         "kafka-cluster unregister --id 1": "node remove",
         "kafka-storage format -t id --add-scram password=secret": "user set",
         "kafka-console-consumer.sh --topic orders": "topic consume",

@@ -25,8 +25,10 @@ impl ClientSettings {
     pub async fn load(path: &Path) -> Result<ClientSettings, ClientSettingsError> {
         let unreadable = |source| ClientSettingsError::Read { what: "this file".to_owned(), source };
         let content = files::read(path).await.map_err(unreadable)?;
-        let layers =
+        let mut layers =
             settings::resolve_placeholders(settings::from_file(&path.display().to_string(), &content)?)?;
+        let login = settings::kafka_opts::client_login(&layers).await;
+        layers.extend(login);
         let configured = Connector::default().configure(layers, PLATFORM).await?;
         if let Some(warning) = configured.warning {
             warn(&format!("{}: {warning}", path.display()));
