@@ -3,6 +3,7 @@
 use norn_core::metadata::list;
 
 use super::error::{ConfigError, Warning};
+use super::findings::unsupported;
 use super::identity::{METADATA_LOG_DIR, has_role};
 use super::quorum::{BOOTSTRAP_SERVERS, VOTERS};
 use super::source::Source;
@@ -11,6 +12,7 @@ use super::values::Values;
 
 pub(super) const SELECTOR: &str = "replica.selector.class";
 pub(super) const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
+const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
 
 /// Checks the settings of topics, storage and groups.
 pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
@@ -22,9 +24,12 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut V
     if values.list(VOTERS).len() < 2 && values.list(BOOTSTRAP_SERVERS).is_empty() && is_combined {
         note_one_replica(values, warnings);
     }
-    if values.value(SELECTOR).is_some_and(|class| !["", RACK_AWARE_SELECTOR].contains(&class)) {
-        let text = format!("Norn knows only {RACK_AWARE_SELECTOR}, so consumers read from the leaders");
-        note(values, warnings, SELECTOR, &text);
+    if values
+        .value(SELECTOR)
+        .is_some_and(|class| !["", LEADER_SELECTOR, RACK_AWARE_SELECTOR].contains(&class))
+    {
+        let reason = format!("Norn runs no Java classes; use {RACK_AWARE_SELECTOR}, or remove the setting");
+        errors.push(unsupported(values, SELECTOR, reason));
     }
     for setting in settings().filter(|setting| values.value(setting.name) != setting.default) {
         if let Some(reason) = setting.without_effect {

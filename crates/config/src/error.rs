@@ -24,7 +24,7 @@ pub enum ConfigError {
     /// The value has the wrong type or is out of bounds.
     #[error("{at}: {name} = {value:?}: must be {allowed}")]
     Invalid { at: Source, name: String, value: String, allowed: String },
-    /// Norn does not support the value, and ignoring it would make the broker less safe than requested.
+    /// Norn does not support the value, and ignoring it would make the broker less safe than requested, or change what clients see.
     #[error("{at}: {name} = {value:?}: not supported, {reason}")]
     Unsupported { at: Source, name: String, value: String, reason: String },
     /// Two settings contradict each other.

@@ -1,12 +1,12 @@
-//! The settings of consumer groups and share groups. None of them prevents startup: an unusable value only causes a warning.
+//! The settings of consumer groups and share groups.
 
 use std::time::Duration;
 
 use norn_core::assignor::Assignor;
 use norn_core::metadata::{Bounded, GroupDefaults, MigrationPolicy};
 
-use super::error::Warning;
-use super::findings::note;
+use super::error::{ConfigError, Warning};
+use super::findings::{invalid, note, unsupported};
 use super::values::Values;
 
 const ASSIGNORS: &str = "group.consumer.assignors";
@@ -111,7 +111,7 @@ fn assignor(name: &str) -> Option<Assignor> {
     }
 }
 
-pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>) {
+pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>, errors: &mut Vec<ConfigError>) {
     for names in BOUNDED.map(|(kind, setting)| names(kind, setting)) {
         let [min, value, max] = names.each_ref().map(|name| int(values, name));
         if !(min..=max).contains(&value) {
@@ -131,11 +131,10 @@ pub(super) fn check(values: &Values, warnings: &mut Vec<Warning>) {
         }
     }
     if values.list(ASSIGNORS).iter().any(|name| assignor(name).is_none()) {
-        warnings.push(note(values, ASSIGNORS, "Norn runs no Java classes, and knows only uniform and range"));
+        errors.push(unsupported(values, ASSIGNORS, "Norn runs no Java classes; list only uniform and range"));
     }
     if values.value(MIGRATION).and_then(MigrationPolicy::named).is_none() {
-        let text = "is none of bidirectional, upgrade, downgrade and disabled, so bidirectional is used";
-        warnings.push(note(values, MIGRATION, text));
+        errors.push(invalid(values, MIGRATION, "one of bidirectional, upgrade, downgrade, disabled"));
     }
 }
 
@@ -162,17 +161,16 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_that_cannot_be_honoured_is_a_warning() {
+    fn a_value_outside_its_bounds_widens_them_with_a_warning() {
         let (protocols, warnings) = with(&[
             ("group.consumer.heartbeat.interval.ms", "500"),
-            ("group.share.max.size", "many"),
-            (ASSIGNORS, "com.example.Own, org.apache.kafka.coordinator.group.assignor.RangeAssignor"),
+            (ASSIGNORS, "org.apache.kafka.coordinator.group.assignor.RangeAssignor"),
             (MIGRATION, "DISABLED"),
         ]);
         let heartbeat = Bounded { min: 500, default: 500, max: 15_000 };
         assert_eq!(protocols.defaults.consumer_heartbeat_interval_ms, heartbeat);
-        assert_eq!((protocols.share_max_size, protocols.migration), (200, MigrationPolicy::Disabled));
+        assert_eq!(protocols.migration, MigrationPolicy::Disabled);
         assert_eq!(protocols.consumer_assignors, [Assignor::Range]);
-        assert_eq!(warnings.len(), 3, "{warnings:?}");
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
     }
 }

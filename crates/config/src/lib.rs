@@ -3,10 +3,11 @@
 //! [`security`] does I/O: it reads key stores, and calls token providers.
 //!
 //! An unknown name is an error. A setting of Kafka 4 that Norn does not support (`unsupported`) is a warning. It is an error if
-//! ignoring it would make the broker less safe than requested.
+//! ignoring it would make the broker less safe than requested, or change what clients see.
 
 mod acl;
 mod cluster;
+mod connections;
 mod consistency;
 mod describe;
 mod dynamic;
@@ -43,6 +44,7 @@ mod volume;
 
 pub use self::http::HttpAccess;
 pub use acl::AclSettings;
+pub use connections::{Host, ListenerLimits, host_limits};
 pub use describe::{Described, Overrides, describe};
 pub use dynamic::effective_edits;
 pub use error::{ConfigError, Warning};
@@ -63,6 +65,8 @@ pub use typed::{Config, Groups, Network, Offsets, Producers, QuorumTimeouts, Sto
 pub use values::{Stated, Values};
 pub use variables::{review_escapes, review_overridden, review_variables, with_image_variables};
 
+#[cfg(test)]
+mod effect_tests;
 #[cfg(test)]
 mod quorum_tests;
 #[cfg(test)]

@@ -6,8 +6,13 @@ use norn_core::metadata::ConfigDef;
 use super::table::setting;
 
 /// The settings that may be limited to a listener, beside those of TLS and SASL.
-const OTHERS: [&str; 3] =
-    ["connection.failed.authentication.delay.ms", "connections.max.reauth.ms", "principal.builder.class"];
+const OTHERS: [&str; 5] = [
+    "connection.failed.authentication.delay.ms",
+    "connections.max.reauth.ms",
+    "max.connection.creation.rate",
+    "max.connections",
+    "principal.builder.class",
+];
 
 /// The name prefixes of the settings that may also be scoped to a mechanism.
 const OF_MECHANISMS: [&str; 4] = [

@@ -448,8 +448,8 @@ fn the_described_settings_are_those_of_kafka_with_norns_values() {
     let stated_both = "listeners=PLAINTEXT://0.0.0.0:1\nadvertised.listeners=PLAINTEXT://a.example:2";
     assert_eq!(found(stated_both, "advertised.listeners"), is("PLAINTEXT://a.example:2", stated));
     let all = describe(&Config::default(), &Overrides::default(), 3);
-    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 48 more, 42 of which exist only in Norn.
-    assert_eq!(all.len(), 340 + 48, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
+    // Kafka 4.3.0 describes 340 settings of a broker. Norn describes 49 more, 42 of which exist only in Norn.
+    assert_eq!(all.len(), 340 + 49, "{:?}", all.iter().map(|one| one.name).collect::<Vec<_>>());
     assert!(all.array_windows().all(|[one, next]| one.name < next.name));
 }
 

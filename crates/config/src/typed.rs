@@ -106,6 +106,8 @@ pub struct Network {
     /// The memory for requests of all connections together. `None` means the default of `Budgets`.
     pub queued_max_request_bytes: Option<u64>,
     pub fetch_max_bytes: usize,
+    /// `max.request.partition.size.limit`.
+    pub described_partitions_max: i32,
 }
 
 /// Defaults for new topics, and the permissions to create and delete topics.
@@ -218,7 +220,7 @@ impl Config {
         peer_port::check(&values, &mut errors);
         consistency::check(&values, &mut warnings, &mut errors);
         acl::check(&values, &mut warnings, &mut errors);
-        group_protocols::check(&values, &mut warnings);
+        group_protocols::check(&values, &mut warnings, &mut errors);
         super::http::check(&values, &mut errors);
         super::tier::check(&values, &mut warnings, &mut errors);
 
@@ -459,6 +461,7 @@ impl ValidValues<'_> {
             socket_request_max_bytes: self.size("socket.request.max.bytes"),
             queued_max_request_bytes: self.optional("queued.max.request.bytes").filter(|bytes| *bytes > 0),
             fetch_max_bytes: self.size("fetch.max.bytes"),
+            described_partitions_max: self.int("max.request.partition.size.limit"),
         }
     }
 

@@ -14,7 +14,7 @@ use super::scoped::{self, Scope};
 use super::secret::{HIDDEN, shown_name};
 use super::source::{Layer, Source, env_of_property};
 use super::table::{setting, settings, threads};
-use super::unsupported::{self, is_built_in, removed, same_value, unsupported};
+use super::unsupported::{self, changes_nothing, removed, same_value, unsupported};
 
 /// How similar a known name must be (0 to 1) to be suggested instead of an unknown one.
 const SIMILARITY_MIN: f64 = 0.6;
@@ -321,17 +321,13 @@ fn validate(layer: &Layer) -> Validated {
         return Validated::Error(ConfigError::Invalid { at, name, value: HIDDEN.to_owned(), allowed });
     }
     if let Some(setting) = setting(&name) {
-        return match setting.check(&value) {
+        return match setting.check_new(&value) {
             Ok(()) => Validated::Setting(setting),
             Err(error) if threads::is_count(&name) => {
                 let reason = format!(
                     "it must be {}, so the number is derived from the number of cores",
                     allowed(error)
                 );
-                Validated::Warning(Warning::Ignored { at, name, value, reason })
-            }
-            Err(error) if super::table::tolerates_invalid(&name) => {
-                let reason = format!("it must be {}, so the default is used", allowed(error));
                 Validated::Warning(Warning::Ignored { at, name, value, reason })
             }
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
@@ -341,7 +337,7 @@ fn validate(layer: &Layer) -> Validated {
         return Validated::StoreOption(option.replace(['_', '-'], "."));
     }
     if let Some((prefix, setting)) = scoped::parse(&name) {
-        return match setting.check(&value) {
+        return match setting.check_new(&value) {
             Ok(()) => Validated::Scoped(prefix.to_owned(), setting),
             Err(error) => Validated::Error(ConfigError::Invalid { at, name, value, allowed: allowed(error) }),
         };
@@ -352,7 +348,7 @@ fn validate(layer: &Layer) -> Validated {
         |inner: &&str| inner.starts_with("sasl.") || unsupported(inner).is_some_and(|found| found.is_error);
     let plain = scoped::endings(&name).filter(for_security).last().unwrap_or(&name);
     if let Some(unsupported) = unsupported(plain) {
-        return if same_value(&value, unsupported.default) || is_built_in(plain, &value) {
+        return if changes_nothing(plain, &value) {
             Validated::WithoutEffect
         } else if unsupported.is_error {
             let reason = format!("{}; remove the setting to start without it", unsupported.reason);
@@ -362,7 +358,7 @@ fn validate(layer: &Layer) -> Validated {
         };
     }
     if scoped::endings(&name).next().is_some() {
-        let reason = "only settings of TLS and SASL can be limited to one listener".to_owned();
+        let reason = "only settings of TLS and SASL, max.connections and max.connection.creation.rate can be limited to one listener".to_owned();
         if scoped::endings(&name).any(|inner| is_for_security(inner) && setting(inner).is_some()) {
             let reason = format!("{reason}: remove the prefix");
             return Validated::Error(ConfigError::Unsupported { at, name, value, reason });

@@ -179,13 +179,27 @@ impl EffectiveConfig {
 
     /// Returns how long tiered partitions wait for the store after a restart of all brokers; `None` without a limit.
     pub fn remote_startup_wait(&self, image: &Image) -> Option<Duration> {
-        self.stated(image, "remote.log.startup.wait.ms")?.parse().ok().map(Duration::from_millis)
+        self.duration(image, "remote.log.startup.wait.ms")
+    }
+
+    /// Returns `remote.fetch.max.wait.ms`, if it is set.
+    pub fn remote_fetch_wait(&self, image: &Image) -> Option<Duration> {
+        self.duration(image, "remote.fetch.max.wait.ms")
+    }
+
+    /// Returns `remote.list.offsets.request.timeout.ms`, if it is set.
+    pub fn remote_list_offsets_timeout(&self, image: &Image) -> Option<Duration> {
+        self.duration(image, "remote.list.offsets.request.timeout.ms")
     }
 
     /// Returns whether a new replica of a tiered partition begins at the remote log end offset (KIP-1023).
     pub fn follows_from_tiered_end(&self, image: &Image) -> bool {
         let stated = self.stated(image, "follower.fetch.last.tiered.offset.enable");
         stated.is_some_and(|value| value.eq_ignore_ascii_case("true"))
+    }
+
+    fn duration(&self, image: &Image, name: &str) -> Option<Duration> {
+        self.stated(image, name)?.parse().ok().map(Duration::from_millis)
     }
 
     fn rate(&self, image: &Image, name: &str) -> Option<u64> {
@@ -196,6 +210,16 @@ impl EffectiveConfig {
     fn stated<'a>(&'a self, image: &'a Image, name: &str) -> Option<&'a str> {
         let ConfigLayers { broker, cluster, file, .. } = self.broker_layers(image);
         [broker, cluster, file].into_iter().find_map(|layer| layer.get(name)).map(|value| value.trim())
+    }
+
+    /// Returns how many connections this broker accepts per second; `None` without a limit.
+    pub fn connection_creation_rate(&self, image: &Image) -> Option<u64> {
+        self.rate(image, "max.connection.creation.rate")
+    }
+
+    /// Returns `max.connections.per.ip.overrides`.
+    pub fn host_limits<'a>(&'a self, image: &'a Image) -> &'a str {
+        self.stated(image, "max.connections.per.ip.overrides").unwrap_or_default()
     }
 
     pub fn connection_limits(&self, image: &Image) -> ConnectionLimits {

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from acl_server import Connection
 from batches import append
-from broker import Broker
 from commands import numbers
 from compaction import QUICK_CLEANER, alter
 from confluent_kafka import Producer
@@ -256,11 +255,6 @@ def test_the_first_offset_that_awaits_its_upload_follows_the_tiered_end(cluster,
     assert [cluster.offset(topic, EARLIEST_PENDING_UPLOAD) for topic in ("untiered", "cold", "paused")] == [-1, 1000, 10]
     trim(node, "paused", 12)
     assert cluster.offset("paused", EARLIEST_PENDING_UPLOAD) == 12
-
-
-def test_invalid_values_that_earlier_releases_ignored_do_not_prevent_a_start(tmp_path):
-    with Broker(tmp_path, log__local__retention__ms="1h", remote__log__manager__fetch__max__bytes__per__second=-1) as broker:
-        wait_for(lambda: broker.log().count("so the default is used") == 2)
 
 
 def test_searches_by_time_find_tiered_records_but_no_deleted_ones(cluster, node):

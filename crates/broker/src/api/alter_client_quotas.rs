@@ -18,7 +18,10 @@ use norn_node::{
 use super::{
     Call, REQUEST_TIMEOUT, Yielder,
     common::{
-        admin::item_results::{ItemResults, duplicates},
+        admin::{
+            item_results::{ItemResults, duplicates},
+            quota_hosts,
+        },
         request::strings::str_bytes,
     },
 };
@@ -34,7 +37,7 @@ pub(super) async fn handle(
     let mut yielder = Yielder::default();
     for entry in &request.entries {
         yielder.tick().await;
-        parsed.push(parse(entry));
+        parsed.push(parse(entry, call.received + quota_hosts::LOOKUP_TIMEOUT).await);
     }
 
     let repeated = duplicates(parsed.iter().flatten().map(|change| change.entity.clone()));
@@ -65,8 +68,15 @@ pub(super) async fn handle(
     call.ready(&AlterClientQuotasResponse::default().with_entries(entries))
 }
 
-fn parse(entry: &EntryData) -> Result<QuotaChange, QuotaError> {
-    let entity = entry.entity.iter().map(|part| (part.entity_type.as_str(), part.entity_name.as_deref()));
+async fn parse(entry: &EntryData, deadline: Instant) -> Result<QuotaChange, QuotaError> {
+    // A valid entity with an address has no other part.
+    let address = match &entry.entity[..] {
+        [part] => quota_hosts::address(&part.entity_type, part.entity_name.as_deref(), deadline).await,
+        _ => None,
+    };
+    let parts = entry.entity.iter();
+    let entity =
+        parts.map(|part| (part.entity_type.as_str(), address.as_deref().or(part.entity_name.as_deref())));
     let edits = entry.ops.iter().map(|op| {
         let rate = if op.remove { None } else { Some(op.value) };
         (op.key.as_str(), rate)

@@ -11,7 +11,10 @@ use norn_core::{
 use norn_env::task;
 use norn_node::controller::Controller;
 
-use super::{Call, common::request::strings::str_bytes};
+use super::{
+    Call,
+    common::{admin::quota_hosts, request::strings::str_bytes},
+};
 use crate::server::Reply;
 
 /// The number of entities that are handled in one step, which takes well below a millisecond.
@@ -38,19 +41,32 @@ pub(super) async fn handle(
         );
     }
 
+    // A valid filter with an address has no other component. The response repeats the host's name, by which clients look it up.
+    let mut filter: Vec<_> = filter().collect();
+    let mut host = None;
+    let address = match filter[..] {
+        [(kind, _, name)] => {
+            quota_hosts::address(kind, name, call.received + quota_hosts::LOOKUP_TIMEOUT).await
+        }
+        _ => None,
+    };
+    if let (Some(address), [(_, _, name)]) = (&address, &mut filter[..]) {
+        host = name.replace(address.as_str());
+    }
+
     // Refresh the metadata first, because another broker may have just acknowledged a change.
     controller.refresh().await;
     let image = controller.image();
     task::compute(image.quotas().len() > ENTITIES_AT_ONCE, || {
-        let matching = image.quotas().matching(&filter().collect::<Vec<_>>(), request.strict);
-        let entries = matching.into_iter().map(|(entity, rates)| entry(entity, rates)).collect();
+        let matching = image.quotas().matching(&filter, request.strict);
+        let entries = matching.into_iter().map(|(entity, rates)| entry(entity, host, rates)).collect();
         call.ready(&response.with_entries(Some(entries)).with_error_message(None))
     })
 }
 
-fn entry(entity: &Entity, rates: &Rates) -> EntryData {
+fn entry(entity: &Entity, host: Option<&str>, rates: &Rates) -> EntryData {
     let parts = entity.parts().map(|(kind, name)| {
-        EntityData::default().with_entity_type(str_bytes(kind)).with_entity_name(name.map(str_bytes))
+        EntityData::default().with_entity_type(str_bytes(kind)).with_entity_name(host.or(name).map(str_bytes))
     });
     let values = rates
         .iter()

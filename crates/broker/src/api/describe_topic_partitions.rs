@@ -9,6 +9,7 @@ use kafka_protocol::messages::{
         Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
     },
 };
+use norn_config::Config;
 use norn_core::{
     acl::{Operation, Resource},
     admin::Pager,
@@ -27,6 +28,7 @@ pub(super) async fn handle(
     call: Call,
     request: DescribeTopicPartitionsRequest,
     controller: &Controller,
+    config: &Config,
 ) -> Reply {
     controller.refresh().await;
     // Use the plain image: no client routes requests by this response, and an isolated node's guess of the leader would
@@ -39,7 +41,8 @@ pub(super) async fn handle(
     let view = ListenerView { image: &image, listener: &call.client.listener };
     let operations = |name: &str| call.access.operations(true, Resource::topic(name));
     let first = start.as_ref().map_or_else(String::new, |(name, _)| name.clone());
-    let mut pager = Pager::new(start, request.response_partition_limit);
+    let limit = request.response_partition_limit.min(config.network.described_partitions_max);
+    let mut pager = Pager::new(start, limit);
     let mut topics = vec![];
     let mut yielder = Yielder::default();
     if request.topics.is_empty() {

@@ -19,7 +19,7 @@ use norn_env::{
     select, task,
 };
 use norn_log::{Decoding, ReadError, TimestampedOffset};
-use norn_node::budgets::Budgets;
+use norn_node::{budgets::Budgets, effective_config::EffectiveConfig};
 use norn_partition::partition::{Partition, View};
 use norn_protocol::{
     ErrorCode,
@@ -51,8 +51,8 @@ const EARLIEST_PENDING_UPLOAD: i64 = -6;
 /// has the largest timestamp. It is committed within milliseconds, but by then a newer record has arrived.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long one request waits for the object store. The wait also delays the connection's later responses. After a timeout, the
-/// client retries.
+/// How long one request waits for the object store, unless `remote.list.offsets.request.timeout.ms` is set. The wait also delays the
+/// connection's later requests. After a timeout, the client retries.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The searches in the object store that one request runs at once. Each takes up to three round trips.
 const STORE_SEARCHES_AT_ONCE: usize = 16;
@@ -61,6 +61,7 @@ pub(super) async fn handle(
     call: Call,
     request: ListOffsetsRequest,
     replicas: &Arc<Replicas>,
+    config: &EffectiveConfig,
     budgets: &Budgets,
 ) -> Reply {
     let denied = call
@@ -68,6 +69,8 @@ pub(super) async fn handle(
         .denied(&request.topics, |topic| Need::new(Operation::Describe, Resource::topic(&topic.name)))
         .await;
     let responder = call.responder();
+    let store_timeout =
+        config.remote_list_offsets_timeout(&replicas.controller.image()).unwrap_or(STORE_TIMEOUT);
     let replicas = replicas.clone();
     let decoding = budgets.decoding().clone();
     Reply::Pending(Box::pin(async move {
@@ -80,7 +83,7 @@ pub(super) async fn handle(
             decoding,
             deadline: now + REQUEST_TIMEOUT,
             commit_deadline: now + COMMIT_TIMEOUT,
-            store_deadline: now + STORE_TIMEOUT,
+            store_deadline: now + store_timeout.min(REQUEST_TIMEOUT),
             reads_committed: request.isolation_level == READ_COMMITTED,
             compares_replicas: request.replica_id.0 == DEBUGGING_REPLICA,
         };
@@ -426,6 +429,7 @@ mod tests {
             deadline,
             origin: Origin::Client,
             predecessor: Predecessor::Unknown,
+            digests: None,
             reply,
         };
         partition.produce(produce, deadline).await.unwrap();

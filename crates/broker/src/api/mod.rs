@@ -174,8 +174,8 @@ macro_rules! handlers {
 
 handlers! {
     Produce => produce(replicas, budgets, config) needs items,
-    Fetch => fetch(replicas, fetch_sessions, config, budgets) needs items,
-    ListOffsets => list_offsets(replicas, budgets) needs items,
+    Fetch => fetch(replicas, fetch_sessions, config, effective_config, budgets) needs items,
+    ListOffsets => list_offsets(replicas, effective_config, budgets) needs items,
     Metadata => metadata(replicas, topic_creator, mirrors, config, cluster_id) needs items,
     OffsetCommit => offset_commit(coordinators, controller) needs group(Read) and items,
     OffsetFetch => offset_fetch(coordinators, controller, budgets) needs items,
@@ -231,7 +231,7 @@ handlers! {
     ConsumerGroupHeartbeat => consumer_group_heartbeat(coordinators, config) needs group(Read) and items,
     ConsumerGroupDescribe => consumer_group_describe(coordinators, controller, budgets) needs items,
     ListConfigResources => list_config_resources(controller) needs cluster(DescribeConfigs),
-    DescribeTopicPartitions => describe_topic_partitions(controller) needs items,
+    DescribeTopicPartitions => describe_topic_partitions(controller, config) needs items,
     ShareGroupHeartbeat => share_group_heartbeat(coordinators, topic_creator) needs group(Read) and items,
     ShareGroupDescribe => share_group_describe(coordinators, controller, budgets) needs items,
     ShareFetch => share_fetch(replicas, shares, share_sessions, config) needs group(Read) and items,

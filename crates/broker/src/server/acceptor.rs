@@ -1,7 +1,12 @@
 //! Accepts the connections of the Kafka listeners.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
 
+use norn_config::ListenerLimits;
 use norn_env::{
     clock,
     descriptors::Scarcity,
@@ -12,7 +17,7 @@ use norn_env::{
 };
 use norn_node::{
     error::BrokerError,
-    ports::{OpenConnections, cannot_listen},
+    ports::{AddressLimits, ConnectionPermit, OpenConnections, cannot_listen},
     security::pending::LoginSlot,
     status::Rejected,
 };
@@ -93,6 +98,9 @@ impl Acceptor {
         let mut connections: Tasks<()> = Tasks::new();
         let mut failures = AcceptFailures { unlogged: 0, warnings: LogLimit::new(LOG_INTERVAL) };
         let mut crowding = LogLimit::new(LOG_INTERVAL);
+        let own = ctx.config.listener_limits(&self.name);
+        let mut limits =
+            Limits { listener: &self.name, own, addresses: AddressLimits::default(), open: &open };
         loop {
             let accepted = select! {
                 _ = shutdown.signaled() => break,
@@ -120,8 +128,7 @@ impl Acceptor {
             };
             ctx.shared_status.rejections.end(Rejected::Accept);
 
-            let limits = ctx.effective_config.connection_limits(&ctx.controller.image());
-            let permit = match open.admit(peer.ip(), limits) {
+            let permit = match limits.admit(peer.ip(), connections.len(), &ctx).await {
                 Ok(permit) => permit,
                 Err(setting) => {
                     warn!(%peer, "connection rejected: the limit {setting} is reached: raise it, or close idle clients");
@@ -212,6 +219,40 @@ impl Acceptor {
             listener = &*self.name,
             "the stalled metadata log write has completed, and this broker serves clients again"
         );
+    }
+}
+
+/// The limits on the connections that one listener accepts.
+struct Limits<'a> {
+    listener: &'a str,
+    own: ListenerLimits,
+    addresses: AddressLimits,
+    /// The connections of all listeners.
+    open: &'a OpenConnections,
+}
+
+impl Limits<'_> {
+    /// Admits a connection beside the listener's `present` ones, once the creation rates allow it. The error is the setting whose
+    /// limit is reached.
+    async fn admit(&mut self, ip: IpAddr, present: usize, ctx: &Context) -> Result<ConnectionPermit, String> {
+        if let Some(max) = self.own.connections_max.filter(|max| present >= *max) {
+            return Err(format!(
+                "listener.name.{}.max.connections={max}",
+                self.listener.to_ascii_lowercase()
+            ));
+        }
+        let config = &ctx.effective_config;
+        let image = ctx.controller.image();
+        self.addresses.update(config.host_limits(&image)).await;
+        let permit = self.open.admit(ip, config.connection_limits(&image), self.addresses.get(ip))?;
+
+        if let Some(rate) = config.connection_creation_rate(&image) {
+            ctx.quotas.pace_listener(rate, None).await;
+        }
+        if let Some(rate) = self.own.creation_rate {
+            ctx.quotas.pace_listener(rate, Some(self.listener)).await;
+        }
+        Ok(permit)
     }
 }
 

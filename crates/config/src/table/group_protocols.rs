@@ -140,9 +140,3 @@ pub(super) const SHARE: [ConfigDef; 23] = [
         "How long a write of a share group's state may wait until its record is committed in the log.",
     ),
 ];
-
-/// Returns whether an invalid value of this setting is ignored with a warning. Version 0.2, which had no such groups, started
-/// with any value.
-pub(crate) fn tolerates_invalid(name: &str) -> bool {
-    CONSUMER.iter().chain(&SHARE).any(|setting| setting.name == name)
-}

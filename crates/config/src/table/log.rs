@@ -2,9 +2,9 @@
 //! `norn_core::metadata::TOPIC_CONFIGS` maps the names.
 
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, String};
-use norn_core::metadata::{Allowed, ConfigDef};
+use norn_core::metadata::{Allowed, CLEANUP_POLICY, ConfigDef};
 
-use super::{dynamic, nullable, synonym, with_default};
+use super::{dynamic, newly_dynamic, nullable, synonym, with_default};
 
 const MINUTE_MS: i64 = 60_000;
 const HOUR_MS: i64 = 3_600_000;
@@ -90,7 +90,7 @@ pub(super) const STORAGE: [ConfigDef; 10] = [
     .without_effect("a deleted segment remains readable for current readers without a delay"),
 ];
 
-pub(super) const LOG: [ConfigDef; 21] = [
+pub(super) const LOG: [ConfigDef; 24] = [
     dynamic(
         nullable(
             "log.retention.ms",
@@ -171,7 +171,8 @@ pub(super) const LOG: [ConfigDef; 21] = [
         Allowed::EachOf(&["delete", "compact"]),
         "How old records are removed: delete, by age and size; compact, keeping only the latest record \
          for each key.",
-    )),
+    ))
+    .format(&CLEANUP_POLICY),
     dynamic(with_default(
         "log.message.timestamp.type",
         String,
@@ -205,9 +206,29 @@ pub(super) const LOG: [ConfigDef; 21] = [
         String,
         "producer",
         Allowed::OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        "Compression of the log; producer keeps the compression of each batch.",
-    ))
-    .without_effect("batches stay as their producers compressed them"),
+        "Codec to which leaders convert produced batches; producer keeps each batch's codec.",
+    )),
+    newly_dynamic(with_default(
+        "compression.gzip.level",
+        Int,
+        "-1",
+        Allowed::BetweenOr(1, 9, -1),
+        "Level for compression.type=gzip.",
+    )),
+    newly_dynamic(with_default(
+        "compression.lz4.level",
+        Int,
+        "9",
+        Allowed::Between(1, 17),
+        "Level for compression.type=lz4.",
+    )),
+    newly_dynamic(with_default(
+        "compression.zstd.level",
+        Int,
+        "3",
+        Allowed::Between(-131_072, 22),
+        "Level for compression.type=zstd.",
+    )),
     dynamic(with_default(
         "log.preallocate",
         Boolean,

@@ -3,6 +3,7 @@
 
 mod acl;
 mod cleaner;
+mod connections;
 mod group_protocols;
 mod groups;
 mod keys;
@@ -18,6 +19,7 @@ mod throttles;
 mod tier;
 mod tls;
 mod transactions;
+mod tuning;
 
 use norn_core::controller::INTERNAL_TOPICS_SETTING;
 use norn_core::metadata::ConfigType::{Boolean, Int, List, Long, Short, String};
@@ -48,6 +50,11 @@ const fn nullable(name: &'static str, kind: ConfigType, allowed: Allowed, doc: &
 /// Lets clients change a setting while the broker runs. As in Kafka, this includes the defaults of topic settings.
 const fn dynamic(def: ConfigDef) -> ConfigDef {
     def.update(UpdateMode::Dynamic)
+}
+
+/// Like [`dynamic`], for a setting that version 0.6 ignores.
+const fn newly_dynamic(def: ConfigDef) -> ConfigDef {
+    ConfigDef { level: Some(FeatureLevel::SAFE_DEFAULTS), ..dynamic(def) }
 }
 
 /// Defines another name for a setting. Its unit is `factor` times as large.
@@ -211,28 +218,7 @@ const LISTENERS: [ConfigDef; 5] = [
     ),
 ];
 
-const NETWORK: [ConfigDef; 8] = [
-    with_default(
-        "connections.max.idle.ms",
-        Long,
-        "600000",
-        Allowed::Any,
-        "Time after which idle connections are closed. Negative: never.",
-    ),
-    dynamic(with_default(
-        "max.connections",
-        Int,
-        "2147483647",
-        Allowed::AtLeast(0),
-        "Maximum number of open connections of all listeners. The default means as many as the node has memory for.",
-    )),
-    dynamic(with_default(
-        "max.connections.per.ip",
-        Int,
-        "2147483647",
-        Allowed::AtLeast(0),
-        "Maximum number of open connections from one IP address.",
-    )),
+const NETWORK: [ConfigDef; 6] = [
     with_default(
         "socket.request.max.bytes",
         Int,
@@ -271,6 +257,13 @@ const NETWORK: [ConfigDef; 8] = [
         "57671680",
         Allowed::AtLeast(1024),
         "Maximum size of a Fetch response, even if the client requests more.",
+    ),
+    with_default(
+        "max.request.partition.size.limit",
+        Int,
+        "2000",
+        Allowed::AtLeast(1),
+        "Maximum number of partitions in a DescribeTopicPartitions response.",
     ),
 ];
 
@@ -418,6 +411,7 @@ const AREAS: &[&[ConfigDef]] = &[
     &mirror::MIRRORS,
     &monitoring::METRICS,
     &LISTENERS,
+    &connections::CONNECTIONS,
     &NETWORK,
     &memory::STATE,
     &acl::AUTHORIZER,
@@ -440,13 +434,9 @@ const AREAS: &[&[ConfigDef]] = &[
     &keys::OAUTH,
     &keys::HTTP_TLS,
     &keys::PROVIDERS,
+    &tuning::TUNING,
     &INTERNAL,
 ];
-
-/// Returns whether an invalid value of this setting is ignored with a warning, since version 0.2 or 0.3 started with it.
-pub(super) fn tolerates_invalid(name: &str) -> bool {
-    group_protocols::tolerates_invalid(name) || tier::FORMERLY_IGNORED.contains(&name)
-}
 
 const COUNT: usize = {
     let mut count = 0;

@@ -1,26 +1,29 @@
 //! The object store of tiered storage, and how a broker uses it.
 
-use norn_core::metadata::ConfigType::{Boolean, Long, String};
+use norn_core::metadata::ConfigType::{Boolean, Int, Long, String};
 use norn_core::metadata::{Allowed, ConfigDef};
 use norn_core::throttle::UNLIMITED;
 
-use super::{dynamic, nullable, with_default};
+use super::{dynamic, newly_dynamic, nullable, with_default};
 
 /// The allowed buffer sizes. A `Budget` can track at most 4 GiB.
 const BUFFER_BYTES: Allowed = Allowed::Between(1024, u32::MAX as i64);
 
-/// Kafka's settings that versions up to 0.3, which had no tiered storage, accepted with any value.
-pub(super) const FORMERLY_IGNORED: [&str; 7] = [
-    "follower.fetch.last.tiered.offset.enable",
-    "log.local.retention.bytes",
-    "log.local.retention.ms",
-    "remote.log.manager.copy.max.bytes.per.second",
-    "remote.log.manager.fetch.max.bytes.per.second",
-    "remote.log.manager.task.interval.ms",
-    "remote.log.storage.system.enable",
-];
-
-pub(super) const STORE: [ConfigDef; 19] = [
+pub(super) const STORE: [ConfigDef; 21] = [
+    newly_dynamic(with_default(
+        "remote.fetch.max.wait.ms",
+        Int,
+        "500",
+        Allowed::AtLeast(1),
+        "How long a Fetch waits for tiered records, even beyond its own limit.",
+    )),
+    newly_dynamic(with_default(
+        "remote.list.offsets.request.timeout.ms",
+        Long,
+        "5000",
+        Allowed::AtLeast(1),
+        "How long ListOffsets waits for the object store, up to 25 s.",
+    )),
     dynamic(with_default(
         "log.local.retention.bytes",
         Long,

@@ -1,9 +1,14 @@
 //! Transaction coordinators, and the topic that stores their state.
 
 use norn_core::metadata::ConfigType::{Boolean, Int, Short};
-use norn_core::metadata::{Allowed, ConfigDef};
+use norn_core::metadata::{Allowed, ConfigDef, Format};
 
-use super::with_default;
+use super::{dynamic, with_default};
+
+const ALWAYS_VERIFIED: Format = Format {
+    expected: "true, because transactions could hang without the verification",
+    is_valid: |value| value.trim().eq_ignore_ascii_case("true"),
+};
 
 const NO_BACKOFF: &str =
     "a write waits for the markers of the previous transaction, and continues as soon as they are committed";
@@ -77,14 +82,14 @@ pub(super) const TRANSACTIONS: [ConfigDef; 12] = [
         "Interval between checks for expired transactional ids.",
     )
     .without_effect(NO_SCAN),
-    with_default(
+    dynamic(with_default(
         "transaction.partition.verification.enable",
         Boolean,
         "true",
         Allowed::Any,
-        "Whether a leader asks the coordinator before it accepts the first batch of a transaction.",
-    )
-    .without_effect("leaders always ask, since transactions could hang otherwise"),
+        "Must be true: a leader asks the coordinator before it accepts the first batch of a transaction.",
+    ))
+    .format(&ALWAYS_VERIFIED),
     with_default(
         "add.partitions.to.txn.retry.backoff.ms",
         Int,

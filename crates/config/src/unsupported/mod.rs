@@ -1,7 +1,8 @@
 //! Settings of Kafka 4 that Norn does not support, with Kafka's defaults and the reasons.
 //!
 //! A configuration may set the default value. Another value is ignored with a warning, or it is an error if ignoring it would
-//! make the broker less safe than requested. The names are those of `KafkaConfig` in Kafka 4.3.
+//! make the broker less safe than requested, or change what clients see or who is admitted. The names are those of `KafkaConfig`
+//! in Kafka 4.3.
 
 pub(super) mod names;
 mod security;
@@ -32,11 +33,14 @@ const OWN_VALUES: &[(&str, Option<&str>)] = &[
     ("socket.send.buffer.bytes", Some("-1")),
 ];
 
+/// Other spellings of Kafka's defaults.
+const ALIASES: &[(&str, &[&str])] =
+    &[("group.share.assignors", &["org.apache.kafka.coordinator.group.assignor.SimpleAssignor"])];
+
 /// The sizes of Kafka's thread pools. Norn runs their tasks on its only pool.
 const THREAD_POOLS: &[&str] = &["group.coordinator.background.threads", "group.coordinator.threads"];
 
-/// Settings that Kafka's DescribeConfigs does not list: internal ones, and quotas that can only be
-/// set dynamically.
+/// Settings that Kafka's DescribeConfigs does not list, because they are internal.
 const NOT_DESCRIBED: &[&str] = &[
     "controller.performance.always.log.threshold.ms",
     "controller.performance.sample.period.ms",
@@ -50,7 +54,6 @@ const NOT_DESCRIBED: &[&str] = &[
     "remote.log.manager.task.retry.backoff.max.ms",
     "remote.log.manager.task.retry.backoff.ms",
     "remote.log.manager.task.retry.jitter",
-    "replica.alter.log.dirs.io.max.bytes.per.second",
     "server.max.startup.time.ms",
     "share.coordinator.cold.partition.snapshot.interval.ms",
     "share.coordinator.state.topic.prune.interval.ms",
@@ -108,7 +111,7 @@ const REMOVED: &[(&str, &str)] = &[
 /// One unsupported setting.
 pub(super) struct Unsupported {
     /// Kafka's default.
-    pub default: &'static str,
+    default: &'static str,
     /// Whether another value prevents startup.
     pub is_error: bool,
     pub reason: &'static str,
@@ -127,9 +130,13 @@ pub(super) fn unsupported(name: &str) -> Option<Unsupported> {
     })
 }
 
-/// Returns whether a non-default value of the unsupported setting `name` only selects behaviour that Norn has built in.
-pub(super) fn is_built_in(name: &str, value: &str) -> bool {
-    security::BUILT_IN.iter().any(|(known, values)| *known == name && values.contains(&value))
+/// Returns whether a value of the unsupported setting `name` is Kafka's default, or only selects behaviour that Norn has built in.
+pub(super) fn changes_nothing(name: &str, value: &str) -> bool {
+    let default = unsupported(name).map(|setting| setting.default);
+    let own_value = OWN_VALUES.iter().find(|(known, _)| *known == name).and_then(|(_, value)| *value);
+    let mut built_in = security::BUILT_IN.iter().chain(ALIASES);
+    default.into_iter().chain(own_value).any(|known| same_value(value, known))
+        || built_in.any(|(known, values)| *known == name && values.contains(&value))
 }
 
 /// Returns why Kafka 4 no longer has the setting `name`.
@@ -166,14 +173,11 @@ pub(super) fn fixed_settings(threads: usize) -> impl Iterator<Item = FixedSettin
     UNSUPPORTED.iter().flat_map(of_group).filter(|setting| !NOT_DESCRIBED.contains(&setting.name))
 }
 
-/// Returns whether an unsupported setting may have `value`: Kafka's default, or the value that DescribeConfigs lists. The error
-/// is the reason why not. Returns `None` if the setting is not in the table of unsupported ones.
+/// Returns whether an unsupported setting may have `value`. The error is the reason why not. Returns `None` if the setting is not in
+/// the table of unsupported ones.
 pub(super) fn check_value(name: &str, value: &str) -> Option<Result<(), &'static str>> {
     let setting = unsupported(name)?;
-    let own_value = OWN_VALUES.iter().find(|(known, _)| *known == name).and_then(|(_, value)| *value);
-    let changes_nothing =
-        same_value(value, setting.default) || own_value.is_some_and(|own| same_value(value, own));
-    Some(if changes_nothing { Ok(()) } else { Err(setting.reason) })
+    Some(if changes_nothing(name, value) { Ok(()) } else { Err(setting.reason) })
 }
 
 /// Returns whether two values are equal. Lists may contain blanks, and their order does not matter.

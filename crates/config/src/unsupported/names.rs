@@ -16,7 +16,7 @@ const TOKENS: UnsupportedGroup = UnsupportedGroup {
 
 const CLASSES: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn runs no Java classes",
-    is_error: false,
+    is_error: true,
     names: &[
         ("client.quota.callback.class", Class, None),
         ("group.share.assignors", List, Some("simple")),
@@ -25,6 +25,13 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
             String,
             Some("org.apache.kafka.server.share.persister.DefaultStatePersister"),
         ),
+    ],
+};
+
+const REPORTERS: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn runs no Java classes",
+    is_error: false,
+    names: &[
         ("kafka.metrics.reporters", List, Some("")),
         ("metric.reporters", List, Some("org.apache.kafka.common.metrics.JmxReporter")),
     ],
@@ -32,19 +39,26 @@ const CLASSES: UnsupportedGroup = UnsupportedGroup {
 
 const TRANSACTIONS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn has no two-phase commit with other systems (KIP-939)",
-    is_error: false,
+    is_error: true,
     names: &[("transaction.two.phase.commit.enable", Boolean, Some("false"))],
+};
+
+const ASSIGNMENT_INTERVALS: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn assigns as soon as a group or its topics change, as with the value 0",
+    is_error: true,
+    names: &[
+        ("group.consumer.assignment.interval.ms", Int, Some("1000")),
+        ("group.share.assignment.interval.ms", Int, Some("1000")),
+    ],
 };
 
 const ASSIGNMENTS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn assigns as soon as a group or its topics change",
     is_error: false,
     names: &[
-        ("group.consumer.assignment.interval.ms", Int, Some("1000")),
         ("group.consumer.max.assignment.interval.ms", Int, Some("15000")),
         ("group.consumer.min.assignment.interval.ms", Int, Some("0")),
         ("group.consumer.regex.refresh.interval.ms", Int, Some("600000")),
-        ("group.share.assignment.interval.ms", Int, Some("1000")),
         ("group.share.max.assignment.interval.ms", Int, Some("15000")),
         ("group.share.min.assignment.interval.ms", Int, Some("0")),
     ],
@@ -55,7 +69,6 @@ const SHARE_STATE: UnsupportedGroup = UnsupportedGroup {
     is_error: false,
     names: &[
         ("share.coordinator.append.linger.ms", Int, Some("-1")),
-        ("share.coordinator.cached.buffer.max.bytes", Int, Some("1048588")),
         ("share.coordinator.cold.partition.snapshot.interval.ms", Int, Some("300000")),
         ("share.coordinator.load.buffer.size", Int, Some("5242880")),
         ("share.coordinator.snapshot.update.records.per.snapshot", Int, Some("500")),
@@ -68,7 +81,6 @@ const STREAMS_GROUPS: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn has no streams groups",
     is_error: false,
     names: &[
-        ("group.streams.assignment.interval.ms", Int, Some("1000")),
         ("group.streams.heartbeat.interval.ms", Int, Some("5000")),
         ("group.streams.initial.rebalance.delay.ms", Int, Some("3000")),
         ("group.streams.max.assignment.interval.ms", Int, Some("15000")),
@@ -88,17 +100,11 @@ const TIERED: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn has tiered storage built in, with the store that remote.log.storage.url names",
     is_error: false,
     names: &[
-        ("remote.fetch.max.wait.ms", Int, Some("500")),
-        ("remote.list.offsets.request.timeout.ms", Long, Some("30000")),
-        ("remote.log.index.file.cache.total.size.bytes", Long, Some("1073741824")),
         ("remote.log.index.file.cache.ttl.ms", Long, Some("900000")),
-        ("remote.log.manager.copier.thread.pool.size", Int, Some("10")),
         ("remote.log.manager.copy.quota.window.num", Int, Some("11")),
         ("remote.log.manager.copy.quota.window.size.seconds", Int, Some("1")),
-        ("remote.log.manager.expiration.thread.pool.size", Int, Some("10")),
         ("remote.log.manager.fetch.quota.window.num", Int, Some("11")),
         ("remote.log.manager.fetch.quota.window.size.seconds", Int, Some("1")),
-        ("remote.log.manager.follower.thread.pool.size", Int, Some("2")),
         ("remote.log.manager.task.retry.backoff.max.ms", Long, Some("30000")),
         ("remote.log.manager.task.retry.backoff.ms", Long, Some("500")),
         ("remote.log.manager.task.retry.jitter", Double, Some("0.2")),
@@ -113,7 +119,6 @@ const TIERED: UnsupportedGroup = UnsupportedGroup {
         ("remote.log.metadata.manager.impl.prefix", String, Some("rlmm.config.")),
         ("remote.log.metadata.manager.listener.name", String, None),
         ("remote.log.reader.max.pending.tasks", Int, Some("100")),
-        ("remote.log.reader.threads", Int, Some("10")),
         ("remote.log.storage.manager.class.name", String, None),
         ("remote.log.storage.manager.class.path", String, None),
         ("remote.log.storage.manager.impl.prefix", String, Some("rsm.config.")),
@@ -126,7 +131,6 @@ const THREADS: UnsupportedGroup = UnsupportedGroup {
     names: &[
         ("group.coordinator.append.linger.ms", Int, Some("-1")),
         ("group.coordinator.background.threads", Int, Some("2")),
-        ("group.coordinator.cached.buffer.max.bytes", Int, Some("1048588")),
         ("group.coordinator.threads", Int, Some("4")),
         ("share.coordinator.threads", Int, Some("1")),
         ("num.replica.alter.log.dirs.threads", Int, None),
@@ -140,7 +144,6 @@ const REPLICATION: UnsupportedGroup = UnsupportedGroup {
         ("controlled.shutdown.enable", Boolean, Some("true")),
         ("controller.socket.timeout.ms", Int, Some("30000")),
         ("initial.broker.registration.timeout.ms", Int, Some("60000")),
-        ("replica.alter.log.dirs.io.max.bytes.per.second", Long, Some("9223372036854775807")),
         ("replica.fetch.backoff.ms", Int, Some("1000")),
         ("replica.fetch.max.bytes", Int, Some("1048576")),
         ("replica.fetch.min.bytes", Int, Some("1")),
@@ -185,13 +188,11 @@ const QUORUM: UnsupportedGroup = UnsupportedGroup {
 };
 
 const QUOTAS: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn limits connections by max.connections, max.connections.per.ip and quotas of addresses, and replication without windows",
+    reason: "Norn throttles replication without windows",
     is_error: false,
     names: &[
         ("alter.log.dirs.replication.quota.window.num", Int, Some("11")),
         ("alter.log.dirs.replication.quota.window.size.seconds", Int, Some("1")),
-        ("max.connection.creation.rate", Int, Some("2147483647")),
-        ("max.connections.per.ip.overrides", String, Some("")),
         ("replication.quota.window.num", Int, Some("11")),
         ("replication.quota.window.size.seconds", Int, Some("1")),
     ],
@@ -223,7 +224,6 @@ const STORAGE: UnsupportedGroup = UnsupportedGroup {
     reason: "Norn's storage works without it",
     is_error: false,
     names: &[
-        ("cordoned.log.dirs", List, Some("")),
         ("log.dir.failure.timeout.ms", Long, Some("30000")),
         ("log.flush.offset.checkpoint.interval.ms", Int, Some("60000")),
         ("log.flush.start.offset.checkpoint.interval.ms", Int, Some("60000")),
@@ -231,15 +231,16 @@ const STORAGE: UnsupportedGroup = UnsupportedGroup {
     ],
 };
 
+const CORDONS: UnsupportedGroup = UnsupportedGroup {
+    reason: "Norn places new replicas in all directories of log.dirs",
+    is_error: true,
+    names: &[("cordoned.log.dirs", List, Some(""))],
+};
+
 const COMPRESSION: UnsupportedGroup = UnsupportedGroup {
-    reason: "Norn leaves codecs to producers",
+    reason: "Norn does not compress its internal topics",
     is_error: false,
-    names: &[
-        ("compression.gzip.level", Int, Some("-1")),
-        ("compression.lz4.level", Int, Some("9")),
-        ("compression.zstd.level", Int, Some("3")),
-        ("offsets.topic.compression.codec", Int, Some("0")),
-    ],
+    names: &[("offsets.topic.compression.codec", Int, Some("0"))],
 };
 
 const REQUESTS: UnsupportedGroup = UnsupportedGroup {
@@ -248,7 +249,6 @@ const REQUESTS: UnsupportedGroup = UnsupportedGroup {
     names: &[
         ("delete.records.purgatory.purge.interval.requests", Int, Some("1")),
         ("fetch.purgatory.purge.interval.requests", Int, Some("1000")),
-        ("max.request.partition.size.limit", Int, Some("2000")),
         ("offsets.load.buffer.size", Int, Some("5242880")),
         ("producer.purgatory.purge.interval.requests", Int, Some("1000")),
         ("share.fetch.purgatory.purge.interval.requests", Int, Some("1000")),
@@ -263,7 +263,9 @@ pub(crate) const UNSUPPORTED: &[UnsupportedGroup] = &[
     security::TOKEN_KEY,
     TOKENS,
     CLASSES,
+    REPORTERS,
     TRANSACTIONS,
+    ASSIGNMENT_INTERVALS,
     ASSIGNMENTS,
     SHARE_STATE,
     STREAMS_GROUPS,
@@ -275,6 +277,7 @@ pub(crate) const UNSUPPORTED: &[UnsupportedGroup] = &[
     METRICS,
     SOCKETS,
     STORAGE,
+    CORDONS,
     COMPRESSION,
     REQUESTS,
 ];

@@ -6,7 +6,7 @@ use norn_core::metadata::list;
 
 use crate::listener::{Listener, SecurityProtocol, parse_list, parse_protocol_map};
 use crate::scoped::{self, Scope};
-use crate::unsupported::{is_built_in, same_value, unsupported};
+use crate::unsupported::{changes_nothing, same_value, unsupported};
 use crate::{Config, Values, quorum};
 
 const PROTOCOL_MAP: &str = "listener.security.protocol.map";
@@ -33,9 +33,7 @@ impl<'a> Node<'a> {
     pub fn gives(&self, name: &str, value: &str) -> bool {
         let never = scoped::endings(name).chain([name]).find_map(|name| Some((name, unsupported(name)?)));
         if let Some((name, unsupported)) = never {
-            return !unsupported.is_error
-                || same_value(value, unsupported.default)
-                || is_built_in(name, value);
+            return !unsupported.is_error || changes_nothing(name, value);
         }
         if let Some((prefix, setting)) = scoped::parse(name) {
             let scope = Scope::named(prefix, setting.name, &self.config.values().listener_names(), true);

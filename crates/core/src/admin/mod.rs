@@ -7,7 +7,7 @@ mod resources;
 mod scram;
 
 pub use features::{Feature, FeatureUpdate, NORN_VERSION, check_updates, features};
-pub use paging::{PARTITIONS_PER_PAGE_MAX, Pager};
+pub use paging::Pager;
 pub use quotas::{QuotaFilterError, check_quota_filter};
 pub use resources::{ConfigResourceType, config_resource_types};
 pub use scram::{UserError, described_users};

@@ -2,9 +2,6 @@
 
 use std::ops::Range;
 
-/// The maximum number of partitions in one page: the default of Kafka's `max.request.partition.size.limit`.
-pub const PARTITIONS_PER_PAGE_MAX: usize = 2000;
-
 /// Fills one page with topics in the order of their names.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pager {
@@ -15,10 +12,10 @@ pub struct Pager {
 }
 
 impl Pager {
-    /// A page from the client's cursor on, with at most `limit` partitions and never more than [`PARTITIONS_PER_PAGE_MAX`].
+    /// A page from the client's cursor on, with at most `limit` partitions, but at least one.
     pub fn new(from: Option<(String, usize)>, limit: i32) -> Pager {
         let limit = usize::try_from(limit).unwrap_or(0);
-        Pager { from, remaining: limit.clamp(1, PARTITIONS_PER_PAGE_MAX), next: None }
+        Pager { from, remaining: limit.max(1), next: None }
     }
 
     /// Whether the page has space for another topic. If not, the next page begins with it.
@@ -90,11 +87,10 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_one_partition_at_least_and_a_bound() {
+    fn a_page_has_one_partition_at_least() {
         for limit in [0, -1, 1] {
             assert_eq!(Pager::new(None, limit).take("a", 5), 0..1);
         }
-        assert_eq!(Pager::new(None, i32::MAX).take("a", 10_000), 0..PARTITIONS_PER_PAGE_MAX);
     }
 
     #[test]

@@ -232,6 +232,13 @@ fn broker_changes(
     let inherited =
         ConfigLayers { topic: &none, broker, cluster: image.cluster_configs(), file: &config.static_configs };
     let changes = changes(table, present, &inherited, &edits)?;
+    for change in &changes {
+        let def = table.get(&change.name)?;
+        let is_stated = change.value.as_deref().is_some_and(|value| Some(value) != def.default);
+        if is_stated && let Some(level) = def.level {
+            image.require_level(level, def.name)?;
+        }
+    }
     if changes.iter().any(|change| change.name == MODE_SETTING) {
         check_mode_change(node)?;
     }
@@ -338,7 +345,11 @@ fn changes(
         let def = table.get(&name)?;
         let Some(value) = &edit.value else { return Err(ControllerError::NullEdit { name }) };
         let change = match edit.op {
-            ConfigOp::Set | ConfigOp::Delete => ConfigChange { name, value: Some(def.canonical(value)) },
+            ConfigOp::Set | ConfigOp::Delete => {
+                // The canonical form of a list has lost its empty entries.
+                def.check_new(value)?;
+                ConfigChange { name, value: Some(def.canonical(value)) }
+            }
             ConfigOp::Append => {
                 let mut entries = entries(def, inherited, "APPEND")?;
                 let mut known: BTreeSet<String> = entries.iter().cloned().collect();
@@ -358,7 +369,7 @@ fn changes(
             }
         };
         if let Some(value) = &change.value {
-            def.check(value)?;
+            def.check_new(value)?;
         }
         if present.get(&change.name) != change.value.as_ref() {
             changes.push(change);

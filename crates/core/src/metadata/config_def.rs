@@ -6,6 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::config_formats::Format;
+use super::level::FeatureLevel;
+
 /// Kafka's type of a setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ConfigType {
@@ -98,10 +101,13 @@ pub struct ConfigDef {
     /// The default value, or `None` if the setting has no value unless one is set.
     pub default: Option<&'static str>,
     pub allowed: Allowed,
+    pub format: Option<&'static Format>,
     /// The setting's synonyms, in falling precedence.
     pub synonyms: &'static [Synonym],
     pub doc: &'static str,
     pub update: UpdateMode,
+    /// The feature level that a dynamic value other than the default needs, because older builds would ignore the value.
+    pub level: Option<FeatureLevel>,
     /// The reason why the value is stored and shown but has no effect in Norn; `None` if it has an effect.
     pub without_effect: Option<&'static str>,
     /// Whether the setting is for tests and simulation: it works, but is not listed.
@@ -130,9 +136,11 @@ impl ConfigDef {
             kind,
             default,
             allowed: Allowed::Any,
+            format: None,
             synonyms: &[],
             doc,
             update: UpdateMode::ReadOnly,
+            level: None,
             without_effect: None,
             hidden: false,
         }
@@ -140,6 +148,10 @@ impl ConfigDef {
 
     pub const fn allowed(self, allowed: Allowed) -> Self {
         ConfigDef { allowed, ..self }
+    }
+
+    pub const fn format(self, format: &'static Format) -> Self {
+        ConfigDef { format: Some(format), ..self }
     }
 
     pub const fn synonyms(self, synonyms: &'static [Synonym]) -> Self {
@@ -163,10 +175,13 @@ impl ConfigDef {
         self.kind == ConfigType::Password
     }
 
-    fn invalid_value(&self, value: &str) -> ConfigError {
+    fn value_error(&self, value: &str, allowed: String) -> ConfigError {
         let is_hidden = self.is_sensitive() || mentions_secret(value);
-        let name = self.name;
         let value = if is_hidden { "[hidden]" } else { value }.to_owned();
+        ConfigError::Value { name: self.name, value, allowed }
+    }
+
+    fn invalid_value(&self, value: &str) -> ConfigError {
         let allowed = match (self.kind, self.allowed) {
             (ConfigType::Boolean, Allowed::Any) => "true or false".to_owned(),
             (ConfigType::Int, Allowed::Any) => "a 32-bit integer".to_owned(),
@@ -176,7 +191,7 @@ impl ConfigDef {
             (ConfigType::Int | ConfigType::Short | ConfigType::Long, allowed) => {
                 match (allowed, self.kind.number_max()) {
                     // If the value exceeds its type, a message with only the lower bound would not explain the error.
-                    (Allowed::AtLeast(least), Some(max)) if is_above(&value, max) => {
+                    (Allowed::AtLeast(least), Some(max)) if is_above(value, max) => {
                         format!("an integer, {least} to {max}")
                     }
                     (allowed, _) => format!("an integer, {allowed}"),
@@ -185,7 +200,7 @@ impl ConfigDef {
             (ConfigType::Double, allowed) => format!("a number, {allowed}"),
             (_, allowed) => allowed.to_string(),
         };
-        ConfigError::Value { name, value, allowed }
+        self.value_error(value, allowed)
     }
 
     fn in_bounds<T: PartialOrd>(&self, number: T, bound: impl Fn(i64) -> T) -> bool {
@@ -252,6 +267,17 @@ impl ConfigDef {
         number
             .filter(|number| self.in_bounds(*number, |bound| bound as f64))
             .ok_or_else(|| self.invalid_value(value))
+    }
+
+    /// As [`ConfigDef::check`], for a value in a request or a file, which must also have the setting's [`Format`].
+    pub fn check_new(&self, value: &str) -> Result<(), ConfigError> {
+        self.check(value)?;
+        match self.format {
+            Some(format) if !(format.is_valid)(value) => {
+                Err(self.value_error(value, format.expected.to_owned()))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Whether the text is a value of this setting.

@@ -1,6 +1,7 @@
 //! The settings that a group may have, with Kafka's names (`GroupConfig`). A setting's synonym is the broker's default for it.
 
 use super::config_def::{Allowed, ConfigDef, ConfigTable, ConfigType, Synonym};
+use super::config_formats::ASSIGNMENT_INTERVAL;
 
 /// A number whose default is the broker's setting of the same name with the prefix `group.`.
 macro_rules! inherited {
@@ -10,8 +11,6 @@ macro_rules! inherited {
             .synonyms(&[Synonym { name: concat!("group.", $name), factor: 1 }])
     };
 }
-
-const AT_ONCE: &str = "Norn computes a new assignment as soon as a group changes";
 
 pub(super) const CONSUMER_SESSION: ConfigDef = inherited!(
     "consumer.session.timeout.ms",
@@ -66,11 +65,11 @@ pub const GROUP_CONFIGS: ConfigTable = ConfigTable {
     what: "group",
     defs: &[
         inherited!("consumer.assignment.interval.ms", "1000", 0, "The minimum time between two assignments.")
-            .without_effect(AT_ONCE),
+            .format(&ASSIGNMENT_INTERVAL),
         CONSUMER_HEARTBEAT,
         CONSUMER_SESSION,
         inherited!("share.assignment.interval.ms", "1000", 0, "The minimum time between two assignments.")
-            .without_effect(AT_ONCE),
+            .format(&ASSIGNMENT_INTERVAL),
         OFFSET_RESET,
         DELIVERY_LIMIT,
         SHARE_HEARTBEAT,

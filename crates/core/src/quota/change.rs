@@ -35,7 +35,7 @@ pub enum QuotaError {
     LongName(String),
     #[error("Invalid quota entity combination, IP entity should not be combined with User or ClientId")]
     IpBesideOthers,
-    #[error("{0} is not a valid IP address. Host names are not supported.")]
+    #[error("{0} is not a valid IP address or a resolvable host.")]
     NotAnAddress(String),
     #[error("Ignoring duplicate entity {0}")]
     DuplicateEntity(Entity),

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 pub(super) const USER: &str = "user";
 pub(super) const CLIENT_ID: &str = "client-id";
-pub(super) const IP: &str = "ip";
+pub const IP: &str = "ip";
 
 /// A user, a client id or an address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]

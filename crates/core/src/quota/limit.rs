@@ -33,6 +33,12 @@ impl Limit {
         Limit { kind, rate, owner: owner.map(str::to_owned), client_id }
     }
 
+    /// The limit on the new connections of a listener, or of the whole broker. As in Kafka, a rate of 0 admits one per second.
+    pub fn of_new_connections(per_second: u64, listener: Option<&str>) -> Limit {
+        let rate = Rate::new(per_second.max(1) as f64).expect("a positive number is a rate");
+        Limit::new(QuotaKind::Connection, rate, None, listener)
+    }
+
     /// Returns the tokens per second: bytes, thread seconds, partitions or connections.
     pub fn per_second(&self) -> f64 {
         match self.kind {

@@ -14,7 +14,7 @@ mod tests;
 
 pub use buckets::{Balance, Buckets, Turn, Window, Windows};
 pub use change::{QuotaChange, QuotaError};
-pub use entity::{Entity, Name};
+pub use entity::{Entity, IP, Name};
 pub use limit::{Limit, Payer};
 pub use rates::{QuotaKind, Rate, Rates};
 pub use table::Quotas;

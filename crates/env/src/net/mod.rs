@@ -94,9 +94,11 @@ impl Listener {
     }
 }
 
-/// Waits until a host has an address, so that a caller can tell an unknown name from a failure of [`Stream::connect_to`].
-pub async fn look_up(host: &str, deadline: Instant) -> io::Result<()> {
-    back::resolver().resolve(host, deadline).await.map(drop)
+/// Returns the addresses of a host, at least one. With this, a caller can also tell an unknown name from a failure of
+/// [`Stream::connect_to`].
+pub async fn look_up(host: &str, deadline: Instant) -> io::Result<Vec<IpAddr>> {
+    let addresses = back::resolver().resolve(host, deadline).await?;
+    Ok(addresses.all.iter().map(SocketAddr::ip).collect())
 }
 
 /// A connection.

@@ -1,5 +1,5 @@
 //! Limits the number of open connections: in total (`max.connections`), and from one IP address
-//! (`max.connections.per.ip`).
+//! (`max.connections.per.ip` and its overrides).
 
 use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
@@ -39,15 +39,24 @@ pub struct ConnectionPermit {
 
 impl OpenConnections {
     /// Returns a permit for a connection from `ip`, or the setting whose limit is reached. A lowered limit closes no connection.
-    pub fn admit(&self, ip: IpAddr, limits: ConnectionLimits) -> Result<ConnectionPermit, String> {
+    /// `own_max` is the address's entry in `max.connections.per.ip.overrides`.
+    pub fn admit(
+        &self,
+        ip: IpAddr,
+        limits: ConnectionLimits,
+        own_max: Option<usize>,
+    ) -> Result<ConnectionPermit, String> {
         let ConnectionLimits { max, per_ip_max } = limits;
         let mut by_ip = self.by_ip.lock();
         if by_ip.values().sum::<usize>() >= max {
             return Err(format!("max.connections={max}"));
         }
         let from_ip = by_ip.get(&ip).copied().unwrap_or(0);
-        if from_ip >= per_ip_max {
-            return Err(format!("max.connections.per.ip={per_ip_max}"));
+        if from_ip >= own_max.unwrap_or(per_ip_max) {
+            return Err(match own_max {
+                Some(own_max) => format!("max.connections.per.ip.overrides={ip}:{own_max}"),
+                None => format!("max.connections.per.ip={per_ip_max}"),
+            });
         }
         by_ip.insert(ip, from_ip + 1);
         self.pending_work.show(|| [("addresses", by_ip.len())]);
@@ -81,13 +90,18 @@ mod tests {
         let open = OpenConnections::default();
         let limits = ConnectionLimits { max: 3, per_ip_max: 2 };
         let [a, b] = [[127, 0, 0, 1], [127, 0, 0, 2]].map(IpAddr::from);
-        let first = open.admit(a, limits).unwrap();
-        let _second = open.admit(a, limits).unwrap();
-        assert_eq!(open.admit(a, limits).unwrap_err(), "max.connections.per.ip=2");
-        let _third = open.admit(b, limits).unwrap();
-        assert_eq!(open.admit(b, limits).unwrap_err(), "max.connections=3");
+        let first = open.admit(a, limits, None).unwrap();
+        let _second = open.admit(a, limits, None).unwrap();
+        assert_eq!(open.admit(a, limits, None).unwrap_err(), "max.connections.per.ip=2");
+        let _third = open.admit(b, limits, None).unwrap();
+        assert_eq!(open.admit(b, limits, None).unwrap_err(), "max.connections=3");
         drop(first);
         assert_eq!(open.count(), 2);
-        assert!(open.admit(a, limits).is_ok());
+        assert!(open.admit(a, limits, None).is_ok());
+        assert_eq!(
+            open.admit(a, limits, Some(1)).unwrap_err(),
+            "max.connections.per.ip.overrides=127.0.0.1:1"
+        );
+        assert!(open.admit(a, ConnectionLimits { per_ip_max: 0, ..limits }, Some(2)).is_ok());
     }
 }

@@ -2,11 +2,13 @@
 //! accepting connections at the end.
 
 mod connection_limits;
+mod hosts;
 
 use std::{collections::BTreeMap, io};
 
 pub(crate) use connection_limits::ConnectionLimits;
-pub use connection_limits::OpenConnections;
+pub use connection_limits::{ConnectionPermit, OpenConnections};
+pub use hosts::{AddressLimits, addresses_of};
 use norn_config::Listener;
 use norn_core::metadata::Endpoint;
 use norn_env::net::Port;

@@ -32,7 +32,7 @@ use norn_env::{
     sync::Mutex,
     task::{self, Shutdown},
 };
-use norn_node::budgets::Budgets;
+use norn_node::{budgets::Budgets, effective_config::EffectiveConfig};
 use norn_partition::partition::{PartitionTable, ReadySet};
 use norn_protocol::{
     ErrorCode,
@@ -78,6 +78,7 @@ pub(super) async fn handle(
     replicas: &Arc<Replicas>,
     sessions: &Arc<FetchSessions>,
     config: &Config,
+    effective_config: &EffectiveConfig,
     budgets: &Budgets,
 ) -> Reply {
     let responder = call.responder();
@@ -89,6 +90,7 @@ pub(super) async fn handle(
         min_bytes: requested_min.min(max_bytes),
         max_bytes,
         batch_of_each: false,
+        tiered_wait: effective_config.remote_fetch_wait(&replicas.controller.image()).unwrap_or(TIERED_WAIT),
     };
     let converter = Converter::for_version(call.version, budgets);
     let rack = Rack::from_request(&request, &call.client.listener, config);
@@ -131,7 +133,7 @@ pub(super) async fn handle(
 /// timeout, so that the client still gets the records on disks that work.
 const READS_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How long a Fetch without records waits for tiered ones, even if its `max_wait_ms` is shorter: Kafka's `remote.fetch.max.wait.ms`.
+/// The default of `remote.fetch.max.wait.ms`.
 const TIERED_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy)]
@@ -141,6 +143,8 @@ struct Limits {
     max_bytes: u64,
     /// Whether every partition may return one batch that exceeds its limit, not only the first partition with records.
     batch_of_each: bool,
+    /// How long a Fetch without records waits for tiered ones, even beyond the deadline.
+    tiered_wait: Duration,
 }
 
 impl Limits {
@@ -313,7 +317,7 @@ async fn long_poll(replicas: &Replicas, active: &ActiveSession, limits: Limits) 
         active.session.lock().subscriptions.follow(rules.clone());
         let enough = collector.collect(replicas, active, limits).await;
         let deadline = if collector.awaits_tier() {
-            limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + TIERED_WAIT))
+            limits.deadline.max(*tiered_until.get_or_insert_with(|| clock::now() + limits.tiered_wait))
         } else {
             limits.deadline
         };

@@ -141,11 +141,22 @@ impl Quotas {
             return false;
         }
         let delay = self.charge(&limit, "", 1.0).delay();
+        self.delay_connection(delay).await;
+        true
+    }
+
+    /// Charges a new connection to `max.connection.creation.rate`, of a listener or of the whole broker, and waits for its turn.
+    /// The listener accepts no other connection meanwhile, so the wait is short.
+    pub async fn pace_listener(&self, per_second: u64, listener: Option<&str>) {
+        let delay = self.charge(&Limit::of_new_connections(per_second, listener), "", 1.0).delay();
+        self.delay_connection(delay).await;
+    }
+
+    async fn delay_connection(&self, delay: Duration) {
         if !delay.is_zero() {
             self.metrics.throttled(QuotaKind::Connection, delay);
             self.sleep_until(clock::now() + delay).await;
         }
-        true
     }
 
     pub(super) fn limits(&self, throttle: &Throttle, user: &str, head: &RequestHead) -> Arc<Limits> {

@@ -86,7 +86,7 @@ pub(in crate::api) async fn alter_resources(
                 if !validate_only {
                     changes.push(change(call, &resource_edits));
                 }
-                edits.push(resource_edits);
+                edits.push(without_startup_values(resource_edits, config));
                 (kind, mode_change)
             })
         });
@@ -111,6 +111,23 @@ pub(in crate::api) async fn alter_resources(
         result.map_err(|failure| failure_for_resource(kind, failure))
     };
     checked.into_iter().map(|checked| checked.and_then(&mut result)).collect()
+}
+
+/// Removes the edits that repeat a value with which this broker was started. The controller would reject them, since it cannot
+/// compare them with a broker's file.
+fn without_startup_values(mut resource: ResourceEdits, config: &Config) -> ResourceEdits {
+    if resource.target != ConfigTarget::Broker(NodeId(config.node_id)) {
+        return resource;
+    }
+    let repeats =
+        |name: &str, value: Option<&str>| value.is_some_and(|value| config.has_startup_value(name, value));
+    match &mut resource.wanted {
+        Wanted::Edited(edits) => {
+            edits.retain(|edit| edit.op != ConfigOp::Set || !repeats(&edit.name, edit.value.as_deref()))
+        }
+        Wanted::Exactly(all) => all.retain(|(name, value)| !repeats(name, value.as_deref())),
+    }
+    resource
 }
 
 fn change(call: &Call, resource: &ResourceEdits) -> Change {
