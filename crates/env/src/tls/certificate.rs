@@ -52,7 +52,7 @@ pub(super) enum Role {
 /// Parses a certificate that a peer has presented.
 pub(super) fn parse(der: &[u8]) -> Result<X509, CertificateError> {
     let certificate = X509::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
-    if flags(&certificate) & ffi::EXFLAG_SS == 0 {
+    if !is_root(&certificate) {
         return Ok(certificate);
     }
     parse_as_issued(der).ok_or(CertificateError::BadEncoding)
@@ -78,6 +78,11 @@ fn parse_as_issued(der: &[u8]) -> Option<X509> {
 fn flags(certificate: &X509Ref) -> u32 {
     // SAFETY: the certificate is valid, and OpenSSL locks it while it stores the summary.
     unsafe { ffi::X509_get_extension_flags(certificate.as_ptr()) }
+}
+
+/// Returns whether OpenSSL takes the certificate for self-signed. It never does so after [`parse`].
+pub(super) fn is_root(certificate: &X509Ref) -> bool {
+    flags(certificate) & ffi::EXFLAG_SS != 0
 }
 
 /// Compares two names as RFC 5280 does, regardless of case and string types.

@@ -16,8 +16,9 @@ use openssl_sys as ffi;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-use super::certificate::{common_name, is_same_name};
+use super::certificate::{common_name, is_root, is_same_name};
 use super::error::Flaw;
+use super::revocation::is_signed_by;
 
 const ANY_POLICY: &str = "2.5.29.32.0";
 
@@ -159,9 +160,16 @@ unsafe extern "C" fn may_have_issued(
     // SAFETY: OpenSSL passes two certificates that outlive the call.
     let certificate = unsafe { X509Ref::from_ptr(certificate) };
     let issuer = unsafe { X509Ref::from_ptr(issuer) };
-    let key_ids = certificate.authority_key_id().zip(issuer.subject_key_id());
-    let has_other_key = key_ids.is_some_and(|(wanted, actual)| wanted.as_slice() != actual.as_slice());
-    c_int::from(is_same_name(certificate.issuer_name(), issuer.subject_name()) && !has_other_key)
+    if !is_same_name(certificate.issuer_name(), issuer.subject_name()) {
+        return 0;
+    }
+    let fits = match certificate.authority_key_id().zip(issuer.subject_key_id()) {
+        Some((wanted, actual)) => wanted.as_slice() == actual.as_slice(),
+        // OpenSSL prefers the trust store, so a root would hide an intermediate CA with its name.
+        None if is_root(issuer) => issuer.public_key().is_ok_and(|key| is_signed_by(certificate, &key)),
+        None => true,
+    };
+    c_int::from(fits)
 }
 
 fn dead_end(context: &X509StoreContextRef, path: &[X509]) -> DeadEnd {

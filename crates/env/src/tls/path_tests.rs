@@ -163,6 +163,11 @@ fn without_key_identifiers_the_signature_finds_the_issuer() {
             new.sign(own()).assert(&[&old, &new], &[new.list(&[2])], Some(REVOKED));
             new.sign(expired(own())).assert(&[&old, &new], &[], Some("has expired"));
             new.sign(own()).assert(&[&old], &[], Some(UNTRUSTED));
+            let namesake = new.sign(without_key_id(params("root", 3, CA)));
+            let holder = namesake.sign(own());
+            holder.assert(&[&old, &new], &[], None);
+            holder.assert(&[&holder], &[], None);
+            holder.assert(&[&old], &[], Some(UNTRUSTED));
             Holder::new(own()).assert(&[&old, &new], &[], Some(UNTRUSTED));
         }
     });
