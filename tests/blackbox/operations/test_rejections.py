@@ -120,6 +120,7 @@ def test_internal_topics_grow_and_shrink_with_their_cluster_unless_their_factor_
 
             removal = attempt(others[1], "node remove 1")
             assert removal.returncode == 0 and "__consumer_offsets, __transaction_state falls to 2" in removal.stderr, removal.stderr
+            assert "min.insync.replicas of __transaction_state falls to 1" in removal.stderr
             cli = Commands(others[1].bootstrap)
             assert {"setting": "min.insync.replicas", "value": "1", "source": "topic"} in cli.json("topic", "config", "__transaction_state")
             assert cli.committed("g", "t") == [1]

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use norn_core::{
     controller::{Failure, NodeRequest, Request, Response},
     metadata::Image,
-    nodes::{self, Mover, Objective, Step},
+    nodes::{self, MinIsrChange, Mover, Objective, Step},
 };
 use norn_env::{
     clock::{self, Duration},
@@ -106,7 +106,10 @@ async fn move_replicas(controller: &Controller, meter: &Meter, mover: &mut Mover
         let image = images.borrow_and_update().clone();
         let outcome = if let Some(change) = mover.next_min_isr(&image, clock::now()) {
             let outcome = ask(controller, change.request()).await;
-            outcome.inspect(|()| info!("min.insync.replicas of {} is now {}", change.topic, change.replicas))
+            let MinIsrChange { topic, replicas } = change;
+            outcome.inspect(|()| {
+                info!("min.insync.replicas of {topic} is now {replicas}, since no broker states its min.isr");
+            })
         } else if let Some(request) = mover.next_request(&image, clock::now()) {
             prepare(controller, &image, &request).await;
             let outcome = ask(controller, Request::ChangeNodes(request.clone())).await;

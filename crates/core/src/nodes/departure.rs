@@ -1,11 +1,11 @@
 //! Decides whether a node may be removed, and which steps finish its removal once its replicas have moved.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use norn_protocol::types::NodeId;
+use norn_protocol::types::{NodeId, TopicId};
 
 use super::{
-    Roster,
+    InternalFactors, Roster,
     layout::Layout,
     listed,
     planner::{Objective, PlannedMove, plan},
@@ -58,7 +58,8 @@ pub fn check_removal(
     if image.broker(node).is_none() && !roster.members.contains(&node) {
         return Err(NodeError::Unknown { node });
     }
-    check_remaining_brokers(image, &usage.internal_factors(image), node)?;
+    let internal = usage.internal_factors(image);
+    check_remaining_brokers(image, &internal, node)?;
     check_store_remains(image, node)?;
     let staying = check_remaining_voters(image, roster, node)?;
     let mut plan = plan(&Layout::of(image, usage).without(node), Objective::Evacuate);
@@ -78,20 +79,40 @@ pub fn check_removal(
             listed(staying)
         )
     });
-    Ok(warning.into_iter().chain(lowered_factors(image, &plan.moves)).collect())
+    Ok(warning.into_iter().chain(lowered_factors(image, &internal, &plan.moves)).collect())
 }
 
-/// The warning about the topics that lose replicas with these moves.
-fn lowered_factors(image: &Image, moves: &[PlannedMove]) -> Option<String> {
+/// The warning about the topics that lose replicas with these moves, and about their minimum ISR.
+fn lowered_factors(image: &Image, internal: &InternalFactors, moves: &[PlannedMove]) -> Option<String> {
     let lowering = || moves.iter().filter(|planned| planned.to.len() < planned.from.len());
     let factor = lowering().next()?.to.len();
-    let topics: BTreeSet<&str> =
-        lowering().filter_map(|planned| Some(&*image.topic(planned.topic)?.name)).collect();
-    let mut names = Partitions::default();
-    for name in topics {
-        names.add(name);
+    let topics: BTreeMap<&str, TopicId> =
+        lowering().filter_map(|planned| Some((&*image.topic(planned.topic)?.name, planned.topic))).collect();
+
+    let mut lowered = Partitions::default();
+    let mut adapted = Partitions::default();
+    let mut without_spare = Partitions::default();
+    for (name, id) in topics {
+        lowered.add(name);
+        let min_isr = image.min_insync_replicas_of(id);
+        if min_isr == 2 && internal.of(name).is_some_and(|settings| settings.adapts_min_isr) {
+            adapted.add(name);
+        } else if factor > 1 && min_isr >= factor {
+            without_spare.add(name);
+        }
     }
-    Some(format!("the replication factor of {names} falls to {factor}, until another broker joins"))
+
+    let mut text =
+        format!("the replication factor of {lowered} falls to {factor}, until another broker joins");
+    if adapted.count > 0 {
+        text += &format!(". min.insync.replicas of {adapted} falls to 1");
+    }
+    if without_spare.count > 0 {
+        text += &format!(
+            ". While any broker is down, {without_spare} will reject acks=all, unless you lower min.insync.replicas"
+        );
+    }
+    Some(text)
 }
 
 /// Checks that the node exists, and that it is not too late to cancel its removal.

@@ -43,7 +43,7 @@ impl Goal {
         self.stored.is_some() && self.may_grow(index)
     }
 
-    /// Whether a node's removal may leave the topic with this number of replicas. A factor that an operator has chosen stays.
+    /// Whether a node's removal may leave the topic with this number of replicas. A stated factor stays.
     pub fn may_shrink_to(&self, replicas: usize) -> bool {
         (self.factor_min..self.factor).contains(&replicas)
     }

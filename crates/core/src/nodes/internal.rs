@@ -1,7 +1,5 @@
 //! The replication settings of the internal topics. Nobody creates these topics by hand, so they grow and shrink with the cluster.
 
-use norn_protocol::types::TopicId;
-
 use crate::controller::{
     ConfigEdit, ConfigOp, ConfigTarget, MIN_INSYNC_REPLICAS, Request, ResourceEdits, Wanted,
 };
@@ -26,14 +24,11 @@ pub struct InternalSettings {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InternalFactors(pub Vec<InternalSettings>);
 
-/// The `min.insync.replicas` that an internal topic should have now.
+/// A change of an internal topic's `min.insync.replicas` between 1 and 2. Any other value is an operator's, and stays.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MinIsrChange {
-    pub(super) id: TopicId,
     pub topic: String,
     pub replicas: usize,
-    /// Whether the topic has the value for the other size of cluster. Any further value is an operator's, and stays.
-    pub(super) is_needed: bool,
 }
 
 impl InternalFactors {
@@ -68,9 +63,8 @@ impl InternalFactors {
         }
     }
 
-    /// The minimums that the topics should have. A topic that is growing has no entry.
-    pub(super) fn min_isrs(&self, image: &Image) -> Vec<MinIsrChange> {
-        let mut changes = vec![];
+    /// The next minimum that does not fit its topic's size. A topic that is growing keeps its minimum.
+    pub(super) fn due_min_isr(&self, image: &Image) -> Option<MinIsrChange> {
         for settings in self.0.iter().filter(|settings| settings.adapts_min_isr) {
             let Some(topic) = image.topic_by_name(&settings.topic) else { continue };
             let (former, replicas) = if shrinks(image, settings) {
@@ -80,10 +74,11 @@ impl InternalFactors {
             } else {
                 continue;
             };
-            let is_needed = topic.configs.get(MIN_INSYNC_REPLICAS).is_some_and(|value| value == former);
-            changes.push(MinIsrChange { id: topic.id, topic: settings.topic.clone(), replicas, is_needed });
+            if topic.configs.get(MIN_INSYNC_REPLICAS).is_some_and(|value| value == former) {
+                return Some(MinIsrChange { topic: settings.topic.clone(), replicas });
+            }
         }
-        changes
+        None
     }
 }
 

@@ -296,6 +296,13 @@ impl<'a> Loads<'a> {
         can_copy || assignment.original.contains(&broker)
     }
 
+    /// Whether the broker keeps enough free space with a further replica of the partition, compared with the present holders.
+    pub fn may_fill(&self, partition: usize, broker: usize) -> bool {
+        let mut sources =
+            self.partitions[partition].replicas.iter().map(|holder| &self.brokers[*holder].disk);
+        sources.any(|source| self.brokers[broker].disk.may_fill(self.bytes(partition), source))
+    }
+
     /// Whether a step that no removal forces may be taken.
     pub fn permits(&self, step: Step) -> bool {
         let Step { partition, from, to } = step;

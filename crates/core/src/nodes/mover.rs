@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
-use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId, TopicId};
+use norn_protocol::types::{BrokerEpoch, NodeId, PartitionId};
 
 use super::layout::Layout;
 use super::planner::{Objective, Plan, PlannedMove, Stranded, plan};
@@ -126,8 +126,6 @@ pub struct Mover {
     scan: PlacementScan,
     /// For each blocked move, the time since which it has been waiting for something other than its own progress.
     blocked: BTreeMap<PartitionId, Instant>,
-    /// The `min.insync.replicas` that each internal topic has reached. If an operator changes it afterwards, that value stays.
-    reached_min_isrs: BTreeMap<TopicId, usize>,
 }
 
 impl Mover {
@@ -206,11 +204,7 @@ impl Mover {
 
     /// Returns the next change of an internal topic's `min.insync.replicas`. It goes before the next request.
     pub fn next_min_isr(&mut self, image: &Image, now: Instant) -> Option<MinIsrChange> {
-        let internal = self.attempt(image, now).internal.clone()?;
-        let change = self.due_min_isr(image, &internal)?;
-        // The wanted value may change back before an image shows this one.
-        self.reached_min_isrs.remove(&change.id);
-        Some(change)
+        self.attempt(image, now).internal.as_ref()?.due_min_isr(image)
     }
 
     /// Returns the next request for the controller. Its moves are removed from the plan.
@@ -267,19 +261,7 @@ impl Mover {
     fn needs_repair(&mut self, image: &Image, now: Instant) -> bool {
         let internal = self.attempt(image, now).internal.clone().unwrap_or_else(InternalFactors::unstated);
         self.scan.update(image, &internal);
-        self.due_min_isr(image, &internal).is_some() || self.scan.is_repairable()
-    }
-
-    fn due_min_isr(&mut self, image: &Image, internal: &InternalFactors) -> Option<MinIsrChange> {
-        let mut due = None;
-        for change in internal.min_isrs(image) {
-            if !change.is_needed {
-                self.reached_min_isrs.insert(change.id, change.replicas);
-            } else if self.reached_min_isrs.get(&change.id) != Some(&change.replicas) {
-                due = Some(change);
-            }
-        }
-        due
+        internal.due_min_isr(image).is_some() || self.scan.is_repairable()
     }
 
     /// The moves that have been blocked for too long. A move off a leaving broker counts only while another target could help.

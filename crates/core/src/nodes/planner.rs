@@ -178,7 +178,7 @@ fn evacuate(loads: &mut Loads<'_>, partition: usize, goal: Option<&Goal>) -> Vec
 
     let mut stranded = vec![];
     for from in leaving {
-        match best_broker(loads, partition) {
+        match best_broker(loads, partition, |_| true) {
             Ok(to) => loads.apply(Step { partition, from, to }),
             Err(Obstacle::NoBroker) if may_shrink(loads, partition, goal) => {
                 loads.remove_replica(partition, from)
@@ -199,19 +199,23 @@ fn may_shrink(loads: &Loads<'_>, partition: usize, goal: Option<&Goal>) -> bool 
         && loads.available.iter().all(|broker| loads.holders(partition).contains(broker))
 }
 
-/// Adds replicas up to `factor`, as far as brokers can take them. Returns whether it has added any.
+/// Adds replicas up to `factor`, as far as brokers can take them and keep enough free space. Returns whether it has added any.
 pub(super) fn grow(loads: &mut Loads<'_>, partition: usize, factor: usize) -> bool {
     let before = loads.holders(partition).len();
     while loads.holders(partition).len() < factor
-        && let Ok(broker) = best_broker(loads, partition)
+        && let Ok(broker) = best_broker(loads, partition, |broker| loads.may_fill(partition, broker))
     {
         loads.add_replica(partition, broker);
     }
     loads.holders(partition).len() > before
 }
 
-/// The best broker for another replica of the partition.
-fn best_broker(loads: &Loads<'_>, partition: usize) -> Result<usize, Obstacle> {
+/// The best broker for another replica of the partition, among those that have the space.
+fn best_broker(
+    loads: &Loads<'_>,
+    partition: usize,
+    may_fill: impl Fn(usize) -> bool,
+) -> Result<usize, Obstacle> {
     if loads.mobility(partition) == Mobility::Leaderless {
         return Err(Obstacle::Leaderless);
     }
@@ -220,7 +224,7 @@ fn best_broker(loads: &Loads<'_>, partition: usize) -> Result<usize, Obstacle> {
     if others.peek().is_none() {
         return Err(Obstacle::NoBroker);
     }
-    let able = others.filter(|broker| loads.can_take(partition, *broker));
+    let able = others.filter(|broker| loads.can_take(partition, *broker) && may_fill(*broker));
     able.min_by_key(|broker| loads.arrival(partition, *broker, *broker)).ok_or(Obstacle::NoSpace)
 }
 

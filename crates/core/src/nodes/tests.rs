@@ -129,6 +129,16 @@ fn cost(layout: &Layout) -> [usize; 4] {
     [leaving, pairs, excess as usize, of_topics.map(|count| count * count).sum()]
 }
 
+#[test]
+fn a_topic_does_not_grow_onto_a_nearly_full_disk() {
+    for (free, moves) in [(DISK / 2, 1), (DISK / 10, 0)] {
+        let mut layout = bootstrapped(&[Role::Available; 4], &[(1, 1_000)]);
+        layout.goals.insert(layout.partitions[0].topic, goal(4));
+        layout.hosts.get_mut(&NodeId(4)).unwrap().space = Some(Space { total: DISK, free });
+        assert_eq!(plan(&layout, Objective::Repair).moves.len(), moves);
+    }
+}
+
 /// Any brokers and partitions. The disks have what the replicas need, and some other files.
 fn layouts() -> impl Strategy<Value = Layout> {
     let role = prop_oneof![5 => Just(Role::Available), 1 => Just(Role::Down), 1 => Just(Role::Leaving)];

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use norn_protocol::types::{NodeId, PartitionId};
 
 use super::InternalFactors;
-use crate::metadata::{Image, Partition};
+use crate::metadata::{Broker, FeatureLevel, Image, Partition};
 
 /// The disks of one broker together, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,10 +49,12 @@ impl Usage {
         merged
     }
 
-    /// Whether each running broker has reported its settings.
+    /// Whether each running broker has reported its settings. A broker of an older build counts even if it is down for its upgrade.
     pub(super) fn is_complete(&self, image: &Image) -> bool {
-        let mut running = image.brokers().filter(|broker| broker.is_active());
-        running.all(|broker| self.0.get(&broker.node).is_some_and(|report| !report.internal.0.is_empty()))
+        let level = FeatureLevel::SAFE_DEFAULTS;
+        let is_older = |broker: &Broker| !image.has_level(level) && !broker.features.supports(level.0);
+        let mut awaited = image.brokers().filter(|broker| broker.is_active() || is_older(broker));
+        awaited.all(|broker| self.0.get(&broker.node).is_some_and(|report| !report.internal.0.is_empty()))
     }
 
     fn log(&self, node: NodeId, id: PartitionId) -> Option<u64> {

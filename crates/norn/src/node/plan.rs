@@ -62,8 +62,10 @@ pub(super) fn totals(plan: &NodesResponse) -> String {
     if plan.moves.is_empty() {
         return "nothing to move".to_owned();
     }
-    let copies = |status: &&MoveStatus| status.to.iter().any(|node| !status.from.contains(node));
-    let moved = plan.moves.iter().filter(copies).count();
+    let changes_replicas = |status: &&MoveStatus| {
+        status.to.len() != status.from.len() || status.to.iter().any(|node| !status.from.contains(node))
+    };
+    let moved = plan.moves.iter().filter(changes_replicas).count();
     let elected = plan.moves.iter().filter(|status| changed_leader(status).is_some()).count();
     format!(
         "{} to move, {} to copy, {}",

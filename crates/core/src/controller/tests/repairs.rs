@@ -66,7 +66,8 @@ impl World {
         }
         if self.mover.needs_plan(&image, self.now) {
             let report = UsageReport { internal: self.settings.clone(), ..UsageReport::default() };
-            let usage = Usage(image.brokers().map(|broker| (broker.node, report.clone())).collect());
+            let running = image.brokers().filter(|broker| broker.is_active());
+            let usage = Usage(running.map(|broker| (broker.node, report.clone())).collect());
             self.mover.update_plan(&image, &usage, self.now);
             self.plans += 1;
         }
@@ -222,10 +223,32 @@ fn an_internal_topic_grows_before_its_min_isr_rises_and_a_removal_lowers_both() 
     world.change(NodeRequest::CancelRemoval { node: NodeId(1) });
     world.run(20);
     assert_eq!((world.replicas(1), world.min_isr(1)), ([1, 2, 3].into(), 2));
+
+    // An operator lowers the minimum during an outage.
+    world.cluster.fence(3);
     let lowered = edit(MIN_INSYNC_REPLICAS, ConfigOp::Set, Some("1"));
     world.cluster.item(alter_topic(TRANSACTION_STATE_TOPIC, &[lowered])).unwrap();
     world.run(20);
-    assert_eq!(world.min_isr(1), 1, "the operator's value stays");
+    assert_eq!(world.min_isr(1), 1);
+    world.start(3, 'a');
+    world.run(20);
+    assert_eq!(world.min_isr(1), 2);
+}
+
+#[test]
+fn no_repair_begins_while_the_last_older_broker_is_down_for_its_upgrade() {
+    let mut world = World::new(FeatureLevel::LOWEST_SERVED, "a");
+    world.create(1, "__consumer_offsets", 1, 1, "1");
+    let features = FeatureLevel::LOWEST_SERVED.and_below();
+    world.cluster.start(Request::RegisterBroker(Registration { features, ..registration(3, 100, &[103]) }));
+    world.cluster.fence(3);
+    world.start(2, 'a');
+    world.run(20);
+    assert_eq!(world.replicas(1), [1].into());
+
+    world.start(3, 'a');
+    world.run(20);
+    assert_eq!(world.replicas(1), [1, 2, 3].into());
 }
 
 #[test]
