@@ -6,7 +6,7 @@
 use std::ffi::c_int;
 
 use foreign_types::{ForeignType, ForeignTypeRef};
-use openssl::asn1::Asn1Object;
+use openssl::asn1::{Asn1Object, Asn1Time};
 use openssl::error::ErrorStack;
 use openssl::stack::Stack;
 use openssl::x509::store::{X509Store, X509StoreBuilder};
@@ -61,7 +61,9 @@ pub(super) fn find(
     now: UnixTime,
     check: impl Fn(&[X509]) -> Result<(), DeadEnd>,
 ) -> Result<(), CertificateError> {
-    let mut reported = CertificateError::UnknownIssuer;
+    // OpenSSL reads no dates without a path, but an expiry closes a connection even after its CA has left the store.
+    let has_expired = Asn1Time::from_unix(unix_seconds(now)).is_ok_and(|now| own.not_after() < now);
+    let mut reported = if has_expired { CertificateError::Expired } else { CertificateError::UnknownIssuer };
     loop {
         let outcome = validate(own, &issuers, &anchors, now).map_err(|_| CertificateError::BadEncoding)?;
         let Err(DeadEnd { error, issuer }) = outcome.and_then(|path| check(&path)) else { return Ok(()) };
@@ -108,9 +110,13 @@ fn validate(
     })
 }
 
+fn unix_seconds(time: UnixTime) -> libc::time_t {
+    time.as_secs().try_into().unwrap_or(libc::time_t::MAX)
+}
+
 fn store(anchors: &[X509], now: UnixTime) -> Result<X509Store, ErrorStack> {
     let mut parameters = X509VerifyParam::new()?;
-    parameters.set_time(now.as_secs().try_into().unwrap_or(libc::time_t::MAX));
+    parameters.set_time(unix_seconds(now));
     // An anchor need not be a root.
     parameters.set_flags(X509VerifyFlags::PARTIAL_CHAIN | X509VerifyFlags::POLICY_CHECK)?;
 

@@ -1,10 +1,19 @@
 //! Which extensions and chains are admitted. Algorithms are tested in `tests/blackbox/security/test_certificate_kinds.py`.
 
+use std::time::Duration;
+
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
     KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
+use rustls::CertificateError;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use x509_cert::der::asn1::AnyRef;
+use x509_cert::der::{Decode, Encode, Tag};
 
+use super::TlsOptions;
+use super::certificate::Role;
+use super::trust::Trust;
 use super::trust_tests::{CA, Holder, REVOKED, UNTRUSTED, params};
 use crate::testing::run;
 
@@ -94,6 +103,37 @@ fn only_an_authority_in_the_trust_store_is_exempt_from_checks() {
             lower.leaf(4).assert(&[&Holder::root()], &[], Some(UNTRUSTED));
             lower.sign(expired(leaf())).assert(&[&upper], &[], Some("has expired"));
         }
+    });
+}
+
+#[test]
+fn an_expiry_is_named_even_without_a_trusted_issuer() {
+    run(|| async {
+        let stranger = Holder::new(params("stranger", 1, CA));
+        Holder::root().sign(expired(leaf())).assert(&[&stranger], &[], Some("has expired"));
+    });
+}
+
+#[test]
+fn another_encoding_of_a_listed_certificate_does_not_evade_its_revocation() {
+    run(|| async {
+        let outside = Holder::new(params("outside", 1, CA));
+        let listed = outside.issue("listed", 2, CA);
+        let namesake = listed.issue("outside", 3, CA);
+
+        // The identifier of the signature algorithm gets a length in the long form.
+        let parts = Vec::<AnyRef<'_>>::from_der(&listed.chain[0]).unwrap();
+        let algorithm = [&[6, 0x81], &parts[1].value()[1..]].concat();
+        let parts = [parts[0], AnyRef::new(Tag::Sequence, &algorithm).unwrap(), parts[2]];
+        let chain = vec![parts.to_der().unwrap().into(), namesake.chain[0].clone()];
+
+        let roots = vec![listed.chain[0].clone()];
+        let options = TlsOptions { roots, crls: vec![outside.list(&[2])], ..TlsOptions::default() };
+        let trust = Trust::new(&options).unwrap();
+        let now = UnixTime::since_unix_epoch(Duration::from_secs(1_800_000_000));
+        let verify = |chain: &[CertificateDer<'_>]| trust.verify(&chain[0], &chain[1..], Role::Client, now);
+        assert_eq!(verify(&listed.chain).unwrap_err(), CertificateError::Revoked);
+        assert_eq!(verify(&chain).unwrap_err(), CertificateError::UnknownIssuer);
     });
 }
 

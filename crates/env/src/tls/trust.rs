@@ -131,6 +131,10 @@ impl Trust {
 
     /// Checks the algorithms and the revocation lists of the issuers in a valid path.
     fn check_issuers(&self, path: &[X509]) -> Result<(), DeadEnd> {
+        // OpenSSL takes another encoding of a listed certificate for that certificate, which would evade its revocation.
+        if path.len() < 2 {
+            return Err(DeadEnd::at(path, 0, CertificateError::UnknownIssuer));
+        }
         for (depth, [certificate, issuer]) in path.array_windows().enumerate() {
             // Revoked authorities remain anchors, so that the error names the revocation, and the peer's open connections end.
             if self.revoked.contains(issuer) {
