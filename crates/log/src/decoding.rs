@@ -30,6 +30,8 @@ pub struct Decoding {
     memory: Budget,
     /// The half of `memory` that encoders may take. They can be a hundred times slower than decoders, which must not wait for them.
     encoders: Budget,
+    /// A further quarter for slow levels, which so delay no topic with a quicker codec.
+    slow_encoders: Budget,
     /// The least memory that a decoder is charged, which bounds their number.
     charge_min: usize,
 }
@@ -46,7 +48,8 @@ impl Decoding {
         let memory =
             Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);
         let encoders = Budget::new("the memory to recompress records in", memory.limit() / 2);
-        Decoding { charge_min: memory.limit() as usize / decoders.max(2), memory, encoders }
+        let slow_encoders = Budget::new("the memory to recompress records slowly in", memory.limit() / 4);
+        Decoding { charge_min: memory.limit() as usize / decoders.max(2), memory, encoders, slow_encoders }
     }
 
     /// Runs `work` on a batch, with the number of bytes that it may decompress. If those are too few, `work` returns
@@ -108,8 +111,9 @@ impl Decoding {
     }
 
     /// Waits until one more batch may be compressed with this much memory. The caller sets the deadline.
-    pub async fn encoder_permits(&self, memory: usize) -> [Permit; 2] {
-        let share = self.encoders.acquire(memory.max(self.charge_min)).await;
+    pub async fn encoder_permits(&self, memory: usize, is_slow: bool) -> [Permit; 2] {
+        let encoders = if is_slow { &self.slow_encoders } else { &self.encoders };
+        let share = encoders.acquire(memory.max(self.charge_min)).await;
         [share, self.permit(memory).await]
     }
 
@@ -150,9 +154,22 @@ mod tests {
             for (decoders, encoders_max) in [(1, 1), (3, 1), (8, 4)] {
                 let decoding = Decoding::new(decoders);
                 let encoders: Vec<_> =
-                    (0..10).filter_map(|_| decoding.encoder_permits(1).now_or_never()).collect();
+                    (0..10).filter_map(|_| decoding.encoder_permits(1, false).now_or_never()).collect();
                 assert_eq!(encoders.len(), encoders_max);
                 assert!(decoding.permit(1).now_or_never().is_some());
+            }
+        });
+    }
+
+    #[test]
+    fn slow_encoders_do_not_delay_others() {
+        norn_env::testing::run(|| async {
+            for decoders in [1, 3, 8] {
+                let decoding = Decoding::new(decoders);
+                let slow: Vec<_> =
+                    (0..10).filter_map(|_| decoding.encoder_permits(1, true).now_or_never()).collect();
+                assert!(!slow.is_empty());
+                assert!(decoding.encoder_permits(1, false).now_or_never().is_some());
             }
         });
     }

@@ -37,6 +37,9 @@ impl From<Compression> for Codec {
     }
 }
 
+/// What the highest levels of LZ4 and zstd compress in about 100 µs.
+const SLOW_QUICK_BYTES: usize = 256;
+
 impl Codec {
     /// Returns the most memory that compressing takes beside the output, in bytes.
     pub fn memory(self) -> usize {
@@ -54,8 +57,13 @@ impl Codec {
             Compression::Lz4 if self.level == LZ4_LEVEL => 64 << 10,
             Compression::Zstd if self.level <= ZSTD_LEVEL => 32 << 10,
             Compression::Gzip => 2 << 10,
-            Compression::Lz4 | Compression::Zstd => 256,
+            Compression::Lz4 | Compression::Zstd => SLOW_QUICK_BYTES,
         }
+    }
+
+    /// Returns whether the level can make this codec far slower than any codec is by default.
+    pub fn is_slow(self) -> bool {
+        self.quick_bytes() == SLOW_QUICK_BYTES
     }
 }
 

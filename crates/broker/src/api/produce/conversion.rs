@@ -1,7 +1,7 @@
 //! Runs the conversion of a produced batch to another codec or format, within the limits on memory and threads.
 //!
 //! A conversion of about 100 µs runs on the executor. Any other runs on a thread for blocking work: one per partition, as in Kafka,
-//! and on at most half of the node's decoders. So a slow codec delays neither a partition's task nor the validation of other batches.
+//! and on a share of the node's decoders. So a slow codec delays neither a partition's task, nor validation, nor a quicker codec.
 //!
 //! The length of the result is known only afterwards. So memory is reserved for an estimate, and the rare batch that exceeds it
 //! is converted again with more. The result keeps its part of that memory until it is written.
@@ -119,16 +119,17 @@ impl<'a> Conversion<'a> {
         let turn = self.partition.conversion_turn().await;
         let decoding = self.budgets.decoding();
         let memory = self.source.decoder_memory + self.codec.memory();
+        let is_slow = self.codec.is_slow();
 
         // The thread comes first, so that the queue for threads holds no memory that quick conversions need. But a thread must not
         // wait for the memory, which a hanging disk may never free.
-        let encoder = decoding.encoder_permits(memory).await;
+        let encoder = decoding.encoder_permits(memory, is_slow).await;
         let (encoder, permit) = match self.results.try_acquire(reserved) {
             Some(permit) => (encoder, permit),
             None => {
                 drop(encoder);
                 let permit = self.results.acquire(reserved).await;
-                (decoding.encoder_permits(memory).await, permit)
+                (decoding.encoder_permits(memory, is_slow).await, permit)
             }
         };
         task::blocking("convert a batch", move || {
@@ -143,6 +144,10 @@ impl<'a> Conversion<'a> {
 
 /// Attaches the part of `permit` that the converted batch needs, and frees the rest.
 fn charged(outcome: Outcome, mut permit: Permit) -> Outcome {
-    let charge = |batch: Batch| Batch { bytes: permit.split(batch.bytes.len()).attach(batch.bytes), ..batch };
+    let charge = |batch: Batch| {
+        // A batch that exceeds the whole budget keeps all of it.
+        let amount = batch.bytes.len().min(permit.amount() as usize);
+        Batch { bytes: permit.split(amount).attach(batch.bytes), ..batch }
+    };
     Some(outcome?.map(charge))
 }
