@@ -110,8 +110,11 @@ pub(crate) async fn run(command: UserCommand) -> Result<String, Failed> {
 }
 
 async fn set(args: &SetArgs) -> Result<String, Failed> {
-    let mut client = args.at.connect().await?;
     let name = &args.name;
+    if name.is_empty() {
+        return Err(Failed::because("a user's name must not be empty"));
+    }
+    let mut client = args.at.connect().await?;
     let before = credentials(&mut client, Some(name), Operation::Alter).await?;
     let mechanisms = args.mechanism.map_or(ScramMechanism::ALL.to_vec(), |only| vec![only]);
     let preview = args.preview;
