@@ -36,6 +36,8 @@ const EXEMPT: &[&str] = &[
     "norn_groups",
     "norn_log_aborted_transactions",
     "norn_log_compacted_topics_bytes",
+    "norn_log_directory_free_bytes",
+    "norn_log_directory_total_bytes",
     "norn_log_open_files",
     "norn_log_stray_bytes",
     "norn_open_connections{listener=\"CONTROLLER\"",
