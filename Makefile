@@ -105,11 +105,11 @@ build-old: ## build earlier releases from git's history, for the tests of upgrad
 	done
 
 ##@ Test
-.PHONY: test test-sim test-ci test-all race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python deny unit unit-sim tools blackbox-full kafka-libs mirror-test monitoring-test minio-test image-test examples-test sweep-short corpus deadlocks
-test: ## run the Rust tests, with a cluster of real processes; needs only Rust and a C compiler
+.PHONY: test test-sim test-ci test-all race-test kafka-tools-test check check-macos wheel-test fmt clippy lint-standalone lint-docs lint-python deny unit unit-sim tools blackbox-full kafka-libs mirror-test monitoring-test recipes-test minio-test image-test examples-test sweep-short corpus deadlocks
+test: ## run the Rust tests, with a cluster of real processes; needs only what the build needs
 	@tests/all.sh test
 
-test-sim: ## run the simulator's tests, 52 seeds and the quick regression tapes; needs only Rust and a C compiler
+test-sim: ## run the simulator's tests, 52 seeds and the quick regression tapes; needs only what the build needs
 	@tests/all.sh test-sim
 
 test-ci: ## run the other checks that every change must pass: lints, the manual, real Kafka clients
@@ -126,6 +126,7 @@ test-all: ## run these three, then fresh seeds, all known bugs, coverage and lon
 	$(MAKE) kafka-tools-test
 	$(MAKE) mirror-test
 	$(MAKE) monitoring-test
+	$(MAKE) recipes-test
 	$(MAKE) minio-test
 	$(MAKE) image-test
 	$(MAKE) wheel-test
@@ -140,7 +141,7 @@ check: ## type-check the broker and the simulator
 	$(SIM) check --locked --workspace --all-targets
 
 check-macos: ## type-check the broker for macOS on ARM (needs: rustup target add aarch64-apple-darwin)
-	deploy/release/zig.sh cargo-zigbuild check --locked -p norn --bin norn --target aarch64-apple-darwin
+	tests/scripts/check-macos.sh
 
 fmt: ## format the Rust code
 	$(CARGO) fmt --all
@@ -197,6 +198,13 @@ mirror-test: build-quick tools kafka-libs ## move from Apache Kafka 4.3 and 2.8,
 monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes, and check the dashboard and the alerts
 	program=$$(tests/scripts/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
+
+recipes-test: build-quick tools ## run the manual's recipes for Connect, Flink, Spring and Streams while nodes are killed (needs PostgreSQL)
+	rm -rf target/recipes
+	set -e; for recipe in connect flink spring streams; do \
+	  $(COPY_JARS) -f tests/recipes/$$recipe/pom.xml -DoutputDirectory=$(CURDIR)/target/recipes/$$recipe; \
+	done
+	RECIPE_LIBS=$(CURDIR)/target/recipes NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_recipes.py
 
 minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed
 	program=$$(tests/scripts/minio.sh target/minio) && MINIO=$$program NORN_TEST_TIERED_MB=$(MB) $(PYTEST) tests/blackbox/storage/test_tier_s3*.py

@@ -2,7 +2,7 @@
 # The checks that every change must pass. Prints how long each part took; the first failure ends the run.
 #
 # usage: tests/all.sh            all parts
-#        tests/all.sh test       the parts of `make test`, which need only Rust, a C compiler and make
+#        tests/all.sh test       the parts of `make test`, which need only what the build needs
 #        tests/all.sh test-sim   the parts of `make test-sim`, which need the same
 #        tests/all.sh test-ci    the parts of `make test-ci`
 #        tests/all.sh PART...    only these, with the builds of an earlier run
