@@ -13,11 +13,12 @@ START_MAX_S = 2 if IS_OPTIMISED else 5
 RELEASE = os.environ.get("NORN_TEST_LEVEL_8_BINARY")
 
 
+@pytest.mark.timed
 @pytest.mark.parametrize("successor", ["this build", "release"] if RELEASE else ["this build"])
 def test_records_in_unwritten_tails_survive_a_kill(tmp_path, successor):
     with Broker(tmp_path, internal__feature__level__max=8) as broker:
         create_topics(broker.bootstrap, "busy")
-        # One record per batch keeps the directory busy, however slow the machine is.
+        # One record per batch keeps the directory busy, if the broker gets the CPU time for 200 appends per second.
         load = Load(broker.bootstrap, "busy", **{"enable.idempotence": True, "batch.num.messages": 1, "linger.ms": 0})
         wait_for(broker.has_tails)
         for _ in range(3):

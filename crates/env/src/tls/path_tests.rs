@@ -109,8 +109,8 @@ fn only_an_authority_in_the_trust_store_is_exempt_from_checks() {
 #[test]
 fn an_expiry_is_named_even_without_a_trusted_issuer() {
     run(|| async {
-        let stranger = Holder::new(params("stranger", 1, CA));
-        Holder::root().sign(expired(leaf())).assert(&[&stranger], &[], Some("has expired"));
+        let other = Holder::new(params("other", 1, CA));
+        Holder::root().sign(expired(leaf())).assert(&[&other], &[], Some("has expired"));
     });
 }
 
