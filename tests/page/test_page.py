@@ -12,15 +12,24 @@ from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.support.select import Select
 from waiting import wait_for
 
-# Its run has a kill, and a broker that returns after the check `failover`.
+# Its run has a kill, and enough replicas for the check `failover`.
 SEED = "35"
 
 
 @pytest.fixture(scope="module")
-def page(module_path):
+def tape(module_path):
+    """The seed's scenario with the check `failover`, whichever check the seed draws."""
+    path = module_path / "tape.json"
+    subprocess.run([SIM, "replay", "--seed", SEED, "--save-tape", path, "--until", "0"], capture_output=True, timeout=120)
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"experiments": ["failover"]}))
+    return path
+
+
+@pytest.fixture(scope="module")
+def page(module_path, tape):
     """The page of a run with faults and a failover."""
     path = module_path / "report.html"
-    made = subprocess.run([SIM, "report", "--seed", SEED, "--out", path], capture_output=True, text=True, timeout=120)
+    made = subprocess.run([SIM, "report", "--tape", tape, "--out", path], capture_output=True, text=True, timeout=120)
     assert made.returncode == 0, made.stdout + made.stderr
     return f"file://{path}"
 
@@ -69,9 +78,9 @@ def drawn(browser, series, field):
         ".find(series => series.id === arguments[0]).data.map(entry => entry.item[arguments[1]])", series, field)
 
 
-def test_recording_changes_nothing(page):
-    """The recorded run is the run of the seed."""
-    plain = subprocess.run([SIM, "run", "--seed", SEED], capture_output=True, text=True, timeout=120)
+def test_recording_changes_nothing(page, tape):
+    """The recorded run is the run of the tape."""
+    plain = subprocess.run([SIM, "run", "--tape", tape], capture_output=True, text=True, timeout=120)
     result = plain.stdout.splitlines()[-1].split(" wall=")[0]
     assert "hash=" in result and result in Path(page.removeprefix("file://")).read_text()
 
