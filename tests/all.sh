@@ -75,7 +75,8 @@ part_unit() (
 )
 part_build-sim() { simulated_tests --no-run; }
 # The long searches of the quorum do no I/O, so this build would only repeat what the part `unit` has done.
-part_unit-sim() { simulated_tests --no-fail-fast -- --skip bootstrap::histories --skip histories::raft_is_safe; }
+# The tests of isolation take minutes, so only the nightly `make unit-sim` runs them.
+part_unit-sim() { simulated_tests --no-fail-fast -- --skip bootstrap::histories --skip histories::raft_is_safe --skip run::isolation; }
 # The results stay, so that CI can keep the tapes of the failures.
 part_seeds() {
   rm -rf target/sweep && mkdir target/sweep &&

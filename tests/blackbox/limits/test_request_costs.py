@@ -135,6 +135,7 @@ def test_each_advertised_api_has_a_row(server):
     assert set(server.versions) == {key_of(row.api) for row in ROWS}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("row", ROWS, ids=lambda row: row.name)
 def test_a_short_request_takes_little_memory_and_delays_no_other_client(server, row):
     body, delays = row.body(server.topic_id), []

@@ -26,7 +26,7 @@ def test_records_of_every_compression_are_read_by_a_group_of_two(broker_four_par
     assert_complete_and_in_order(read_by_two(client, topic, f"group-{topic}", 0, COUNT, rest), COUNT)
 
 
-@pytest.mark.parametrize("client_type", CLIENTS, ids=lambda c: c.name)
+@pytest.mark.parametrize("client_type", [pytest.param(c, id=c.name, marks=pytest.mark.full if c.name == "java" else ()) for c in CLIENTS])
 def test_a_group_continues_at_its_offsets_after_a_restart(broker_four_partitions, client_type):
     broker = broker_four_partitions
     client = client_type(broker.bootstrap)

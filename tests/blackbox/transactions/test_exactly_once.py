@@ -162,7 +162,7 @@ def exactly_once(application, instances, directory):
             application.check(key, values)
 
 
-@pytest.mark.parametrize("application, instances", [(Streams, 1), (Copier, 2)])
+@pytest.mark.parametrize("application, instances", [pytest.param(Streams, 1, marks=pytest.mark.full), (Copier, 2)])
 def test_counts_are_exact_after_each_node_and_the_application_were_killed(tmp_path, application, instances):
     with exactly_once(application, instances, tmp_path) as (nodes, pipeline):
         pipeline.kill(nodes[0], None)
