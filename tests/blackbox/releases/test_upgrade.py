@@ -20,7 +20,8 @@ from waiting import wait_for
 RELEASE = os.environ.get("NORN_TEST_LEVEL_8_BINARY")
 CAP = "internal.feature.level.max"
 
-pytestmark = pytest.mark.parametrize("old", ["capped", "release"] if RELEASE else ["capped"])
+# The release replays deferred writes, for which a busy machine appends too slowly.
+pytestmark = pytest.mark.parametrize("old", ["capped", pytest.param("release", marks=pytest.mark.timed)] if RELEASE else ["capped"])
 
 
 def install(node, build):
