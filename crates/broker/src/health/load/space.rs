@@ -33,7 +33,7 @@ impl SpaceMetrics {
     }
 
     pub async fn measure(&self) {
-        let measured = join_all(self.0.iter().map(DirSpace::measure_strays));
+        let measured = join_all(self.0.iter().map(|space| space.dir.measure_strays()));
         let measured = clock::timeout_at(clock::now() + MEASURE_TIMEOUT, measured);
         let _may_time_out = task::wait(|| "the sizes of stray directories".into(), measured).await;
     }
@@ -62,9 +62,5 @@ impl DirSpace {
     /// Without a measurement the series are absent, since 0 would mean a full disk.
     fn volume(&self) -> Option<Space> {
         self.health.volume()
-    }
-
-    async fn measure_strays(&self) {
-        self.dir.measure_strays().await;
     }
 }
