@@ -229,6 +229,11 @@ def test_a_user_is_created_changed_and_deleted(node, cli, tmp_path):
     cli.done("user", "delete", name, "--if-exists")
 
 
+def test_a_user_without_a_name_fails_the_change_and_its_dry_run(cli):
+    for flags in ([], ["--dry-run"]):
+        assert "empty" in cli.failed("user", "set", "", "--password-stdin", *flags, input="secret\n")
+
+
 @pytest.mark.parametrize(("typed", "outcome"),
                          [([b"typed\n"] * 2, "created"), ([b"typed\n", b"other\n"], "differ"), ([b"\x04"], "entered"), ([b"\x03"], "")])
 def test_a_password_is_asked_for_without_an_echo(node, cli, typed, outcome):

@@ -1,6 +1,7 @@
 """Settings and quotas in the forms that work with Kafka have its effect."""
 
 import contextlib
+import time
 
 import pytest
 from acl_server import Connection, codes
@@ -11,15 +12,17 @@ TOPIC, BROKER = 2, 4
 SET, DELETE, APPEND = 0, 1, 2
 INVALID_CONFIG, INVALID_REQUEST = 40, 42
 OVERRIDES, RATE = "max.connections.per.ip.overrides", "max.connection.creation.rate"
+PACED_PER_SECOND = 4
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     broker = Broker(tmp_path_factory.mktemp("settings"), **{
-        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,NARROW:PLAINTEXT", "listener.name.narrow.max.connections": 2,
+        "listener.security.protocol.map": "PLAINTEXT:PLAINTEXT,NARROW:PLAINTEXT,PACED:PLAINTEXT",
+        "listener.name.narrow.max.connections": 2, f"listener.name.paced.{RATE}": PACED_PER_SECOND,
         "max.connections.per.ip": 0, OVERRIDES: "localhost:100", "max.request.partition.size.limit": 2})
-    broker.narrow_port = free_port()
-    broker.settings["listeners"] += f",NARROW://127.0.0.1:{broker.narrow_port}"
+    broker.narrow_port, broker.paced_port = free_port(), free_port()
+    broker.settings["listeners"] += f",NARROW://127.0.0.1:{broker.narrow_port},PACED://127.0.0.1:{broker.paced_port}"
     with broker, Connection(broker.port) as broker.admin:
         yield broker
 
@@ -45,6 +48,10 @@ def admitted(port, count, source=None):
     return served
 
 
+def throttled(node):
+    return node.metric('norn_quota_throttled_total{quota="connection_creation_rate"}')
+
+
 def test_hosts_and_listeners_have_their_own_limits_of_connections(node):
     assert (admitted(node.narrow_port, 3), admitted(node.port, 3), admitted(node.port, 1, "127.0.0.2")) == (2, 3, 0)
     assert alter(node.admin, OVERRIDES, "127.0.0.2")["error_code"] == INVALID_REQUEST
@@ -53,12 +60,20 @@ def test_hosts_and_listeners_have_their_own_limits_of_connections(node):
 
 
 def test_connections_beyond_the_creation_rate_wait(node):
-    def throttled():
-        return node.metric('norn_quota_throttled_total{quota="connection_creation_rate"}')
-
+    before = throttled(node)
     assert not codes(alter(node.admin, RATE, "1"))
-    wait_for(lambda: admitted(node.port, 2) == 2 and throttled())
+    wait_for(lambda: admitted(node.port, 2) == 2 and throttled(node) > before)
     assert not codes(alter(node.admin, RATE, None, DELETE))
+
+
+def test_the_creation_rate_of_a_listener_delays_only_its_own_connections(node):
+    count = 3 * PACED_PER_SECOND
+    began = time.monotonic()
+    assert admitted(node.paced_port, count) == count
+    # A listener that has had no connection admits those of one second at once.
+    assert time.monotonic() - began >= 2
+    before = throttled(node)
+    assert (admitted(node.port, count), throttled(node)) == (count, before)
 
 
 def test_scripts_may_tune_what_norn_lacks_and_repeat_what_it_read_at_startup(node):

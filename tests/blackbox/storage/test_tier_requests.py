@@ -1,14 +1,28 @@
 """Requests that the store throttles, fails or never answers stop no job, and reading needs few requests."""
 
 import itertools
+import time
 
 import pytest
+from acl_server import Connection
 from batches import append
 from commands import numbers
 from tiered import KEPT_LOCALLY, TASK_INTERVAL, TieredCluster
 from waiting import wait_for
 
 TIMEOUT = "remote.log.storage.timeout.ms"
+STORAGE_ERROR = 56
+
+
+@pytest.fixture
+def cold(tmp_path, bucket):
+    """A node that never gives up on a request to the store. Only the store has the record of its topic `t`."""
+    with TieredCluster(1, tmp_path, bucket, **{TIMEOUT: 3_600_000}) as cluster:
+        cluster.create("t")
+        cluster.upload("t", "tiered")
+        cluster.wait_until_only_tiered("t")
+        bucket.wait_for_checks(3)
+        yield cluster
 
 
 @pytest.mark.parametrize("status", [503, 500])
@@ -30,23 +44,45 @@ def test_each_command_succeeds_at_its_first_attempt_although_a_tenth_of_the_requ
         assert new.cli.values("t") == numbers(partitions)
 
 
-def test_a_read_that_stalls_is_sent_again_long_before_its_timeout(tmp_path, bucket):
-    with TieredCluster(1, tmp_path, bucket, **{TIMEOUT: 3_600_000}) as cluster:
-        cluster.create("t")
-        cluster.upload("t", "tiered")
-        cluster.wait_until_only_tiered("t")
-        bucket.wait_for_checks(3)
-        stalled = set()
+def test_a_read_that_stalls_is_sent_again_long_before_its_timeout(cold, bucket):
+    stalled = set()
 
-        def stall_once(request):
-            suffix = request.name.rpartition(".")[2]
-            if request.kind == "GET" and suffix in {"manifest", "records"} - stalled:
-                stalled.add(suffix)
-                return bucket.stall()
+    def stall_once(request):
+        suffix = request.name.rpartition(".")[2]
+        if request.kind == "GET" and suffix in {"manifest", "records"} - stalled:
+            stalled.add(suffix)
+            return bucket.stall()
 
-        bucket.fault = stall_once
-        assert cluster.cli.values("t") == ["tiered"]
-        assert stalled == {"manifest", "records"}
+    bucket.fault = stall_once
+    assert cold.cli.values("t") == ["tiered"]
+    assert stalled == {"manifest", "records"}
+
+
+def ask_while_reads_stall(cluster, bucket, api, version, **fields):
+    """The response, and the seconds that it took."""
+    bucket.fault = lambda request: bucket.stall() if request.kind == "GET" and request.name.endswith(".records") else None
+    with Connection(cluster.nodes[0].port) as connection:
+        began = time.monotonic()
+        return connection.ask(api, version, replica_id=-1, **fields), time.monotonic() - began
+
+
+def test_a_fetch_waits_for_the_store_as_long_as_the_broker_is_set_to(cold, bucket):
+    # The default is 500 ms.
+    cold.cli.done("cluster", "config", "remote.fetch.max.wait.ms=2000")
+    topics = [{"topic": "t", "partitions": [{"partition": 0, "fetch_offset": 0, "partition_max_bytes": 1 << 20}]}]
+    response, seconds = ask_while_reads_stall(cold, bucket, "Fetch", 11, max_wait_ms=0, min_bytes=1, max_bytes=1 << 20, topics=topics)
+    [partition] = response["responses"][0]["partitions"]
+    assert partition["error_code"] == 0 and not partition["records"]
+    assert seconds >= 2
+
+
+def test_a_search_by_time_waits_for_the_store_as_long_as_the_broker_is_set_to(cold, bucket):
+    # The default is 5 s. A test of a shorter limit would fail on a busy machine.
+    cold.cli.done("cluster", "config", "remote.list.offsets.request.timeout.ms=6000")
+    topics = [{"name": "t", "partitions": [{"partition_index": 0, "timestamp": 0}]}]
+    response, seconds = ask_while_reads_stall(cold, bucket, "ListOffsets", 2, topics=topics)
+    assert response["topics"][0]["partitions"][0]["error_code"] == STORAGE_ERROR
+    assert seconds >= 6
 
 
 def test_an_upload_that_times_out_is_repeated_with_fewer_records(tmp_path, bucket):
