@@ -199,11 +199,12 @@ monitoring-test: build-quick tools ## let Debian's Prometheus scrape three nodes
 	program=$$(tests/scripts/prometheus.sh target/prometheus) && \
 	  PROMETHEUS=$$program NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_monitoring.py
 
-recipes-test: build-quick tools ## run the manual's recipes for Connect, Flink, Spring and Streams while nodes are killed (needs PostgreSQL)
+recipes-test: build-quick tools ## run the manual's recipes for Connect, Flink, Spring, Streams and Apicurio while nodes are killed (needs PostgreSQL)
 	rm -rf target/recipes
-	set -e; for recipe in connect flink spring streams; do \
+	set -e; for recipe in apicurio connect flink spring streams; do \
 	  $(COPY_JARS) -f tests/recipes/$$recipe/pom.xml -DoutputDirectory=$(CURDIR)/target/recipes/$$recipe; \
 	done
+	tar -xzf target/recipes/apicurio/*.tar.gz -C target/recipes/apicurio
 	RECIPE_LIBS=$(CURDIR)/target/recipes NORN_TEST_BINARY=$(CURDIR)/$(QUICK) $(PYTEST) tests/blackbox/operations/test_recipes.py
 
 minio-test: build tools ## read and restore a tiered topic of MB=2000 from MinIO, while nodes and the store are killed

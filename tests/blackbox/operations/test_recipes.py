@@ -53,7 +53,9 @@ class Recipes:
         return code
 
     def save(self, name, text):
-        (self.directory / name).write_text(text)
+        path = self.directory / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
 
     def run_commands(self, heading):
         environment = {**os.environ, **self.variables, "PATH": f"{NORN.parent}:{os.environ['PATH']}"}
@@ -64,7 +66,7 @@ class Recipes:
         jars = Path(os.environ["RECIPE_LIBS"], libraries, "*")
         flags = ["-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", f"-Djava.io.tmpdir={self.directory}", "-cp", jars]
         log = self.directory / "java.log"
-        with log.open("w") as file:
+        with log.open("a") as file:
             process = subprocess.Popen(["java", *flags, *arguments], cwd=self.directory, stdout=file, stderr=file)
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
@@ -113,6 +115,9 @@ class Recipes:
 
         def has_results(goal):
             nonlocal results
+            if sender.done():
+                # Reports a failed send at once, instead of a timeout.
+                sender.result()
             results = count_results()
             return results >= goal
 
@@ -181,6 +186,12 @@ def postgresql(port, user, database):
             run("pg_ctl", "stop", "-D", data, "-m", "immediate")
 
 
+def post(address, path, body):
+    request = urllib.request.Request(f"http://{address}{path}", json.dumps(body).encode(), {"Content-Type": "application/json"})
+    with urllib.request.urlopen(request, timeout=waiting.TIMEOUT_S) as answer:
+        return json.load(answer)
+
+
 def order_as_json(number):
     return json.dumps({"id": number})
 
@@ -206,9 +217,7 @@ def test_debezium_copies_each_row_once(recipes):
         # These rows are copied by the initial snapshot.
         execute("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders SELECT generate_series(-100, -1)")
         recipes.wait_for(lambda: get(worker, "/health")[0] == 200, timeout=STARTUP_S, ignoring=(OSError,))
-        headers = {"Content-Type": "application/json"}
-        request = urllib.request.Request(f"http://{worker}/connectors", json.dumps(connector).encode(), headers)
-        urllib.request.urlopen(request, timeout=120).close()
+        post(worker, "/connectors", connector)
 
         recipes.check_copy(
             lambda number: execute(f"INSERT INTO orders VALUES ({number})"),
@@ -249,9 +258,52 @@ def test_streams_counts_each_order_once(recipes):
     assert totals() == Counter(map(customer_of, range(sent)))
 
 
-def test_the_commands_for_a_schema_registry_grant_its_topic_and_no_other(recipes):
-    """Karapace itself does not run here, since neither PyPI nor conda-forge has it."""
-    recipes.run_commands("Schema registry")
-    for topic, status in {"_schemas": 0, "orders": 1}.items():
-        checked = norn("acl", "check", "User:app", "--operation", "write", "--topic", topic, env=recipes.variables)
-        assert checked.returncode == status, checked.stdout + checked.stderr
+def schema_of(number):
+    return {"type": "record", "name": f"Order{number}", "fields": [{"name": "id", "type": "long"}]}
+
+
+def test_apicurio_keeps_each_schema_and_its_id(recipes):
+    heading = "Schema registry"
+    recipes.save("config/application.properties", recipes.block(heading, "properties"))
+    recipes.run_commands(heading)
+    port = free_port()
+    management_port = free_port()
+    registry = f"127.0.0.1:{port}"
+    api = "/apis/ccompat/v7"
+    ids = {}
+
+    def start():
+        ports = [f"-Dquarkus.http.port={port}", f"-Dquarkus.management.port={management_port}"]
+        # On a busy machine, a failover can outlast the default of 30 s.
+        timeout = f"-Dapicurio.kafkasql.coordinator.response-timeout={waiting.TIMEOUT_S * 1000}"
+        recipes.start_java("apicurio", *ports, timeout, "-jar", Path(os.environ["RECIPE_LIBS"], "apicurio/quarkus-run.jar"))
+        recipes.wait_for(lambda: get(f"127.0.0.1:{management_port}", "/health/ready")[0] == 200, timeout=STARTUP_S, ignoring=(OSError,))
+        recipes.wait_for(lambda: get(registry, f"{api}/subjects")[0] == 200, ignoring=(OSError,))
+
+    def register(number):
+        answer = post(registry, f"{api}/subjects/orders-{number}/versions", {"schema": json.dumps(schema_of(number))})
+        ids[number] = answer["id"]
+
+    def read(path):
+        status, text = get(registry, api + path)
+        assert status == 200, text
+        return json.loads(text)
+
+    start()
+    sent = recipes.kill_each_node(register, lambda: len(ids))
+
+    # The registry's database is in memory, so the new process knows only what the cluster has kept.
+    recipes.process.kill()
+    recipes.process.wait()
+    start()
+    register(sent)
+
+    assert sorted(read("/subjects")) == sorted(f"orders-{number}" for number in range(sent + 1))
+    for number, schema_id in ids.items():
+        latest = read(f"/subjects/orders-{number}/versions/latest")
+        assert (latest["version"], latest["id"]) == (1, schema_id)
+        assert json.loads(read(f"/schemas/ids/{schema_id}")["schema"]) == schema_of(number)
+
+    # Only a snapshot uses the permission to write to this topic. It comes last, so that the restart replays the whole journal.
+    post(registry, "/apis/registry/v3/admin/snapshots", {})
+    recipes.wait_for(recipes.reader("kafkasql-snapshots"))
