@@ -90,15 +90,21 @@ pub(super) fn is_same_name(one: &X509NameRef, other: &X509NameRef) -> bool {
     one.try_cmp(other).is_ok_and(|order| order.is_eq())
 }
 
-pub(super) fn is_self_issued(certificate: &X509Ref) -> bool {
+pub(super) fn is_signed_by(certificate: &X509Ref, key: &PKey<Public>) -> bool {
+    certificate.verify(key).unwrap_or(false)
+}
+
+/// The names alone do not identify a root, since many scripts give a CA and its certificates the same subject.
+pub(super) fn is_self_signed(certificate: &X509Ref) -> bool {
     is_same_name(certificate.issuer_name(), certificate.subject_name())
+        && certificate.public_key().is_ok_and(|key| is_signed_by(certificate, &key))
 }
 
 /// Returns whether a certificate of the trust store may issue others. Version 1 has no extension for that, so such a certificate may
 /// if it is a root.
 pub(super) fn is_authority(certificate: &X509Ref) -> bool {
     if certificate.version() != VERSION_3 {
-        return is_self_issued(certificate);
+        return is_self_signed(certificate);
     }
     flags(certificate) & ffi::EXFLAG_CA != 0 && permits(certificate, X509KeyUsage::KEY_CERT_SIGN)
 }

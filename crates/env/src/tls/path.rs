@@ -16,9 +16,8 @@ use openssl_sys as ffi;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 
-use super::certificate::{common_name, is_root, is_same_name};
+use super::certificate::{common_name, is_root, is_same_name, is_signed_by};
 use super::error::Flaw;
-use super::revocation::is_signed_by;
 
 const ANY_POLICY: &str = "2.5.29.32.0";
 
@@ -170,10 +169,11 @@ unsafe extern "C" fn may_have_issued(
         return 0;
     }
     let fits = match certificate.authority_key_id().zip(issuer.subject_key_id()) {
-        Some((wanted, actual)) => wanted.as_slice() == actual.as_slice(),
-        // OpenSSL prefers the trust store, so a root would hide an intermediate CA with its name.
-        None if is_root(issuer) => issuer.public_key().is_ok_and(|key| is_signed_by(certificate, &key)),
-        None => true,
+        Some((wanted, actual)) if wanted.as_slice() == actual.as_slice() => true,
+        None if !is_root(issuer) => true,
+        // A renewed CA may have another identifier. And OpenSSL prefers the trust store, so a root would hide an intermediate CA
+        // with its name.
+        _ => issuer.public_key().is_ok_and(|key| is_signed_by(certificate, &key)),
     };
     c_int::from(fits)
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa,
-    KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
+    KeyIdMethod, KeyPair, KeyUsagePurpose, NameConstraints, date_time_ymd,
 };
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, UnixTime};
@@ -189,6 +189,19 @@ fn a_chain_may_have_any_order_and_dead_ends() {
         holder.chain.splice(1..1, [&foreign.chain[..], &outdated.chain[..1], &withdrawn.chain[..1]].concat());
         holder.assert(&[&root], &[root.list(&[4])], None);
         holder.assert(&[&root], &[root.list(&[2, 4])], Some(REVOKED));
+    });
+}
+
+#[test]
+fn an_authority_may_be_renewed_with_another_key_identifier() {
+    run(|| async {
+        let root = Holder::root();
+        let former = root.issue("issuer", 2, CA);
+        let identifier = KeyIdMethod::PreSpecified(vec![7; 20]);
+        let renewal = changed(params("issuer", 3, CA), |params| params.key_identifier_method = identifier);
+        let mut holder = former.leaf(4);
+        holder.chain[1] = root.sign_key(renewal, former.key()).chain[0].clone();
+        holder.assert(&[&root], &[], None);
     });
 }
 

@@ -13,7 +13,7 @@ use x509_cert::der::{self, Decode, Tagged};
 use x509_cert::ext::pkix::{AuthorityKeyIdentifier, IssuingDistributionPoint};
 use x509_cert::ext::{Extension, Extensions};
 
-use super::certificate::is_same_name;
+use super::certificate::{is_same_name, is_signed_by};
 use super::error::{Flaw, TlsError};
 
 /// The revocation lists of one end.
@@ -37,6 +37,7 @@ impl Revocations {
 
     /// Checks a certificate that the key `issuer` has signed.
     pub fn check(&self, certificate: &X509, issuer: &PKey<Public>) -> Result<(), CertificateError> {
+        let mut verdict = Ok(());
         for list in self.with_issuer_of(certificate) {
             let is_own = match &list.signer {
                 Some(signer) => signer.public_eq(issuer),
@@ -47,10 +48,10 @@ impl Revocations {
             }
             // A corrupt list may have lost the entry that revokes this certificate.
             if !is_own && list.signer.is_none() && !list.names_other_key(certificate) {
-                return Err(Flaw::RevocationList.into());
+                verdict = Err(Flaw::RevocationList.into());
             }
         }
-        Ok(())
+        verdict
     }
 
     /// Returns whether a certificate of the trust store is revoked. Its issuer need not be known.
@@ -121,8 +122,4 @@ fn key_id(extensions: &[Extension]) -> Option<Vec<u8>> {
     let authority = AuthorityKeyIdentifier::from_der(found.extn_value.as_bytes()).ok()?;
     let identifier = authority.key_identifier?;
     Some(identifier.as_bytes().to_vec())
-}
-
-pub(super) fn is_signed_by(certificate: &X509Ref, key: &PKey<Public>) -> bool {
-    certificate.verify(key).unwrap_or(false)
 }

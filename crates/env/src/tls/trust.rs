@@ -9,13 +9,13 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, DistinguishedName};
 
 use super::certificate::{
-    self, Role, check_purpose, check_signature_strength, is_authority, is_same_name, is_self_issued,
-    strong_key,
+    self, Role, check_purpose, check_signature_strength, is_authority, is_same_name, is_self_signed,
+    is_signed_by, strong_key,
 };
 use super::error::TlsError;
 use super::options::TlsOptions;
 use super::path::{self, DeadEnd};
-use super::revocation::{Revocations, is_signed_by};
+use super::revocation::Revocations;
 use crate::sync::Mutex;
 
 /// The longest chains that Java accepts. Further certificates are ignored, which bounds the work for an unknown peer.
@@ -160,9 +160,9 @@ impl fmt::Debug for Trust {
 /// The certificates of a trust store that are revoked, or have a revoked ancestor. Verifying a chain misses them, since it
 /// stops at the store.
 fn revoked_among(store: &[X509], revocations: &Revocations) -> Vec<X509> {
-    let issued = store.iter().filter(|certificate| !is_self_issued(certificate)).cloned();
-    let (mut revoked, mut valid): (Vec<X509>, Vec<X509>) =
-        issued.partition(|certificate| revocations.has(certificate));
+    // A root cannot revoke itself.
+    let is_revoked = |certificate: &X509| revocations.has(certificate) && !is_self_signed(certificate);
+    let (mut revoked, mut valid): (Vec<X509>, Vec<X509>) = store.iter().cloned().partition(is_revoked);
     let mut next = 0;
     while let Some(issuer) = revoked.get(next) {
         next += 1;

@@ -58,6 +58,10 @@ impl Holder {
         self.issue("leaf", serial, IsCa::ExplicitNoCa)
     }
 
+    pub fn key(&self) -> KeyPair {
+        KeyPair::try_from(self.issuer.key().serialize_der()).unwrap()
+    }
+
     /// Signs a certificate again, without its version and its extensions.
     fn sign_version_1(&self, mut holder: Holder) -> Holder {
         let parts = Vec::<AnyRef<'_>>::from_der(&holder.chain[0]).unwrap();
@@ -194,12 +198,35 @@ fn a_revocation_counts_for_certificates_in_the_trust_store_and_all_below_them() 
 }
 
 #[test]
+fn a_certificate_in_the_trust_store_can_be_revoked_although_it_has_its_issuers_name() {
+    run(|| async {
+        let root = Holder::root();
+        let namesake = root.issue("root", 2, CA);
+        namesake.leaf(3).assert(&[&root, &namesake], &[root.list(&[2])], Some(REVOKED));
+        let listed = root.issue("root", 4, IsCa::ExplicitNoCa);
+        listed.assert(&[&listed], &[root.list(&[4])], Some(REVOKED));
+    });
+}
+
+#[test]
+fn a_root_remains_trusted_once_its_cross_certificate_is_revoked() {
+    run(|| async {
+        let old = Holder::new(params("old", 1, CA));
+        let root = Holder::root();
+        let cross = old.sign_key(params("root", 2, CA), root.key());
+        let lower = root.issue("lower", 3, CA);
+        lower.leaf(4).assert(&[&old, &root, &cross, &lower], &[old.list(&[2])], None);
+    });
+}
+
+#[test]
 fn a_corrupt_list_refuses_all_certificates_of_its_authority() {
     run(|| async {
         let root = Holder::root();
         let mut list = root.list(&[2]).to_vec();
         *list.last_mut().unwrap() ^= 1;
-        root.leaf(3).assert(&[&root], &[list.into()], Some("ssl.crl.location"));
+        root.leaf(3).assert(&[&root], &[list.clone().into()], Some("ssl.crl.location"));
+        root.leaf(3).assert(&[&root], &[list.into(), root.list(&[3])], Some(REVOKED));
     });
 }
 
@@ -226,10 +253,12 @@ fn a_certificate_of_version_1_needs_a_chain_or_its_own_entry_and_can_be_revoked(
 fn an_issued_certificate_of_version_1_vouches_for_no_other() {
     run(|| async {
         let root = Holder::root();
-        let app = root.sign_version_1(root.issue("app", 2, CA));
-        for mut issued in [app.leaf(3), app.sign_version_1(app.leaf(3))] {
-            issued.chain.truncate(2);
-            issued.assert(&[&root, &app], &[], Some(UNTRUSTED));
+        for name in ["app", "root"] {
+            let app = root.sign_version_1(root.issue(name, 2, CA));
+            for mut issued in [app.leaf(3), app.sign_version_1(app.leaf(3))] {
+                issued.chain.truncate(2);
+                issued.assert(&[&root, &app], &[], Some(UNTRUSTED));
+            }
         }
     });
 }
