@@ -6,7 +6,7 @@
 //! - Partitions with corrupt records, which no new replica may be able to copy.
 //! - A balance of a cluster with racks, the result of a balance during faults, and the bytes per broker.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::ready;
 use std::time::Duration;
 
@@ -159,23 +159,29 @@ pub async fn check_balance(seed: u64, hosts: &[BrokerHost], log: &FaultLog) -> O
     changes::run(CHECK, host_numbers::BALANCE, script).await
 }
 
-/// Describes replicas or preferred leaders of a topic whose numbers per broker differ by more than one.
+/// Describes a topic whose replicas or preferred leaders per broker differ by more than one. With several replication factors, that
+/// holds for the replicas of each factor, and no broker may lead more than one partition above its share.
 fn unevenness(topic: &Topic, nodes: &[NodeId]) -> Option<String> {
-    let all: Vec<&[NodeId]> = topic.partitions().map(|(_, partition)| partition.target()).collect();
-    let mut replicas = vec![];
-    let mut leaders = vec![];
-    for node in nodes {
-        replicas.push(all.iter().filter(|holders| holders.contains(node)).count());
-        leaders.push(all.iter().filter(|holders| holders.first() == Some(node)).count());
+    let mut replicas: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+    let mut leaders = vec![0; nodes.len()];
+    for (_, partition) in topic.partitions() {
+        let holders = partition.target();
+        let of_factor = replicas.entry(holders.len()).or_insert_with(|| vec![0; nodes.len()]);
+        for (position, node) in nodes.iter().enumerate() {
+            of_factor[position] += usize::from(holders.contains(node));
+            leaders[position] += usize::from(holders.first() == Some(node));
+        }
     }
 
-    let is_uneven = |counts: &[usize]| counts.iter().any(|one| counts.iter().any(|other| *one > other + 1));
-    // Even replicas permit even leaders only if all partitions have the same replication factor.
-    let has_one_factor = all.iter().all(|holders| holders.len() == all[0].len());
-    (is_uneven(&replicas) || (has_one_factor && is_uneven(&leaders))).then(|| {
-        format!(
-            "after a balance, the brokers have {replicas:?} replicas and {leaders:?} leaders of {}",
-            topic.name
-        )
-    })
+    let is_even = |counts: &Vec<usize>| counts.iter().all(|one| counts.iter().all(|other| *one <= other + 1));
+    let share = topic.partitions().count().div_ceil(nodes.len());
+    let are_leaders_even =
+        if replicas.len() == 1 { is_even(&leaders) } else { leaders.iter().all(|count| *count <= share + 1) };
+    if are_leaders_even && replicas.values().all(is_even) {
+        return None;
+    }
+    let name = &topic.name;
+    Some(format!(
+        "after a balance, the brokers have {replicas:?} replicas by factor and {leaders:?} leaders of {name}"
+    ))
 }

@@ -126,7 +126,7 @@ pub(super) struct Loads<'a> {
     pub brokers: Vec<Load>,
     /// The partitions, in the order of the layout.
     pub partitions: Vec<Assignment<'a>>,
-    /// The partitions of each topic.
+    /// The partitions of each topic, in one group for each number of holders.
     pub topics: Vec<Vec<usize>>,
     /// The brokers that may get replicas.
     pub available: Vec<usize>,
@@ -161,18 +161,11 @@ impl<'a> Loads<'a> {
         let available =
             (0..brokers.len()).filter(|broker| brokers[*broker].role == Role::Available).collect();
 
-        let mut topic_positions: BTreeMap<TopicId, usize> = BTreeMap::new();
-        let mut topics: Vec<Vec<usize>> = vec![];
         let mut partitions = vec![];
         for placed in &layout.partitions {
-            let topic = *topic_positions.entry(placed.topic).or_insert(topics.len());
-            if topic == topics.len() {
-                topics.push(vec![]);
-            }
-            topics[topic].push(partitions.len());
             let original: Vec<usize> = placed.replicas.iter().map(|node| positions[node]).collect();
             let leader = original.first().copied().unwrap_or(0);
-            partitions.push(Assignment { placed, topic, replicas: original.clone(), leader, original });
+            partitions.push(Assignment { placed, topic: 0, replicas: original.clone(), leader, original });
         }
 
         let unit = Unit::Replica;
@@ -180,7 +173,7 @@ impl<'a> Loads<'a> {
         let mut loads = Loads {
             brokers,
             partitions,
-            topics,
+            topics: vec![],
             available,
             unit,
             mean_bytes: 0,
@@ -201,7 +194,9 @@ impl<'a> Loads<'a> {
         self.count_all();
     }
 
-    fn count_all(&mut self) {
+    /// Counts anew. Groups and the mean change only when replicas are added, or leave a broker that is not available.
+    pub fn count_all(&mut self) {
+        self.group_topics();
         self.topic_counts = vec![BTreeMap::new(); self.topics.len()];
         for load in &mut self.brokers {
             load.amount = Amount::default();
@@ -211,13 +206,25 @@ impl<'a> Loads<'a> {
                 self.count_in(partition, self.holders(partition)[place]);
             }
         }
-        self.update_mean();
-    }
 
-    /// Recomputes the mean, which changes only when replicas are added, or leave a broker that is not available.
-    pub fn update_mean(&mut self) {
         let bytes = self.available.iter().map(|broker| self.brokers[*broker].amount.bytes);
         self.mean_bytes = bytes.fold(0, u64::saturating_add) / self.available.len().max(1) as u64;
+    }
+
+    /// The replicas of a topic are spread separately for each replication factor. Otherwise one broker could get all partitions
+    /// with a single replica, and would have to lead them.
+    fn group_topics(&mut self) {
+        let mut positions: BTreeMap<(TopicId, usize), usize> = BTreeMap::new();
+        self.topics.clear();
+        for partition in 0..self.partitions.len() {
+            let key = (self.partitions[partition].placed.topic, self.holders(partition).len());
+            let topic = *positions.entry(key).or_insert(self.topics.len());
+            if topic == self.topics.len() {
+                self.topics.push(vec![]);
+            }
+            self.topics[topic].push(partition);
+            self.partitions[partition].topic = topic;
+        }
     }
 
     fn count_in(&mut self, partition: usize, broker: usize) {
@@ -296,11 +303,11 @@ impl<'a> Loads<'a> {
         can_copy || assignment.original.contains(&broker)
     }
 
-    /// Whether the broker keeps enough free space with a further replica of the partition, compared with the present holders.
+    /// Whether the broker keeps enough free space with a further replica of the partition, compared with its first running holder.
     pub fn may_fill(&self, partition: usize, broker: usize) -> bool {
-        let mut sources =
-            self.partitions[partition].replicas.iter().map(|holder| &self.brokers[*holder].disk);
-        sources.any(|source| self.brokers[broker].disk.may_fill(self.bytes(partition), source))
+        let holders = self.partitions[partition].original.iter().map(|holder| &self.brokers[*holder]);
+        let source = holders.min_by_key(|load| load.role == Role::Down);
+        source.is_some_and(|source| self.brokers[broker].disk.may_fill(self.bytes(partition), &source.disk))
     }
 
     /// Whether a step that no removal forces may be taken.

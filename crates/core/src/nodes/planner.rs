@@ -132,7 +132,7 @@ pub fn plan(layout: &Layout, objective: Objective) -> Plan {
             has_changed |= grow(&mut loads, partition, goal(partition).map_or(0, |goal| goal.factor));
             has_changed |= may_move(partition) && repair(&mut loads, partition, freedom);
         }
-        loads.update_mean();
+        loads.count_all();
         has_changed |= spread(&mut loads, freedom);
         if !has_changed {
             break;
@@ -230,6 +230,12 @@ fn best_broker(
 
 /// Moves one replica of the partition to another rack, or in a balance off a nearly full disk. Returns whether it has moved one.
 fn repair(loads: &mut Loads<'_>, partition: usize, freedom: Freedom) -> bool {
+    // Only a running replica can move, so the partition would give that up and keep one that is down.
+    let is_down = |broker: &usize| loads.brokers[*broker].role == Role::Down;
+    if freedom == Freedom::Undecided && loads.holders(partition).iter().any(is_down) {
+        return false;
+    }
+
     let mut steps = vec![];
     // Among equally good steps, prefer moving a follower, since that keeps the leader.
     for &from in loads.holders(partition).iter().rev() {

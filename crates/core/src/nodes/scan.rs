@@ -30,7 +30,7 @@ const ISSUES: [(Subject, &str, &str); 3] = [
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Remedy {
     Repair,
-    /// A repair is in progress, or has to wait for a rack that is down.
+    /// A repair is in progress, or has to wait for a rack or a replica that is down.
     LaterRepair,
     Operator,
 }
@@ -49,7 +49,7 @@ struct Brokers {
     racks: BTreeMap<NodeId, usize>,
     rack_count: usize,
     has_broker_without_rack: bool,
-    running: usize,
+    running: BTreeSet<NodeId>,
     running_racks: BTreeSet<usize>,
 }
 
@@ -166,7 +166,9 @@ impl Brokers {
         let mut brokers = Brokers::default();
         let mut numbers: BTreeMap<&String, usize> = BTreeMap::new();
         for broker in image.brokers().filter(|broker| !image.is_leaving(broker.node)) {
-            brokers.running += usize::from(broker.is_active());
+            if broker.is_active() {
+                brokers.running.insert(broker.node);
+            }
             let Some(rack) = &broker.rack else {
                 brokers.has_broker_without_rack = true;
                 continue;
@@ -189,7 +191,7 @@ impl Brokers {
         partition: &Partition,
     ) -> Option<Remedy> {
         let goal = goal?;
-        if partition.replication_factor() >= goal.factor.min(self.running) {
+        if partition.replication_factor() >= goal.factor.min(self.running.len()) {
             return None;
         }
         match (goal.may_grow(index), &partition.reassignment) {
@@ -219,9 +221,10 @@ impl Brokers {
             return None;
         }
 
+        let are_replicas_running = partition.replicas.iter().all(|node| self.running.contains(node));
         if self.has_broker_without_rack || !goal.is_some_and(|goal| goal.may_move(index)) {
             Some(Remedy::Operator)
-        } else if self.running_racks.iter().any(|rack| !used.contains(rack)) {
+        } else if are_replicas_running && self.running_racks.iter().any(|rack| !used.contains(rack)) {
             Some(Remedy::Repair)
         } else {
             Some(Remedy::LaterRepair)

@@ -190,7 +190,9 @@ pub fn obstacles(image: &Image, replicas: &[Stranded]) -> Vec<String> {
                 "there is no leader to copy from: start a broker with a replica that was in sync, or give up the records: \
                  reassign the partition and run an unclean election, or delete the topic"
             }
-            Obstacle::NoBroker => "every other running broker already has a replica: start another one",
+            Obstacle::NoBroker => {
+                "every other running broker already has a replica: start another one, or lower the replication factor"
+            }
             Obstacle::NoSpace => "the other brokers lack disk space or memory: free some, or add a broker",
         };
         lines.push(format!("{names} cannot leave node {node}, since {reason}"));

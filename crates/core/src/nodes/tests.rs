@@ -105,7 +105,7 @@ fn spread(counts: &[usize]) -> usize {
 }
 
 /// The order that no plan worsens, computed from scratch: replicas on leaving brokers, pairs in a rack, bytes above 85 %, and the
-/// squared counts of each topic's replicas.
+/// squared counts of each topic's replicas, for each replication factor.
 fn cost(layout: &Layout) -> [usize; 4] {
     let mut leaving = 0;
     let mut pairs = 0;
@@ -123,9 +123,10 @@ fn cost(layout: &Layout) -> [usize; 4] {
 
     let spaces = layout.hosts.values().filter_map(|host| host.space);
     let excess: u64 = spaces.map(|space| (space.total - space.free).saturating_sub(DISK / 100 * 85)).sum();
-    let of_topics = topics(layout)
-        .into_iter()
-        .flat_map(|topic| counts(layout, usize::MAX, |partition| partition.topic == topic));
+    let group = |partition: &Placed| (partition.topic, partition.replicas.len());
+    let groups: BTreeSet<_> = layout.partitions.iter().map(group).collect();
+    let of_topics =
+        groups.into_iter().flat_map(|own| counts(layout, usize::MAX, |partition| group(partition) == own));
     [leaving, pairs, excess as usize, of_topics.map(|count| count * count).sum()]
 }
 
@@ -137,6 +138,31 @@ fn a_topic_does_not_grow_onto_a_nearly_full_disk() {
         layout.hosts.get_mut(&NodeId(4)).unwrap().space = Some(Space { total: DISK, free });
         assert_eq!(plan(&layout, Objective::Repair).moves.len(), moves);
     }
+}
+
+#[test]
+fn a_new_replica_does_not_raise_the_fill_limit_of_the_next() {
+    let mut layout = bootstrapped(&[Role::Available; 3], &[(1, 1_000)]);
+    layout.partitions[0].replicas.truncate(1);
+    layout.goals.insert(layout.partitions[0].topic, goal(3));
+    for (host, percent) in layout.hosts.values_mut().zip([87, 91, 95]) {
+        host.space = Some(Space { total: DISK, free: DISK / 100 * (100 - percent) });
+    }
+    assert_eq!(plan(&layout, Objective::Repair).moves[0].to, [1, 2].map(NodeId));
+}
+
+#[test]
+fn a_repair_gives_up_no_running_replica_while_another_is_down() {
+    let mut layout = bootstrapped(&[Role::Available, Role::Down, Role::Available], &[(1, 10)]);
+    layout.partitions[0].replicas.truncate(2);
+    layout.goals.insert(layout.partitions[0].topic, goal(2));
+    for (host, rack) in layout.hosts.values_mut().zip(["a", "a", "b"]) {
+        host.rack = Some(rack.to_owned());
+    }
+    assert_eq!(plan(&layout, Objective::Repair).moves, []);
+
+    layout.hosts.get_mut(&NodeId(2)).unwrap().role = Role::Available;
+    assert_eq!(plan(&layout, Objective::Repair).moves.len(), 1);
 }
 
 /// Any brokers and partitions. The disks have what the replicas need, and some other files.

@@ -61,6 +61,19 @@ proptest! {
     #![proptest_config(norn_test_size::config(64))]
 
     #[test]
+    fn no_broker_leads_far_more_than_its_share_of_a_topic_with_several_factors(
+        brokers in 4..8_usize,
+        factors in prop::collection::vec(1..4_usize, 1..50),
+    ) {
+        let mut layout = bootstrapped(&vec![Role::Available; brokers], &[(factors.len() as i32, 0)]);
+        for (partition, factor) in layout.partitions.iter_mut().zip(&factors) {
+            partition.replicas = if *factor == 1 { vec![NodeId(4)] } else { partition.replicas[..*factor].to_vec() };
+        }
+        let leaders = counts(&balanced(&layout), 1, |_| true);
+        prop_assert!(leaders.iter().all(|count| *count <= factors.len().div_ceil(brokers) + 1), "{leaders:?}");
+    }
+
+    #[test]
     fn a_balance_evens_out_each_topic_whatever_the_sizes(
         (brokers, added, factor) in (3..6_i32, 0..4_usize, 1..=3_i32),
         sizes in prop::collection::vec(prop::collection::vec((0..30_u32).prop_map(|bits| 1_u64 << bits), 1..20), 1..6),
