@@ -12,6 +12,8 @@ use norn_protocol::types::Offset;
 
 /// Decoders that run at once by default: Kafka's `num.io.threads`.
 const DECODERS: usize = 8;
+/// A quick and a slow encoder always get a permit each, and one more must remain for a decoder.
+const DECODERS_MIN: usize = 3;
 /// The memory for each decoder, in bytes. A decoder that needs more uses the shares of others.
 const BYTES_EACH: usize = 32 << 20;
 
@@ -43,13 +45,14 @@ impl Default for Decoding {
 }
 
 impl Decoding {
-    /// Limits the number of concurrent decoders to `decoders`, or two. The total memory never falls below that of the default number.
+    /// Limits the number of concurrent decoders to `decoders`, or three. The total memory never falls below that of the default number.
     pub fn new(decoders: usize) -> Self {
         let memory =
             Budget::new("the memory to decode records in", (decoders.max(DECODERS) * BYTES_EACH) as u64);
         let encoders = Budget::new("the memory to recompress records in", memory.limit() / 2);
         let slow_encoders = Budget::new("the memory to recompress records slowly in", memory.limit() / 4);
-        Decoding { charge_min: memory.limit() as usize / decoders.max(2), memory, encoders, slow_encoders }
+        let charge_min = memory.limit() as usize / decoders.max(DECODERS_MIN);
+        Decoding { charge_min, memory, encoders, slow_encoders }
     }
 
     /// Runs `work` on a batch, with the number of bytes that it may decompress. If those are too few, `work` returns
@@ -169,7 +172,10 @@ mod tests {
                 let slow: Vec<_> =
                     (0..10).filter_map(|_| decoding.encoder_permits(1, true).now_or_never()).collect();
                 assert!(!slow.is_empty());
-                assert!(decoding.encoder_permits(1, false).now_or_never().is_some());
+                let quick: Vec<_> =
+                    (0..10).filter_map(|_| decoding.encoder_permits(1, false).now_or_never()).collect();
+                assert!(!quick.is_empty());
+                assert!(decoding.permit(1).now_or_never().is_some());
             }
         });
     }

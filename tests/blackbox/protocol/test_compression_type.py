@@ -1,7 +1,9 @@
 """A leader stores produced batches in the codec of their topic's compression.type."""
 
 import random
+import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import kafka
 import pytest
@@ -122,6 +124,23 @@ def test_the_limit_applies_to_the_batch_as_sent_and_as_stored(node, cli):
 def test_a_batch_that_is_recompressed_is_validated_even_if_trusted(node, cli):
     cli.create("keyed", compression__type="zstd", cleanup__policy="compact")
     assert send(node, "keyed", batch("gzip")) == (INVALID_RECORD, -1)
+
+
+def test_a_long_conversion_holds_no_memory_that_other_partitions_need(node, cli):
+    cli.create("slow", compression__type="zstd", compression__zstd__level=19)
+    records = batch("uncompressed", LINES * 100)
+
+    def used():
+        return {name: int(value) for name, value in re.findall(r'(?m)^norn_budget_used_bytes{class="(\w+)".* (\d+)$', node.metrics_page())}
+
+    running = []
+    with ThreadPoolExecutor() as pool:
+        while not running:
+            sent = pool.submit(send, node, "slow", records)
+            while not sent.done():
+                running += [budgets for budgets in [used()] if budgets["decoding"]]
+            assert sent.result()[0] == 0
+    assert all(budgets["produce_conversion"] < len(records) / 2 for budgets in running)
 
 
 def test_pipelined_batches_keep_their_order_whichever_is_slower_to_convert(node, cli):

@@ -10,6 +10,10 @@ use super::zstd_writer::{self, ZstdWriter};
 const GZIP_LEVEL: i32 = -1;
 const LZ4_LEVEL: i32 = 9;
 const ZSTD_LEVEL: i32 = 3;
+/// The level that gzip's default stands for.
+const GZIP_EFFECTIVE_LEVEL: i32 = 6;
+/// The level of zlib-rs that compresses as Java's level 1 does. Its own level 1 uses only fixed Huffman codes.
+const GZIP_FASTEST_LEVEL: u32 = 2;
 /// The lowest level at which liblz4 selects its high-compression compressor.
 const LZ4_HIGH_LEVEL_MIN: u32 = 2;
 /// The memory of a gzip, snappy or LZ4 encoder.
@@ -63,7 +67,10 @@ impl Codec {
 
     /// Returns whether the level can make this codec far slower than any codec is by default.
     pub fn is_slow(self) -> bool {
-        self.quick_bytes() == SLOW_QUICK_BYTES
+        match self.compression {
+            Compression::Gzip => self.level > GZIP_EFFECTIVE_LEVEL,
+            _ => self.quick_bytes() == SLOW_QUICK_BYTES,
+        }
     }
 }
 
@@ -82,7 +89,8 @@ impl Encoder {
         Ok(match codec.compression {
             Compression::None => Encoder::Plain(out),
             Compression::Gzip => {
-                let level = u32::try_from(codec.level).map(flate2::Compression::new).unwrap_or_default();
+                let stated = u32::try_from(codec.level).map(|level| level.max(GZIP_FASTEST_LEVEL));
+                let level = stated.map(flate2::Compression::new).unwrap_or_default();
                 Encoder::Gzip(Box::new(flate2::write::GzEncoder::new(out, level)))
             }
             Compression::Snappy => Encoder::Snappy(Box::new(SnappyWriter::new(out))),

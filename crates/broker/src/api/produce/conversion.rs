@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use futures::FutureExt;
 use norn_core::record_rules::Invalid;
 use norn_env::{
     budget::{Budget, Permit},
@@ -117,28 +118,38 @@ impl<'a> Conversion<'a> {
 
     async fn run_on_thread(&self, reserved: usize, work: Work) -> Outcome {
         let turn = self.partition.conversion_turn().await;
-        let decoding = self.budgets.decoding();
-        let memory = self.source.decoder_memory + self.codec.memory();
-        let is_slow = self.codec.is_slow();
-
-        // The thread comes first, so that the queue for threads holds no memory that quick conversions need. But a thread must not
-        // wait for the memory, which a hanging disk may never free.
-        let encoder = decoding.encoder_permits(memory, is_slow).await;
-        let (encoder, permit) = match self.results.try_acquire(reserved) {
-            Some(permit) => (encoder, permit),
-            None => {
-                drop(encoder);
-                let permit = self.results.acquire(reserved).await;
-                (decoding.encoder_permits(memory, is_slow).await, permit)
-            }
-        };
-        task::blocking("convert a batch", move || {
+        let encoder = self.encoder_permits(reserved).await;
+        let outcome = task::blocking("convert a batch", move || {
             // The work continues after its request has timed out.
             let _turn = turn;
             let _encoder = encoder;
-            charged(work(reserved, CLIENT_BUFFER_MAX), permit)
+            work(reserved, CLIENT_BUFFER_MAX)
         })
-        .await
+        .await;
+        let Some(Ok(batch)) = &outcome else { return outcome };
+        let permit = self.results.acquire(batch.bytes.len()).await;
+        charged(outcome, permit)
+    }
+
+    /// Waits until a thread may begin. Its permits cover the growing result, so a long conversion holds no memory that others need.
+    async fn encoder_permits(&self, reserved: usize) -> [Permit; 2] {
+        let output = reserved.min(self.results.limit() as usize);
+        let memory = self.source.decoder_memory + self.codec.memory() + output;
+        let permits = || self.budgets.decoding().encoder_permits(memory, self.codec.is_slow());
+
+        // Nothing is charged for a result that waits for memory, so no conversion may begin ahead of one. The permits are returned
+        // meanwhile, since a hanging disk may never free that memory.
+        loop {
+            let encoder = permits().await;
+            if !self.results.is_contended() {
+                return encoder;
+            }
+            drop(encoder);
+            drop(self.results.acquire(1).await);
+            if let Some(encoder) = permits().now_or_never() {
+                return encoder;
+            }
+        }
     }
 }
 
