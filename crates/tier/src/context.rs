@@ -36,8 +36,6 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PARTITIONS_AT_ONCE: u64 = 32;
 /// The maximum number of partitions that merge or repair objects at a time. More would leave no buffer memory for uploads.
 const REPLACERS_AT_ONCE: u64 = 2;
-/// The maximum number of batches that are decompressed for their digests at a time.
-const DECODERS: usize = 2;
 
 /// The state that the tasks of tiered storage share on one broker.
 pub struct TierContext {
@@ -81,6 +79,7 @@ impl TierContext {
         effective_config: Arc<EffectiveConfig>,
         shared_status: Arc<SharedStatus>,
         metrics: Arc<Metrics>,
+        decoding: Decoding,
     ) -> TierContext {
         let settings = config.tier();
         let controller = partitions.controller.clone();
@@ -98,7 +97,7 @@ impl TierContext {
             buffer: Budget::of_pending_work("tier copy buffer", settings.copy_buffer_bytes),
             permits: Budget::new("tier requests", PARTITIONS_AT_ONCE),
             replacers: Budget::new("tier replacements", REPLACERS_AT_ONCE),
-            decoding: Decoding::new(DECODERS),
+            decoding,
             min_free_bytes: config.storage.min_free_bytes,
             resolved: Mutex::default(),
             rate: Mutex::new(Bucket::new(clock::now())),

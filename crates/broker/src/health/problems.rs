@@ -186,7 +186,8 @@ impl Problems {
         }
     }
 
-    fn placement_issues(&self, image: &Image) -> Vec<HealthIssue> {
+    /// Returns the issues of partitions that lack replicas or racks.
+    pub(super) fn placement_issues(&self, image: &Image) -> Vec<HealthIssue> {
         let mut scan = self.scan.lock();
         scan.update(image, &self.factors);
         scan.issues().to_vec()

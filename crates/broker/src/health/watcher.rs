@@ -10,7 +10,6 @@ use std::sync::Arc;
 use norn_core::{
     health::{Change, Facts, HealthIssue, HealthIssues, Subject},
     metadata::Image,
-    nodes::{InternalFactors, PlacementScan},
 };
 use norn_env::{
     clock::{self, Duration, Instant},
@@ -29,7 +28,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{
-    Questions,
+    Problems, Questions,
     frozen::FrozenTopics,
     isolation::{self, Isolation},
     problems::awaited_broker,
@@ -56,7 +55,7 @@ pub(crate) struct Watched {
     pub shared_status: Arc<SharedStatus>,
     pub partitions: watch::Receiver<Arc<PartitionTable>>,
     pub effective_config: Arc<EffectiveConfig>,
-    pub factors: InternalFactors,
+    pub problems: Arc<Problems>,
     /// `None` in a single-node cluster.
     pub reachability: Option<Reachability>,
     /// `broker.silence.timeout.ms`
@@ -140,12 +139,12 @@ async fn watch_cluster(
     let mut isolation = Isolation::default();
     let mut frozen = FrozenTopics::default();
     let mut images = watched.controller.images();
-    let mut scan = PlacementScan::default();
+    let mut misplaced = vec![];
     let mut awaited = None;
     let watched_task = WatchedTask::new("health checks");
     loop {
         watched_task.due_in(TICK);
-        log_placement(&mut scan, &watched.controller.image(), &watched.factors);
+        log_placement(&mut misplaced, &watched.problems.placement_issues(&watched.controller.image()));
         let quorum_at = *confirmed.borrow_and_update();
         let departures = images.borrow().node_changes().departures.clone();
         let report = watched.examine(reachability, quorum_at, &mut issues, &mut isolation, &mut frozen);
@@ -164,15 +163,14 @@ async fn watch_cluster(
 }
 
 /// Logs when partitions start or stop lacking replicas or racks.
-fn log_placement(scan: &mut PlacementScan, image: &Image, factors: &InternalFactors) {
-    let logged: Vec<Subject> = scan.issues().iter().map(|issue| issue.subject).collect();
-    scan.update(image, factors);
-    for issue in scan.issues().iter().filter(|issue| !logged.contains(&issue.subject)) {
+fn log_placement(logged: &mut Vec<Subject>, issues: &[HealthIssue]) {
+    for issue in issues.iter().filter(|issue| !logged.contains(&issue.subject)) {
         warn!("{}", issue.text);
     }
-    if !logged.is_empty() && scan.issues().is_empty() {
+    if !logged.is_empty() && issues.is_empty() {
         info!("all partitions have as many replicas and racks as the cluster can give them");
     }
+    *logged = issues.iter().map(|issue| issue.subject).collect();
 }
 
 /// Logs once that partitions wait for a broker. A broker that restarts quickly is not reported as fenced, and needs no advice.

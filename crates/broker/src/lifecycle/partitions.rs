@@ -7,7 +7,7 @@ use norn_config::Config;
 use norn_env::task::{self, ShutdownTrigger};
 use norn_log::{LogId, dir::LogDir};
 use norn_node::{
-    budgets::MemoryPlan,
+    budgets::{Budgets, MemoryPlan},
     component::Component,
     controller::{Controller, DeletedTopics},
     effective_config::EffectiveConfig,
@@ -37,6 +37,7 @@ pub(crate) struct Partitions {
     pub shared_status: Arc<SharedStatus>,
     pub effective_config: Arc<EffectiveConfig>,
     pub metrics: Arc<Metrics>,
+    pub budgets: Budgets,
     /// One for each open data directory.
     pub dir_health: Vec<DirHealth>,
     pub suspected: Arc<tokio::sync::Notify>,
@@ -62,7 +63,9 @@ pub(super) fn prepare(
     logs: LogsOnDisk,
 ) -> (Partitions, PreparedManager) {
     let metrics = Metrics::new(API_NAMES);
-    let shared_status = Arc::new(SharedStatus::new(&MemoryPlan::of(config, dirs.dirs.len())));
+    let plan = MemoryPlan::of(config, dirs.dirs.len());
+    let budgets = Budgets::new(plan, dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string()));
+    let shared_status = Arc::new(SharedStatus::new(&plan));
     metrics.register_collector(StateMetrics(shared_status.clone()));
     let effective_config = Arc::new(EffectiveConfig::new(config));
     let (stop, shutdown) = task::shutdown();
@@ -101,6 +104,7 @@ pub(super) fn prepare(
         effective_config.clone(),
         shared_status.clone(),
         metrics.clone(),
+        budgets.decoding().clone(),
     );
     let partitions = Partitions {
         table,
@@ -108,6 +112,7 @@ pub(super) fn prepare(
         shared_status,
         effective_config,
         metrics,
+        budgets,
         dir_health,
         suspected,
         tier_context: Arc::new(tier_context),

@@ -25,7 +25,7 @@ use norn_env::{
 };
 use norn_log::dir::TailLimits;
 use norn_node::{
-    budgets::{Budgets, MemoryPlan},
+    budgets::MemoryPlan,
     component::Component,
     controller::Controller,
     error::BrokerError,
@@ -276,7 +276,7 @@ fn start_oversight(
         shared_status: ctx.shared_status.clone(),
         partitions: partitions.table.clone(),
         effective_config: partitions.effective_config.clone(),
-        factors: config.internal_factors(),
+        problems: ctx.problems.clone(),
         reachability: peers.map(|peers| peers.context.liveness.reachability.clone()),
         silence_timeout: config.sessions.silence_timeout,
     };
@@ -370,8 +370,7 @@ fn context(
 ) -> Context {
     let ClientSecurity { tls, logins } = security;
     let controller = membership.controller.clone();
-    let paths = dirs.dirs.iter().map(|dir| dir.disk().root().display().to_string());
-    let budgets = Budgets::new(MemoryPlan::of(&config, dirs.dirs.len()), paths);
+    let budgets = partitions.budgets.clone();
     partitions.metrics.register_collector(budgets.clone());
     partitions.metrics.register_collector(ClusterMetrics::new(&controller));
     let audit = Arc::new(Audit::default());
