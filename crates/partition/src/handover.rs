@@ -16,6 +16,7 @@ use norn_core::{
 };
 use norn_env::{
     clock::{self, Duration, Instant},
+    log_limit::LogLimit,
     select, task,
     watched_task::WatchedTask,
 };
@@ -53,6 +54,8 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(15);
 const ELECTED_WITHIN: Duration = Duration::from_secs(60);
 /// The time between two checks of a drained broker for partitions that others can lead.
 const DRAINED_CHECK_PAUSE: Duration = Duration::from_secs(1);
+/// The least time between two warnings that those checks fail.
+const DRAINED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The most leaders that are moved at once.
 const MOVES_MAX: usize = 1_000;
 
@@ -311,6 +314,7 @@ pub async fn hand_over_while_drained(service: Arc<PartitionService>) {
     let controller = &service.controller;
     let node = controller.node();
     let mut images = controller.images();
+    let mut warnings = LogLimit::new(DRAINED_WARNING_INTERVAL);
     loop {
         let is_due = |image: &Arc<Image>| image.is_drained(node) && image.is_alive(node);
         let drained = async { images.wait_for(is_due).await.is_ok() };
@@ -319,7 +323,9 @@ pub async fn hand_over_while_drained(service: Arc<PartitionService>) {
         }
 
         let brokers: Vec<NodeId> = controller.image().brokers().map(|broker| broker.node).collect();
-        if let Err(error) = hand_over(&service, &brokers).await {
+        if let Err(error) = hand_over(&service, &brokers).await
+            && warnings.admit(clock::now())
+        {
             warn!("this drained broker cannot hand over its partitions right now: {error}");
         }
         task::idle(|| "the next check of a drained broker".into(), clock::idle_for(DRAINED_CHECK_PAUSE))
