@@ -8,12 +8,9 @@ from broker import Broker, norn, partitions_of
 from commands import Commands, numbers
 from confluent_kafka import Consumer, TopicPartition
 from confluent_kafka.admin import ConfigResource
-from disguised import disguised
 from load import commit
 from profiles import AUTO_CREATE
 from waiting import wait_for
-
-DELETE_TOPICS, INVALID_REQUEST = 20, 42
 
 
 @pytest.fixture
@@ -94,23 +91,6 @@ def test_the_dry_run_of_a_deletion_fails_if_deletions_are_disabled(tmp_path):
         cli = Commands(broker.bootstrap)
         cli.create("kept")
         assert "delete.topic.enable" in cli.failed("topic", "delete", "kept", "--dry-run")
-
-
-def test_the_dry_run_of_a_deletion_fails_for_an_internal_topic_on_a_broker_that_cannot_validate_it(tmp_path):
-    def reject_validation(request):
-        """Answers as version 0.6 does, to which the entries of a dry run name no topic."""
-        if request.topics[0].name is not None:
-            return None
-        return {"responses": [{"name": None, "error_code": INVALID_REQUEST, "error_message": None}]}
-
-    answers = {DELETE_TOPICS: ("DeleteTopics", reject_validation)}
-    with disguised(Broker(tmp_path, offsets__topic__num__partitions=1), answers) as address:
-        cli = Commands(address)
-        cli.create("plain")
-        group_at(cli, "readers", "plain", 0)
-        assert "would delete topic plain" in cli.done("topic", "delete", "plain", "--dry-run")
-        for flags in ([], ["--dry-run"]):
-            assert "internal" in cli.failed("topic", "delete", "__consumer_offsets", *flags)
 
 
 def test_offsets_are_reset(cli):

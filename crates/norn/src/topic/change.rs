@@ -12,7 +12,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::Request;
 use norn_core::acl::Operation;
-use norn_core::metadata::is_internal;
 use norn_protocol::ErrorCode;
 use norn_protocol::private::VALIDATE_DELETION_TAG;
 use serde_json::json;
@@ -163,16 +162,7 @@ async fn check_deletions(client: &mut Client, names: &[String]) -> Result<Outcom
         }
     }
     let names = names.iter().map(String::as_str);
-    let mut outcomes =
-        preview::permitted_topics(client, names, Operation::Delete, "could not delete").await?;
-    for (name, outcome) in &mut outcomes {
-        if outcome.is_ok() && is_internal(name) {
-            let what = || format!("could not delete topic {name}");
-            *outcome =
-                ClientError::check(what, ErrorCode::PolicyViolation.code(), Some("it is an internal topic"));
-        }
-    }
-    Ok(outcomes)
+    preview::permitted_topics(client, names, Operation::Delete, "could not delete").await
 }
 
 fn outcome_of(result: &DeletableTopicResult) -> (String, Result<(), ClientError>) {
