@@ -7,6 +7,7 @@
 use super::golden_level_6::tiers_and_mirrors;
 use super::golden_level_7::guarded_store;
 use super::golden_level_8::safeguards;
+use super::golden_level_9::safe_defaults;
 use super::*;
 
 /// A log, the snapshot of its state, and the digest of that state.
@@ -30,12 +31,13 @@ macro_rules! golden {
     };
 }
 
-const GOLDEN: [Golden; 5] = [
+const GOLDEN: [Golden; 6] = [
     golden!("v1", story),
     golden!("v1-failover", failover_story),
     golden!("v1-level-6", level_6_story),
     golden!("v1-level-7", level_7_story),
     golden!("v1-level-8", level_8_story),
+    golden!("v1-level-9", level_9_story),
 ];
 
 /// The length of a snapshot's chunk, so that there are several.
@@ -84,6 +86,10 @@ fn level_7_story() -> Vec<Batch> {
 
 fn level_8_story() -> Vec<Batch> {
     level_7_story().into_iter().chain([safeguards()]).collect()
+}
+
+fn level_9_story() -> Vec<Batch> {
+    level_8_story().into_iter().chain([safe_defaults()]).collect()
 }
 
 /// The partition or change with these eligible leader replicas and this last unclean epoch.
@@ -234,6 +240,7 @@ fn the_golden_logs_have_each_kind_of_record() {
     let mut names: BTreeSet<_> =
         batches.flat_map(|batch| batch.records).map(|record| record.name()).collect();
     names.extend(["SnapshotHeaderRecord", "SnapshotFooterRecord"]);
-    let kinds = [one_of_each_kind(), tiers_and_mirrors().records, guarded_store().records].concat();
+    let later = [tiers_and_mirrors(), guarded_store(), safe_defaults()].map(|batch| batch.records);
+    let kinds = [one_of_each_kind(), later.concat()].concat();
     assert_eq!(names, kinds.iter().map(Record::name).collect());
 }

@@ -1,23 +1,44 @@
-//! The bytes of the records about placement that feature level 9 adds.
+//! The records that feature level 9 adds to the golden logs. Fields of one type differ in some record, so that swapped tags show.
 
 use super::*;
+use crate::acl::{Authorization, Mode, Policy, Principal, RegisteredAuthorization};
 
-#[test]
-fn wanted_placements_and_drains_keep_their_bytes_and_survive_a_snapshot() {
-    let placement = WantedPlacement { factor: 3, factor_min: 2, manual: [0, 2].map(PartitionIndex).into() };
-    let changes = NodeChanges { drained: [1, 2].map(NodeId).into(), ..NodeChanges::default() };
-    let records = vec![Record::TopicPlacement { id: id(1), placement }, Record::NodeChanges(changes)];
-    let expected: [&[u8]; 4] = [
-        &[0, 2, 25, 1, 26, 10, 16],
-        &1_u128.to_be_bytes(),
-        &[16, 3, 24, 2, 34, 2, 0, 2],
-        &[40, 1, 4, 42, 2, 1, 2],
+/// For the state that the records of level 8 leave.
+pub(super) fn safe_defaults() -> Batch {
+    let retention = RetentionDefaults {
+        ms: Some(10),
+        bytes: None,
+        delete: true,
+        compact: false,
+        tombstone_ms: 20,
+        compaction_lag_ms: 30,
+        offsets_ms: 40,
+    };
+    let Record::RegisterBroker(plain) = broker(4, 5) else { unreachable!() };
+    let registered = Broker {
+        authorization: Some(authorization(Mode::Audit, true, 5)),
+        retention: Some(RetentionDefaults { ms: None, bytes: Some(50), compact: true, ..retention }),
+        ..plain
+    };
+    let placement = WantedPlacement { factor: 3, factor_min: 2, manual: [PartitionIndex(1)].into() };
+    let records = vec![
+        Record::FeatureLevel { level: 9 },
+        Record::BrokerSettings {
+            node: NodeId(2),
+            epoch: BrokerEpoch(4),
+            authorization: authorization(Mode::Enforce, false, 0),
+            retention,
+        },
+        Record::RegisterBroker(registered),
+        Record::TopicPlacement { id: id(1), placement },
+        Record::NodeChanges(NodeChanges { drained: [1, 2].map(NodeId).into(), ..NodeChanges::default() }),
     ];
-    assert_eq!(Batch { records: records.clone() }.encode(), expected.concat());
+    Batch { records }
+}
 
-    let mut log = Log::with_brokers(2);
-    log.apply([topic(1, "urd")]).unwrap();
-    log.apply(records).unwrap();
-    assert_eq!(State::restore(log.state.snapshot(100)).unwrap(), log.state);
-    assert!(log.image().is_drained(NodeId(2)));
+fn authorization(mode: Mode, allow_if_no_acl: bool, since: i64) -> RegisteredAuthorization {
+    let admin = Principal::try_from("User:admin".to_owned()).unwrap();
+    let policy = Policy { super_users: [admin].into(), allow_if_no_acl };
+    let settings = Authorization { mode: Some(mode), policy, is_secured: !allow_if_no_acl };
+    RegisteredAuthorization { settings, since: BrokerEpoch(since) }
 }
