@@ -21,6 +21,12 @@ pub(super) async fn is_boot_noted(files: &Files) -> Result<bool, DirError> {
     Ok(noted.is_some_and(|noted| noted == files.disk.boot_id()))
 }
 
+/// Returns whether the lock file contains the current boot id with the [`TAILS_MARK`]. The files then lack only the tails.
+pub(super) async fn is_boot_marked(files: &Files) -> Result<bool, DirError> {
+    let noted = files.read(LOCK).await?;
+    Ok(noted.is_some_and(|noted| noted == files.disk.boot_id() + TAILS_MARK))
+}
+
 /// Writes the current boot id.
 pub(super) async fn write(files: &Files) -> Result<(), DirError> {
     if is_boot_noted(files).await? {

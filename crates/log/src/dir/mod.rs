@@ -91,8 +91,10 @@ pub struct DirReport {
     pub new: bool,
     /// The last shutdown was clean: logs that it closed need no scan.
     pub clean: bool,
-    /// The last process has not synced all logs, and the page cache may have been lost since, or a sync has failed.
+    /// The last process has not synced all logs, and its tails or the page cache may have been lost since, or a sync has failed.
     pub lost_unsynced: bool,
+    /// That loss may go beyond the tails, which hold no flushed record of a log with `flush.mode=async`.
+    pub lost_written: bool,
     /// The journal was found missing or corrupt after such a loss, so the logs may lack flushed records too. Each startup reports
     /// this until [`LogDir::forget_lost_journal`].
     pub lost_journal: bool,
@@ -189,9 +191,10 @@ impl LogDir {
         let is_synced = report.new || (report.clean && closed.len() == logs.len());
         report.lost_unsynced = !is_synced && !is_boot_noted(&files).await?;
         let may_hide_loss = report.lost_unsynced;
+        report.lost_written = may_hide_loss && !boot_note::is_boot_marked(&files).await?;
         norn_env::observe!(crate::LastProcessFound {
             root: disk.root().to_owned(),
-            trusts_page_cache: !report.new && !report.clean && !may_hide_loss,
+            trusts_page_cache: !report.new && !report.clean && !report.lost_written,
         });
         lost_journal::note(&files, journal_state, &logs, &mut report).await?;
 

@@ -7,8 +7,8 @@
 //! A kill loses the tails, which leaves the logs in a state that a power loss could leave too. So the lock file is marked while there
 //! may be tails, and no longer has the boot id. The next startup then recovers as after a power loss, in each release.
 //!
-//! That costs `flush.mode=async` replicas their place in the ISR, and makes the journal indispensable. A quiet directory would gain
-//! nothing for it, and therefore writes each append at once. So does one that is short of space.
+//! That makes the journal indispensable. A quiet directory would gain nothing for it, and therefore writes each append at once. So
+//! does one that is short of space. Logs with `flush.mode=async` have no tails, so a kill still costs them nothing.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -132,7 +132,7 @@ pub async fn check_short_logs(dirs: &mut [LogDir], short: &[ShortLog]) -> Result
 fn evidence(dir: &LogDir, last: &[&LogId]) -> Evidence {
     let report = dir.report();
     Evidence {
-        lost_unsynced: report.lost_unsynced,
+        lost_unsynced: report.lost_written,
         lost_journal: report.lost_journal,
         is_loss_accepted: report.is_loss_accepted,
         has_last_replica: !last.is_empty(),

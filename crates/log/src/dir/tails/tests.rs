@@ -121,17 +121,27 @@ fn a_directory_defers_while_it_is_busy_and_has_space() {
 }
 
 #[test]
-fn a_kill_loses_no_acknowledged_record_and_counts_as_a_power_loss() {
+fn a_kill_loses_only_the_tails_and_no_acknowledged_record() {
     run(|root| async move {
         let busy = Busy::open(&root, 1 << 20).await;
         assert_has_all(&busy.log, busy.log.end()).await;
         let end = busy.kill().await;
 
         let (dir, _task) = open_dir(&root).await;
-        assert!(dir.report().lost_unsynced && !dir.report().lost_journal);
+        assert!(dir.report().lost_unsynced && !dir.report().lost_written && !dir.report().lost_journal);
         assert_has_all(&open_log(&dir).await.unwrap(), end).await;
         dir.note_boot().await.unwrap();
         assert!(boot_note::is_boot_noted(&dir.files).await.unwrap());
+    });
+}
+
+#[test]
+fn the_mark_of_an_earlier_boot_vouches_for_nothing() {
+    run(|root| async move {
+        Busy::open(&root, 1 << 20).await.kill().await;
+        let disk = Disk::open(&root).unwrap();
+        disk.replace_file(LOCK, vec![format!("another boot{TAILS_MARK}").into()]).await.unwrap();
+        assert!(open_dir(&root).await.0.report().lost_written);
     });
 }
 
