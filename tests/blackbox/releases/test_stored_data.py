@@ -17,7 +17,7 @@ from waiting import wait_for
 
 NAMES = sorted(path.name.removesuffix(".tar.xz") for path in FIXTURES.glob("*.tar.xz"))
 FIRST_RELEASE = "04bff83"
-RELEASES = [FIRST_RELEASE, "d347db8", "44a976b9", "1b733355", "f45f816e", "d1bc8dec", "ad00b038"]
+RELEASES = [FIRST_RELEASE, "d347db8", "44a976b9", "1b733355", "f45f816e", "d1bc8dec", "ad00b038", "458f854f"]
 # This commit shortly precedes version 0.5, and has the same formats.
 PRERELEASE = "f45f816e"
 
@@ -82,7 +82,8 @@ def test_a_node_serves_all_that_a_release_has_stored_and_goes_on(tmp_path, name)
         assert "migrat" not in broker.log().replace(str(tmp_path), "")
     image = [json.loads(line) for line in norn("metadata", "image", fixture.data / "a").stdout.splitlines()]
     # A single node raises its level only as far as it must.
-    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": 8}]
+    level = 9 if name.startswith("458f854f") else 8
+    assert [record["data"] for record in image if "featureLevel" in record["data"]] == [{"featureLevel": level}]
 
 
 @pytest.mark.parametrize("name", archives("cluster"))

@@ -8,7 +8,7 @@ from stored_data import Fixture
 from stored_mirror import StoredMirror
 
 
-@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038"])
+@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038", "458f854f"])
 def test_a_mirror_keeps_its_exclusions_acceptances_and_promotions_and_goes_on(tmp_path, commit):
     with Fixture(f"{commit}-mirror-killed", tmp_path).cluster() as nodes:
         mirror = StoredMirror(*nodes)

@@ -112,7 +112,7 @@ def test_a_backup_of_level_6_adopts_the_records_that_its_upgraded_original_has_t
         tiers.go_on("by the backup")
 
 
-@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038", pytest.param("f45f816e", marks=pytest.mark.full)])
+@pytest.mark.parametrize("commit", ["d1bc8dec", "ad00b038", "458f854f", pytest.param("f45f816e", marks=pytest.mark.full)])
 def test_the_nodes_from_level_7_on_own_their_store_again_and_go_on(tmp_path, commit):
     with Fixture(f"{commit}-tiers-killed", tmp_path).cluster() as nodes:
         wait_for(lambda: all(node.metric("norn_tier_owner") == 1 for node in nodes))
