@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Each compression.type with each producer codec, on one node of Norn and of a warm Apache Kafka, in one run. See BENCHMARKS.md.
 
-Both get the same batches of JSON from librdkafka. The run fails unless librdkafka and the Java consumer read the records that were sent.
+kcat sends both the same JSON records as fast as it can. The run fails unless librdkafka and the Java consumer read the records that were sent.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from pathlib import Path
 
 import contenders
 from beside_kafka import STALLED_S, cell
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, TopicPartition
 from confluent_kafka.admin import NewTopic
 from contenders import Contender
 from kafka import codec as codecs
@@ -129,17 +129,18 @@ def create(cluster: Contender, run: str, pairs: list[Pair], options: argparse.Na
 
 
 def produce(cluster: Contender, topic: str, codec: str, values: list[bytes], batch: int) -> None:
-    """Only full batches are sent, and timestamps are fixed, so each broker gets the same bytes."""
-    errors: list[object] = []
-    settings = {"enable.idempotence": True, "compression.type": codec, "batch.num.messages": batch, "linger.ms": 10_000}
-    settings |= {"queue.buffering.max.messages": 0, "delivery.report.only.error": True}
-    producer = Producer({"bootstrap.servers": cluster.bootstrap, "on_delivery": lambda error, _: errors.append(error), **settings})
-    producer.list_topics(topic, STALLED_S)
-    began_ms = int(time.time() * 1000)
-    for number, value in enumerate(values):
-        producer.produce(topic, value, partition=0, timestamp=began_ms + number // 100)
-    if producer.flush(STALLED_S) or errors:
-        raise SystemExit(f"{cluster.name} did not accept all records of {topic}: {errors[:1]}")
+    """A producer in Python would leave the broker idle between batches, and the figures would be those of waking it."""
+    settings = [
+        "enable.idempotence=true",
+        f"compression.codec={codec}",
+        f"batch.num.messages={batch}",
+        "queue.buffering.max.messages=10000000",
+    ]
+    command = ["kcat", "-P", "-q", "-b", cluster.bootstrap, "-t", topic, "-p", "0", *(f"-X{setting}" for setting in settings)]
+    with tempfile.NamedTemporaryFile() as lines:
+        lines.write(b"\n".join(values) + b"\n")
+        lines.flush()
+        subprocess.run([*command, "-l", lines.name], check=True, timeout=STALLED_S)
 
 
 def check_records(cluster: Contender, pairs: list[Pair], values: list[bytes], options: argparse.Namespace) -> None:
