@@ -146,3 +146,28 @@ fn lz4_encoder(level: i32, out: Vec<u8>) -> io::Result<lz4::Encoder<Vec<u8>>> {
         .level(level)
         .build(out)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn gzip(level: i32) -> Codec {
+        Codec { compression: Compression::Gzip, level }
+    }
+
+    #[test]
+    fn the_fastest_level_of_gzip_fits_its_codes_to_the_records() {
+        // Random hexadecimal digits have few repetitions, so fixed Huffman codes would not shrink them.
+        let hash = |number: u32| twox_hash::XxHash32::oneshot(0, &number.to_be_bytes());
+        let plain: Vec<u8> =
+            (0..2000).flat_map(|number| format!("{:08x}", hash(number)).into_bytes()).collect();
+        let mut encoder = Encoder::new(gzip(1), vec![]).unwrap();
+        encoder.write(&plain).unwrap();
+        assert!(encoder.finish().unwrap().len() < plain.len() * 2 / 3);
+    }
+
+    #[test]
+    fn only_levels_above_the_default_make_gzip_slow() {
+        assert_eq!([-1, 1, 6, 7, 9].map(|level| gzip(level).is_slow()), [false, false, false, true, true]);
+    }
+}
